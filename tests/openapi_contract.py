@@ -20,7 +20,7 @@ from quorate.api.endpoint import JSON, NDJSON
 from quorate.node.http.connection import HttpConnection
 from quorate.node.http.openapi import build_document
 from quorate.node.http.request import HttpRequest
-from quorate.node.http.router import Router
+from quorate.node.http.route import Router
 
 GENERIC_HEADERS = {
     "cache-control",

@@ -4,6 +4,8 @@ Invariant: every problem has one of two outcomes. `refused` means that the reque
 it may have been applied, and that retrying with the same idempotency key is safe.
 """
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import KW_ONLY, dataclass
 from typing import Final
 
@@ -61,8 +63,26 @@ TITLES: Final = {
 }
 
 
+@contextmanager
+def ignore_problem(kind: str) -> Iterator[None]:
+    """End the `with` block without an error if it raises a problem of this kind."""
+    try:
+        yield
+    except ProblemError as problem:
+        if problem.kind != kind:
+            raise
+
+
 def invalid_field(field: str, detail: str) -> ProblemError:
     return ProblemError(400, "bad_field", detail, field=field)
+
+
+def bad_request(detail: str, field: str = "") -> ProblemError:
+    return ProblemError(400, "bad_request", detail, field=field)
+
+
+def not_found(field: str, detail: str) -> ProblemError:
+    return ProblemError(404, "not_found", detail, field=field)
 
 
 def too_large(field: str, detail: str) -> ProblemError:

@@ -19,7 +19,7 @@ from quorate.consensus.peer import Peer
 from quorate.consensus.replica.proposer import Reply
 from quorate.conversion.blobs import BlobId, is_intact, namespace_of, size_of
 from quorate.node.admission.documents import DecoderProcess, Job, JobResult, ShrinkJob, run_job
-from quorate.node.admission.errors import ProblemError, problem_from_outcome, too_large
+from quorate.node.admission.errors import ProblemError, bad_request, problem_from_outcome, too_large
 from quorate.node.disk.blobs import BlobDirectory
 from quorate.node.http.gateway import PeerGateway
 from quorate.node.http.request import HttpRequest
@@ -81,7 +81,7 @@ class BlobGateway:
                     step = self._start(partial(write, chunks))
                     chunks, written_bytes = [], size_bytes
             if not size_bytes:
-                raise ProblemError(400, "bad_request", "the body is empty; send the content of the value")
+                raise bad_request("the body is empty; send the content of the value")
             await _finish(step)
             await _finish(step := self._start(partial(write, chunks)))
             return BlobId(await _finish(step := self._start(open_file().finish)))

@@ -24,24 +24,6 @@ Closing a socket that has unread data resets the connection, and the client coul
 
 
 class HttpConnection(web.RequestHandler):
-    __slots__ = (
-        "_body",
-        "_event_loop",
-        "_expects_head",
-        "_head_bytes",
-        "_head_tail",
-        "_limiter",
-        "_limits",
-        "_lost",
-        "_request",
-        "_responses",
-        "_stall_timer",
-        "client_certificate",
-        "forwarded_certificate",
-        "slot",
-        "token_hash",
-    )
-
     def __init__(
         self,
         server: web.Server,
@@ -203,26 +185,21 @@ class HttpConnection(web.RequestHandler):
 
         Only a read gets an error response. A write may already have been applied, so its outcome must stay unknown.
         """
-        request = self._request
-        if request is not None and request.method == "GET" and self._response_pending():
+        if self._request is not None and self._request.method == "GET" and self._response_pending():
             self._close_with_problem(problem)
         else:
             self.abort()
 
     def _close_with_problem(self, problem: ProblemError) -> None:
         """Send an error response, unless another response has already started, and close the connection."""
-        transport = self.transport
-        if transport is None:
+        if self.transport is None:
             return
         if self._response_pending():
-            transport.write(serialize_problem(problem))
+            self.transport.write(serialize_problem(problem))
         self.force_close()
 
     def _response_pending(self) -> bool:
-        request = self._request
-        if request is not None:
-            return request.writer.output_size == 0
-        return self._is_between_requests()
+        return self._is_between_requests() if self._request is None else self._request.writer.output_size == 0
 
 
 def _head_too_large(limits: HttpLimits) -> ProblemError:

@@ -9,27 +9,23 @@ Invariants:
 - No connection keeps a file descriptor that `FileBudget` reserves for the rest of the peer.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
+from dataclasses import dataclass
 from ipaddress import IPv6Address, ip_address
-from itertools import islice
+from itertools import islice, takewhile
 from typing import Final
 
 from quorate.node.admission.errors import ProblemError
 from quorate.node.http.settings import HttpLimits
 from quorate.node.system.open_files import open_file_limit
 
-CloseCallback = Callable[[ProblemError], None]
 
-
+@dataclass(eq=False, slots=True)
 class ConnectionSlot:
     """The limiter's record of one connection. `close` is the callback that the limiter uses to disconnect it."""
 
-    __slots__ = ("address", "close", "since")
-
-    def __init__(self, address: str, since: float, close: CloseCallback) -> None:
-        self.address = address
-        self.since = since
-        self.close = close
+    address: str
+    close: Callable[[ProblemError], object] = lambda _problem: None
 
 
 class ConnectionLimiter:
@@ -37,8 +33,8 @@ class ConnectionLimiter:
 
     def __init__(self, limits: HttpLimits) -> None:
         self._limits = limits
-        # These dicts serve as ordered sets, oldest first.
-        self._pending: dict[ConnectionSlot, None] = {}
+        # These dicts are ordered, oldest first. A number is the time at which the deadline began.
+        self._pending: dict[ConnectionSlot, float] = {}
         self._by_address: dict[str, dict[ConnectionSlot, None]] = {}
         self._reading: dict[ConnectionSlot, float] = {}
         self._idle: dict[ConnectionSlot, None] = {}
@@ -70,8 +66,8 @@ class ConnectionLimiter:
                 # This exception object is reused, so its traceback would otherwise grow with every rejection.
                 raise TOO_MANY_CONNECTIONS.with_traceback(None)
             self._evict(oldest, TOO_MANY_CONNECTIONS)
-        slot = ConnectionSlot(group, now, _ignore_close)
-        self._pending[slot] = None
+        slot = ConnectionSlot(group)
+        self._pending[slot] = now
         self._by_address.setdefault(group, {})[slot] = None
         return slot
 
@@ -89,13 +85,10 @@ class ConnectionLimiter:
     def _oldest_evictable(self) -> ConnectionSlot | None:
         return next(iter(self._pending), None) or next(iter(self._idle), None)
 
-    def release(self, slot: ConnectionSlot) -> None:
-        self._remove(slot)
-
     def mark_established(self, slot: ConnectionSlot) -> None:
         """Exempt a connection from the stricter limits on new connections, now that it has sent a complete request."""
         if slot in self._pending:
-            self._remove(slot)
+            self.release(slot)
             self._busy.add(slot)
 
     def mark_reading(self, slot: ConnectionSlot, now: float) -> None:
@@ -126,20 +119,20 @@ class ConnectionLimiter:
 
     def sweep(self, now: float) -> None:
         """Close the connections that have missed their deadline. The server calls this periodically."""
-        pending = _find_expired(((slot, slot.since) for slot in self._pending), now - self._limits.pre_auth_s)
-        readers = _find_expired(self._reading.items(), now - self._limits.head_s)
+        pending = _find_expired(self._pending, now - self._limits.pre_auth_s)
+        readers = _find_expired(self._reading, now - self._limits.head_s)
         for slot in (*pending, *readers):
             self.timed_out += 1
-            self._remove(slot)
+            self.release(slot)
             slot.close(REQUEST_TIMEOUT)
 
     def _evict(self, slot: ConnectionSlot, problem: ProblemError) -> None:
         self.evicted += 1
-        self._remove(slot)
+        self.release(slot)
         slot.close(problem)
 
-    def _remove(self, slot: ConnectionSlot) -> None:
-        if self._pending.pop(slot, _ABSENT) is None:
+    def release(self, slot: ConnectionSlot) -> None:
+        if self._pending.pop(slot, None) is not None:
             same_address = self._by_address[slot.address]
             del same_address[slot]
             if not same_address:
@@ -149,24 +142,12 @@ class ConnectionLimiter:
         self._busy.discard(slot)
 
 
-_ABSENT: Final = object()
-
-
-def _find_expired(slots: Iterable[tuple[ConnectionSlot, float]], before: float) -> list[ConnectionSlot]:
+def _find_expired(started: dict[ConnectionSlot, float], before: float) -> list[ConnectionSlot]:
     """Return the connections whose start time is at or before `before`. The input must be sorted by start time.
 
     At most 256 are returned, so that closing them does not stall the event loop.
     """
-    expired = []
-    for slot, since in islice(slots, 256):
-        if since > before:
-            break
-        expired.append(slot)
-    return expired
-
-
-def _ignore_close(_problem: ProblemError) -> None:
-    """Do nothing. This is the `close` callback of a connection that has not been set up yet."""
+    return list(takewhile(lambda slot: started[slot] <= before, islice(started, 256)))
 
 
 def address_group(address: str) -> str:

@@ -54,7 +54,8 @@ async def route_to_shard(service: HttpService, route: Route, request: HttpReques
             raise shards.ownership.reject("")
         return await _serve(service, route, request, subjects)
     if request.is_forwarded:
-        raise _already_forwarded(shards.local, shard)
+        detail = f"the request was forwarded to shard {shards.local!r}, but belongs to shard {shard!r}"
+        raise wrong_shard(f"{detail}; the shard map of the forwarding peer is outdated, or the cluster files conflict")
     if endpoint.name == "submit" and request.query.get("accept") == "local":
         return await forward_or_store(service, endpoint, request, shard)
     if endpoint.name == "submit":
@@ -86,7 +87,7 @@ def _check_selector(service: HttpService, request: HttpRequest) -> None:
     shards = service.shards
     if request.is_forwarded and request.shard != shards.local:
         detail = f"peer {service.peer.id} is in shard {shards.local!r}, not {request.shard[:64]!r}"
-        raise ProblemError(503, "wrong_shard", f"{detail}; the cluster files conflict", retry_after_s=1)
+        raise wrong_shard(f"{detail}; the cluster files conflict")
     if request.shard not in shards.map.names:
         detail = f"unknown shard {request.shard[:64]!r}; the shards are {', '.join(shards.map.names)}"
         raise invalid_field(SHARD_HEADER, detail)
@@ -141,9 +142,5 @@ async def _wait_for_owner(service: HttpService, request: HttpRequest, namespace:
     return await ownership.wait_for_owner(namespace, request.timeout_s())
 
 
-def _already_forwarded(local: str, owner: str) -> ProblemError:
-    detail = (
-        f"the request was forwarded to shard {local!r}, but belongs to shard {owner!r}; the shard map of the "
-        "forwarding peer is outdated, or the cluster files conflict"
-    )
+def wrong_shard(detail: str) -> ProblemError:
     return ProblemError(503, "wrong_shard", detail, retry_after_s=1)

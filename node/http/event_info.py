@@ -6,7 +6,7 @@ loop for the time that encoding its events takes, multiplied by the number of st
 
 import asyncio
 from collections.abc import Callable, Hashable, Sequence
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
@@ -36,9 +36,8 @@ from quorate.consensus.protocol.events import (
     ValueEvent,
 )
 from quorate.consensus.replica.reactor import IndexedEvent
-from quorate.node.http.serialization import encode, format_hlc, format_time
-from quorate.node.http.task_info import split_custom_event
-from quorate.scheduling.model.lifecycle import EVENT_DESCRIPTIONS
+from quorate.node.http.serialization import copy_fields, encode, format_hlc, format_optional_time
+from quorate.node.http.task_info import describe_event
 
 FRAMES_PER_CHUNK: Final = 256
 
@@ -46,105 +45,44 @@ Framer = Callable[[bytes, bytes, bytes], bytes]
 """Builds the wire format of an event from its ID, name and JSON body."""
 
 
+_TYPES: Final[dict[type, tuple[bytes, type[msgspec.Struct]]]] = {
+    TaskEvent: (b"task", TaskEventInfo),
+    BreakerEvent: (b"breaker", BreakerEventInfo),
+    RolloutEvent: (b"rollout", RolloutEventInfo),
+    OccurrenceEvent: (b"occurrence", OccurrenceEventInfo),
+    SessionEvent: (b"session", PeerSessionEventInfo),
+    PeerFailureEvent: (b"failure", PeerFailureEventInfo),
+    ClientSessionEvent: (b"client_session", ClientSessionEventInfo),
+    LockEvent: (b"lock", LockEventInfo),
+    BarrierEvent: (b"barrier", BarrierEventInfo),
+    ValueEvent: (b"value", KeyValueEventInfo),
+}
+
+
 def encode_event(event: Event) -> tuple[bytes, bytes]:
     """Return the event's name and its JSON body."""
-    name, render = _RENDERERS[type(event)]
-    return name, encode(render(event))
+    name, response = _TYPES[type(event)]
+    return name, encode(copy_fields(response, event, at=format_hlc(event.stamp), **_convert_fields(event)))
 
 
-def _task_event(event: TaskEvent) -> TaskEventInfo:
-    return TaskEventInfo(
-        event.kind,
-        event.task,
-        event.namespace,
-        event.queue,
-        event.handler,
-        event.state,
-        format_hlc(event.stamp),
-        event.attempt,
-        event.fence,
-        event.peer or None,
-        *split_custom_event(event.kind, event.detail),
-        EVENT_DESCRIPTIONS.get(event.kind, ""),
-    )
-
-
-def _occurrence_event(event: OccurrenceEvent) -> OccurrenceEventInfo:
-    occurrence = format_time(event.occurrence_ms) if event.occurrence_ms else None
-    return OccurrenceEventInfo(
-        event.kind, event.namespace, event.schedule, occurrence, event.count, format_hlc(event.stamp)
-    )
-
-
-def _session_event(event: SessionEvent) -> PeerSessionEventInfo:
-    return PeerSessionEventInfo(event.kind, event.peer, event.incarnation, format_hlc(event.stamp))
-
-
-def _failure_event(event: PeerFailureEvent) -> PeerFailureEventInfo:
-    return PeerFailureEventInfo(event.kind, event.number, event.peer, event.incarnation, format_hlc(event.stamp))
-
-
-def _breaker_event(event: BreakerEvent) -> BreakerEventInfo:
-    return BreakerEventInfo(event.kind, event.breaker, event.name, format_hlc(event.stamp))
-
-
-def _rollout_event(event: RolloutEvent) -> RolloutEventInfo:
-    principal = event.principal or None
-    return RolloutEventInfo(
-        event.kind, event.rollout, event.name, event.new, principal, event.detail, format_hlc(event.stamp)
-    )
-
-
-def _client_session_event(event: ClientSessionEvent) -> ClientSessionEventInfo:
-    return ClientSessionEventInfo(event.kind, event.session, event.label, format_hlc(event.stamp))
-
-
-def _lock_event(event: LockEvent) -> LockEventInfo:
-    return LockEventInfo(
-        event.kind,
-        event.primitive,
-        event.namespace,
-        event.name,
-        event.owner,
-        event.lease,
-        event.fence,
-        msgspec.Raw(event.data) if event.data else None,
-        event.detail,
-        format_hlc(event.stamp),
-    )
-
-
-def _barrier_event(event: BarrierEvent) -> BarrierEventInfo:
-    return BarrierEventInfo(
-        event.kind,
-        event.primitive,
-        event.namespace,
-        event.name,
-        event.number,
-        event.present,
-        event.parties,
-        event.detail,
-        format_hlc(event.stamp),
-    )
-
-
-def _value_event(event: ValueEvent) -> KeyValueEventInfo:
-    value = msgspec.Raw(event.value) if event.value else None
-    return KeyValueEventInfo(event.kind, event.namespace, event.name, event.version, value, format_hlc(event.stamp))
-
-
-_RENDERERS: Final[dict[type, tuple[bytes, Callable[[Any], msgspec.Struct]]]] = {
-    TaskEvent: (b"task", _task_event),
-    BreakerEvent: (b"breaker", _breaker_event),
-    RolloutEvent: (b"rollout", _rollout_event),
-    OccurrenceEvent: (b"occurrence", _occurrence_event),
-    SessionEvent: (b"session", _session_event),
-    PeerFailureEvent: (b"failure", _failure_event),
-    ClientSessionEvent: (b"client_session", _client_session_event),
-    LockEvent: (b"lock", _lock_event),
-    BarrierEvent: (b"barrier", _barrier_event),
-    ValueEvent: (b"value", _value_event),
-}
+def _convert_fields(event: Event) -> dict[str, object]:
+    """Return the fields that have another name or form in the API."""
+    match event:
+        case TaskEvent():
+            return describe_event(event)
+        case RolloutEvent():
+            return {"principal": event.principal or None}
+        case OccurrenceEvent():
+            return {"occurrence": format_optional_time(event.occurrence_ms)}
+        case PeerFailureEvent():
+            return {"failure": event.number}
+        case LockEvent():
+            return {"session": event.lease, "data": msgspec.Raw(event.data or b"null")}
+        case BarrierEvent():
+            return {"generation": event.number}
+        case ValueEvent():
+            return {"value": msgspec.Raw(event.value or b"null")}
+    return {}
 
 
 class EventFrames:

@@ -7,6 +7,7 @@ import os
 import socket
 import ssl
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from typing import Final
 
 import structlog
@@ -25,26 +26,21 @@ RESOURCE_ERRNOS: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, e
 log = structlog.get_logger(__name__)
 
 
+@dataclass
 class HttpListener:
     """Listens on the HTTP port and creates a protocol object for each admitted connection."""
 
-    def __init__(
-        self,
-        loop: asyncio.AbstractEventLoop,
-        limiter: ConnectionLimiter,
-        protocol_factory: Callable[[ConnectionSlot], asyncio.Protocol],
-        tls: ssl.SSLContext | None,
-        handshake_s: float,
-    ) -> None:
-        self._loop = loop
-        self._limiter = limiter
-        self._protocol_factory = protocol_factory
-        self._tls = tls
-        self._handshake_s = handshake_s
+    loop: asyncio.AbstractEventLoop
+    limiter: ConnectionLimiter
+    protocol_factory: Callable[[ConnectionSlot], asyncio.Protocol]
+    tls: ssl.SSLContext | None
+    handshake_s: float
+    _handshakes: set[asyncio.Task[None]] = field(default_factory=set)
+    _spare: int | None = None
+    _next_tls_warning_at: float = float("-inf")
+
+    def __post_init__(self) -> None:
         self._acceptor = Acceptor(ACCEPT_BATCH_SIZE, self._admit, self._on_accept_failure, self._may_accept)
-        self._handshakes: set[asyncio.Task[None]] = set()
-        self._spare: int | None = None
-        self._next_tls_warning_at = float("-inf")
 
     async def listen(self, host: str, port: int) -> int:
         """Start listening and return the bound port. Raise an `OSError` that names the address on failure."""
@@ -61,7 +57,7 @@ class HttpListener:
     def _may_accept(self, listening: socket.socket, accepted: int) -> bool:
         # Only the first connection is known to be waiting, so only that one justifies an eviction. The event loop
         # tries again while it closes the evicted connection.
-        return self._has_free_descriptor(listening) or not (accepted or self._limiter.free_descriptor())
+        return self._has_free_descriptor(listening) or not (accepted or self.limiter.free_descriptor())
 
     def _on_accept_failure(self, listening: socket.socket, failure: OSError) -> bool:
         if failure.errno in RESOURCE_ERRNOS and self._reject_with_spare(listening):
@@ -77,7 +73,7 @@ class HttpListener:
         except OSError as failure:
             return failure.errno not in RESOURCE_ERRNOS
         else:
-            self._limiter.rejected += 1
+            self.limiter.rejected += 1
             self._reject(connected, TOO_MANY_FILES)
             return True
         finally:
@@ -93,7 +89,7 @@ class HttpListener:
             self._spare = None
 
     def _reject(self, connected: socket.socket, problem: ProblemError) -> None:
-        if self._tls is None:
+        if self.tls is None:
             with contextlib.suppress(OSError):  # The response is best effort.
                 connected.send(serialize_problem(problem), socket.MSG_DONTWAIT)
         connected.close()
@@ -105,17 +101,17 @@ class HttpListener:
         except OSError:
             return False
         os.close(probe)
-        return not self._limiter.is_reserved(probe)
+        return not self.limiter.is_reserved(probe)
 
     def _admit(self, connected: socket.socket, address: str) -> None:
         try:
-            slot = self._limiter.admit(address, self._loop.time(), connected.fileno())
+            slot = self.limiter.admit(address, self.loop.time(), connected.fileno())
         except ProblemError as problem:
             self._reject(connected, problem)
             return
         accepted = AcceptedSocket(connected)
-        task = self._loop.create_task(self._handshake(accepted, slot))
-        slot.close = lambda _problem: _cancel(task)
+        task = self.loop.create_task(self._handshake(accepted, slot))
+        slot.close = lambda _problem: task.cancel()
         self._handshakes.add(task)
         task.add_done_callback(lambda _task: self._on_handshake_done(task, accepted, slot))
 
@@ -123,21 +119,17 @@ class HttpListener:
         self._handshakes.discard(task)
         accepted.close_if_unused()
         if task.cancelled():  # The connection was evicted.
-            self._limiter.release(slot)
+            self.limiter.release(slot)
 
     async def _handshake(self, accepted: AcceptedSocket, slot: ConnectionSlot) -> None:
         """Perform the TLS handshake, if any, and hand the socket to its protocol."""
         try:
             await accepted.connect(
-                lambda: self._protocol_factory(slot), self._tls, self._handshake_s, TLS_SHUTDOWN_TIMEOUT_S
+                lambda: self.protocol_factory(slot), self.tls, self.handshake_s, TLS_SHUTDOWN_TIMEOUT_S
             )
         except OSError as error:  # Includes `ssl.SSLError`.
-            self._limiter.release(slot)
+            self.limiter.release(slot)
             # Other failures are routine. This one may be the fault of this host, and the client receives no reason.
-            if (reason := explain_validity_error(error)) and self._loop.time() >= self._next_tls_warning_at:
-                self._next_tls_warning_at = self._loop.time() + TLS_WARNING_INTERVAL_S
+            if (reason := explain_validity_error(error)) and self.loop.time() >= self._next_tls_warning_at:
+                self._next_tls_warning_at = self.loop.time() + TLS_WARNING_INTERVAL_S
                 log.warning("tls.client_rejected", reason=reason)
-
-
-def _cancel(task: asyncio.Task[None]) -> None:
-    task.cancel()

@@ -26,85 +26,68 @@ from quorate.node.http.service import HttpService
 
 VERSION: Final = "3.1.0"
 REF: Final = "#/components/schemas/{name}"
-_HEADERS: Final[dict[str, dict[str, Any]]] = {
-    "If-Match": {
-        "type": "string",
-        "pattern": r'^"?[1-9][0-9]{0,15}"?$',
-        "description": "Apply the change only if the current version has this ETag.",
-    },
-    "If-None-Match": {
-        "type": "string",
-        "enum": ["*"],
-        "description": "Apply the change only if the resource does not exist.",
-    },
-    "Idempotency-Key": {
-        "type": "string",
-        "minLength": 1,
-        "maxLength": 200,
-        "description": (
-            "A request that repeats this key gets the original response. Task n of a batch gets the key `<key>/n`."
-        ),
-    },
-    "Prefer": {"type": "string", "description": "`wait=30` waits up to 30 seconds for completion (RFC 7240)."},
-    "Quorate-Timeout": {
-        "type": "number",
-        "minimum": MIN_TIMEOUT_S,
-        "maximum": MAX_TIMEOUT_S,
-        "description": (
-            "Request timeout in seconds. Defaults to 10 plus the time that the request asks to wait for completion."
-        ),
-    },
-    "Quorate-Blobs": {
-        "type": "string",
-        "enum": ["include", "link"],
-        "default": "include",
-        "description": "Whether the response includes a large result, or gives the size and path of its blobs.",
-    },
-    "Quorate-Shard": {
-        "type": "string",
-        "description": "In a sharded cluster, the shard of an operation that names no namespace, task or session.",
-    },
-    "traceparent": {"type": "string", "description": "W3C trace context."},
-    "Last-Event-ID": {
-        "type": "string",
-        "pattern": json_schema(EventId)["pattern"],
-        "description": "Resume after this event ID.",
-    },
+
+
+def _header(description: str, **schema: object) -> dict[str, Any]:
+    """Return the schema of a header, which is a string unless `schema` gives another type."""
+    return {"type": "string", "description": description, **schema}
+
+
+_HEADERS: Final = {
+    "If-Match": _header(
+        "Apply the change only if the current version has this ETag.", pattern=r'^"?[1-9][0-9]{0,15}"?$'
+    ),
+    "If-None-Match": _header("Apply the change only if the resource does not exist.", enum=["*"]),
+    "Idempotency-Key": _header(
+        "A request that repeats this key gets the original response. Task n of a batch gets the key `<key>/n`.",
+        minLength=1,
+        maxLength=200,
+    ),
+    "Prefer": _header("`wait=30` waits up to 30 seconds for completion (RFC 7240)."),
+    "Quorate-Timeout": _header(
+        "Request timeout in seconds. Defaults to 10 plus the time that the request asks to wait for completion.",
+        type="number",
+        minimum=MIN_TIMEOUT_S,
+        maximum=MAX_TIMEOUT_S,
+    ),
+    "Quorate-Blobs": _header(
+        "Whether the response includes a large result, or gives the size and path of its blobs.",
+        enum=["include", "link"],
+        default="include",
+    ),
+    "Quorate-Shard": _header(
+        "In a sharded cluster, the shard of an operation that names no namespace, task or session."
+    ),
+    "traceparent": _header("W3C trace context."),
+    "Last-Event-ID": _header("Resume after this event ID.", pattern=json_schema(EventId)["pattern"]),
 }
-_RESPONSE_HEADERS: Final[dict[str, dict[str, Any]]] = {
-    "Quorate-Peer": {"type": "string", "description": "ID of the peer that responded."},
-    "Quorate-Members": {"type": "integer", "description": "Version of the member list."},
-    "Quorate-Island": {
-        "type": "string",
-        "description": "Comma-separated peers on this side of a network partition. Sent only without a quorum.",
-    },
-    "Quorate-Shard": {"type": "string", "description": "The shard that served the request, in a sharded cluster."},
-    "Quorate-Shard-Map": {"type": "string", "description": "Version of the contacted peer's shard map."},
-    "Quorate-Leader": {"type": "string", "description": "The leader of the shard that served the request, if known."},
-    "Quorate-Preferred-Peer": {
-        "type": "string",
-        "description": "ID of the leader, if it is another peer in the same region. It accepts tasks at a lower cost.",
-    },
-    "Quorate-Forwarded-By": {"type": "string", "description": "The peer that forwarded the request to another shard."},
-    "Quorate-Peer-Key": {"type": "string", "description": "Hash of the key that identifies a peer without TLS."},
-    "Quorate-Shard-Group": {"type": "string", "description": "The Raft group of the shard that a peer asked about."},
-    "Quorate-Index": {"type": "integer", "description": "Log index of the state that the response reflects."},
-    "Quorate-Stale-Seconds": {
-        "type": "string",
-        "pattern": r"^([0-9]+\.[0-9]+|inf)$",
-        "description": "Age of the state in a stale read, in seconds. `inf` if the peer cannot tell.",
-    },
-    "Preference-Applied": {"type": "string", "description": "The `wait` preference that the server applied."},
-    "Idempotent-Replayed": {
-        "type": "string",
-        "enum": ["true"],
-        "description": "Present if an earlier request with the same key created the resource.",
-    },
-    "Location": {"type": "string", "description": "Path of the new resource. A batch of tasks has none."},
-    "ETag": {"type": "string", "description": "Version of the resource, for use in `If-Match`."},
-    "Content-Disposition": {"type": "string", "description": "Suggested file name."},
-    "Retry-After": {"type": "integer", "description": "Seconds to wait before retrying."},
-    "WWW-Authenticate": {"type": "string", "description": "The accepted authentication scheme."},
+_RESPONSE_HEADERS: Final = {
+    "Quorate-Peer": _header("ID of the peer that responded."),
+    "Quorate-Members": _header("Version of the member list.", type="integer"),
+    "Quorate-Island": _header("Comma-separated peers on this side of a network partition. Sent only without a quorum."),
+    "Quorate-Shard": _header("The shard that served the request, in a sharded cluster."),
+    "Quorate-Shard-Map": _header("Version of the contacted peer's shard map."),
+    "Quorate-Leader": _header("The leader of the shard that served the request, if known."),
+    "Quorate-Preferred-Peer": _header(
+        "ID of the leader, if it is another peer in the same region. It accepts tasks at a lower cost."
+    ),
+    "Quorate-Forwarded-By": _header("The peer that forwarded the request to another shard."),
+    "Quorate-Peer-Key": _header("Hash of the key that identifies a peer without TLS."),
+    "Quorate-Shard-Group": _header("The Raft group of the shard that a peer asked about."),
+    "Quorate-Index": _header("Log index of the state that the response reflects.", type="integer"),
+    "Quorate-Stale-Seconds": _header(
+        "Age of the state in a stale read, in seconds. `inf` if the peer cannot tell.",
+        pattern=r"^([0-9]+\.[0-9]+|inf)$",
+    ),
+    "Preference-Applied": _header("The `wait` preference that the server applied."),
+    "Idempotent-Replayed": _header(
+        "Present if an earlier request with the same key created the resource.", enum=["true"]
+    ),
+    "Location": _header("Path of the new resource. A batch of tasks has none."),
+    "ETag": _header("Version of the resource, for use in `If-Match`."),
+    "Content-Disposition": _header("Suggested file name."),
+    "Retry-After": _header("Seconds to wait before retrying.", type="integer"),
+    "WWW-Authenticate": _header("The accepted authentication scheme."),
 }
 _COMMON_RESPONSE_HEADERS: Final = (
     "Quorate-Peer",
@@ -146,7 +129,7 @@ _ATTRIBUTE: Final = re.compile(r"^    (\w+): (.*(?:\n        .*)*)", re.MULTILIN
 
 @route(api.OPENAPI)
 async def get_openapi(service: HttpService, _request: HttpRequest) -> web.StreamResponse:
-    return service.responses.json(build_document(service.peer.cluster))
+    return service.responses.build(build_document(service.peer.cluster))
 
 
 @lru_cache(maxsize=4)
@@ -172,10 +155,7 @@ def build_document(cluster: str) -> bytes:
         "components": {
             "schemas": schemas,
             "responses": {f"Error{status}": _error(status) for status in _ERRORS},
-            "headers": {
-                name: {"description": schema["description"], "schema": schema}
-                for name, schema in _RESPONSE_HEADERS.items()
-            },
+            "headers": {name: _describe_schema(schema) for name, schema in _RESPONSE_HEADERS.items()},
             "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}},
         },
         "security": [{}, {"token": []}],
@@ -262,16 +242,12 @@ def _error(status: int) -> dict[str, Any]:
 
 
 def _parameter(name: str, location: str, schema: dict[str, Any], *, required: bool = False) -> dict[str, Any]:
-    parameter = {
-        "name": name,
-        "in": location,
-        "description": schema["description"],
-        "required": required,
-        "schema": schema,
-    }
-    if schema["type"] == "boolean":
-        parameter["allowEmptyValue"] = True
-    return parameter
+    flag = {"allowEmptyValue": True} if schema["type"] == "boolean" else {}
+    return {"name": name, "in": location, "required": required, **_describe_schema(schema), **flag}
+
+
+def _describe_schema(schema: dict[str, Any]) -> dict[str, Any]:
+    return {"description": schema["description"], "schema": schema}
 
 
 def _parameters(endpoint: Endpoint[Any]) -> Iterator[dict[str, Any]]:
@@ -290,9 +266,8 @@ def _parameters(endpoint: Endpoint[Any]) -> Iterator[dict[str, Any]]:
 
 def _describe_access(endpoint: Endpoint[Any]) -> str:
     if endpoint.public:
-        return "Requires no authentication" + (
-            ", unless `verbose` is set." if endpoint.has_parameter("verbose") else "."
-        )
+        exception = ", unless `verbose` is set" if endpoint.has_parameter("verbose") else ""
+        return f"Requires no authentication{exception}."
     if endpoint.permission == ANY_PERMISSION:
         return "Available to every principal, whatever its permissions."
     scope = "" if endpoint.namespaced else " for all namespaces"

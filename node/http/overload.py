@@ -17,6 +17,7 @@ import asyncio
 import math
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
+from dataclasses import dataclass, field
 from typing import Any, Final, Literal, get_args
 
 from quorate.api.endpoint import Endpoint
@@ -55,10 +56,7 @@ CRITICAL_OPERATIONS: Final = frozenset(
 )
 """The names of the endpoints that must work during overload. Endpoints that need `admin` are also critical."""
 SCAN_OPERATIONS: Final = frozenset(
-    {
-        *("why", "placement", "timeline", "checkpoints", "bulk", "wait"),
-        *("statistics", "failure_summary", "health"),
-    }
+    {"why", "placement", "timeline", "checkpoints", "bulk", "wait", "statistics", "failure_summary", "health"}
 )
 """The names of the expensive reads, other than paginated listings."""
 
@@ -73,36 +71,36 @@ _MESSAGES: Final[dict[Cause, str]] = {
 }
 
 
+@dataclass
 class TimeSlice:
     """Limits the time that one class of work takes in each iteration of the event loop.
 
     The loop runs callbacks in the order in which they were scheduled, so deferred callers keep their order.
     """
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, now: Callable[[], float]) -> None:
-        self._loop = loop
-        self._now = now
-        self._ends_at: float | None = None
-        self.waiting = 0
+    loop: asyncio.AbstractEventLoop
+    now: Callable[[], float]
+    waiting: int = 0
+    _ends_at: float | None = None
 
     def has_time(self) -> bool:
         """Return whether the caller may run in this iteration. The first caller starts the slice."""
         if self._ends_at is None:
-            self._ends_at = self._now() + SLICE_S
-            self._loop.call_soon(self._reset)
+            self._ends_at = self.now() + SLICE_S
+            self.loop.call_soon(self._reset)
             return True
-        return self._now() < self._ends_at
+        return self.now() < self._ends_at
 
     def _reset(self) -> None:
         self._ends_at = None
 
     async def enter(self, timeout_s: float = math.inf) -> bool:
         """Wait for an iteration that has time left. Return False if there was none within `timeout_s`."""
-        deadline = self._now() + timeout_s
+        deadline = self.now() + timeout_s
         self.waiting += 1
         try:
             while not self.has_time():
-                if self._now() > deadline:
+                if self.now() > deadline:
                     return False
                 await asyncio.sleep(0)
         finally:
@@ -115,14 +113,14 @@ class TimeSlice:
         await self.enter()
 
 
+@dataclass
 class WorkLimiter:
     """A weighted semaphore that admits callers in arrival order. Work beyond the capacity is admitted alone."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, capacity: int) -> None:
-        self._loop = loop
-        self._capacity = capacity
-        self._queue: dict[asyncio.Future[bool], int] = {}
-        self.in_progress = 0
+    loop: asyncio.AbstractEventLoop
+    capacity: int
+    in_progress: int = 0
+    _queue: dict[asyncio.Future[bool], int] = field(default_factory=dict)
 
     @property
     def waiting(self) -> int:
@@ -133,9 +131,9 @@ class WorkLimiter:
         if not self._queue and self._fits(work):
             self.in_progress += work
             return True
-        admitted: asyncio.Future[bool] = self._loop.create_future()
+        admitted: asyncio.Future[bool] = self.loop.create_future()
         self._queue[admitted] = work
-        timer = self._loop.call_later(timeout_s, _time_out, admitted)
+        timer = self.loop.call_later(timeout_s, lambda: None if admitted.done() else admitted.set_result(False))
         try:
             return await admitted
         except asyncio.CancelledError:
@@ -152,7 +150,7 @@ class WorkLimiter:
         self._admit_next()
 
     def _fits(self, work: int) -> bool:
-        return not self.in_progress or self.in_progress + work <= self._capacity
+        return not self.in_progress or self.in_progress + work <= self.capacity
 
     def _admit_next(self) -> None:
         while self._queue:
@@ -163,11 +161,6 @@ class WorkLimiter:
                 self.in_progress += work
                 admitted.set_result(True)
             del self._queue[admitted]
-
-
-def _time_out(admitted: asyncio.Future[bool]) -> None:
-    if not admitted.done():
-        admitted.set_result(False)
 
 
 class AdmissionControl:
@@ -251,33 +244,31 @@ class AdmissionControl:
         return ProblemError(429, "overloaded", detail, retry_after_s=1)
 
 
+@dataclass(slots=True)
 class RequestPermit:
     """The capacity that one request holds. Its methods raise `ProblemError` (429) to reject the request."""
 
-    __slots__ = ("_body_bytes", "_cleanups", "_control", "_endpoint", "_time_slice")
-
-    def __init__(self, control: AdmissionControl, endpoint: Endpoint[Any], time_slice: TimeSlice) -> None:
-        self._control = control
-        self._endpoint = endpoint
-        self._time_slice = time_slice
-        self._body_bytes = 0
-        self._cleanups: list[Callable[[], None]] | None = []
+    control: AdmissionControl
+    endpoint: Endpoint[Any]
+    time_slice: TimeSlice
+    _body_bytes: int = 0
+    _cleanups: list[Callable[[], None]] | None = field(default_factory=list)
 
     async def wait_for_turn(self) -> None:
         """Wait until the event loop has time for the request."""
-        if not self._time_slice.has_time() and not await self._time_slice.enter(MAX_QUEUE_S):
-            raise self._control.reject("event_loop")
+        if not self.time_slice.has_time() and not await self.time_slice.enter(MAX_QUEUE_S):
+            raise self.control.reject("event_loop")
 
     async def wait_for_read(self) -> None:
         """Wait until the event loop has time for the request's read, if its cost depends on the size of the state."""
-        is_scan = self._endpoint.has_parameter("limit") or self._endpoint.name in SCAN_OPERATIONS
-        if is_scan and not await self._control.background.enter(MAX_QUEUE_S):
-            raise self._control.reject("event_loop")
+        is_scan = self.endpoint.has_parameter("limit") or self.endpoint.name in SCAN_OPERATIONS
+        if is_scan and not await self.control.background.enter(MAX_QUEUE_S):
+            raise self.control.reject("event_loop")
 
     def reserve_body(self, total_bytes: int) -> None:
         """Account for the part of the body received so far. A declared length reserves nothing."""
         if total_bytes > max(SMALL_BODY_BYTES, self._body_bytes):
-            self._control.reserve_body(total_bytes - self._body_bytes)
+            self.control.reserve_body(total_bytes - self._body_bytes)
             self._body_bytes = total_bytes
 
     def call_on_release(self, cleanup: Callable[[], None]) -> None:
@@ -288,8 +279,8 @@ class RequestPermit:
             self._cleanups.append(cleanup)
 
     def release(self) -> None:
-        self._control.requests -= 1
-        self._control.body_bytes -= self._body_bytes
+        self.control.requests -= 1
+        self.control.body_bytes -= self._body_bytes
         cleanups, self._cleanups = self._cleanups, None
         for cleanup in cleanups or ():
             cleanup()

@@ -11,17 +11,36 @@ from contextlib import suppress
 from functools import cache
 from itertools import accumulate
 from typing import Any, Final, TypeVar
+from urllib.parse import parse_qsl
 
 import msgspec
 
 from quorate.api.parameters import Query, RecordNumber
 from quorate.api.types import MAX_NAME_LENGTH
-from quorate.node.admission.errors import ProblemError, invalid_field
+from quorate.node.admission.errors import ProblemError, bad_request, invalid_field
 
 QueryT = TypeVar("QueryT", bound=Query)
 T = TypeVar("T")
+MAX_QUERY_FIELDS: Final = 32
 _FLAGS: Final = {"": True, "true": True, "false": False}
 """A flag is true if it has no value, as in `?verbose`."""
+
+
+def split_query(query_string: str, allowed: Sequence[str]) -> dict[str, str]:
+    """Return the text of each parameter, rejecting unknown, duplicate and non-UTF-8 parameters."""
+    try:
+        pairs = parse_qsl(query_string, keep_blank_values=True, errors="strict", max_num_fields=MAX_QUERY_FIELDS)
+    except ValueError:
+        raise bad_request(f"invalid query string; expected at most {MAX_QUERY_FIELDS} UTF-8 parameters") from None
+    found: dict[str, str] = {}
+    for name, value in pairs:
+        if name not in allowed:
+            detail = f"unknown query parameter {name[:100]!r}; supported parameters: {', '.join(allowed) or 'none'}"
+            raise invalid_field(name[:100], detail)
+        if name in found:
+            raise invalid_field(name, "duplicate query parameter; send it only once")
+        found[name] = value
+    return found
 
 
 def parse_query(kind: type[QueryT], parameters: Mapping[str, str]) -> QueryT:

@@ -1,24 +1,23 @@
 """The request object that handlers receive: caller, parameters, deadline, idempotency key and body."""
 
 import asyncio
-import math
 import re
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator
 from typing import Any, Final, Protocol, cast
-from urllib.parse import parse_qsl, unquote_to_bytes
+from urllib.parse import unquote_to_bytes
 
 import msgspec
 from aiohttp import web
 from aiohttp.web_request import BaseRequest
 
-from quorate.api.endpoint import ANY_PERMISSION, Endpoint, Permission
+from quorate.api.endpoint import ANY_PERMISSION, JSON, Endpoint, Permission
 from quorate.api.shards import FORWARDED_HEADER, PRINCIPAL_HEADER, SHARD_HEADER
 from quorate.api.tasks import LINKS_HEADER
 from quorate.api.types import MAX_WAIT_S, PATTERN_END
 from quorate.consensus.protocol.commands import Command, IdempotentCommand
 from quorate.consensus.protocol.commands.entry import scope_key
 from quorate.conversion.uploads import PendingBlobs
-from quorate.node.admission.errors import ProblemError, invalid_field, too_large
+from quorate.node.admission.errors import ProblemError, bad_request, invalid_field, too_large
 from quorate.node.http.connection import HttpConnection
 from quorate.node.http.overload import RequestPermit
 from quorate.node.http.settings import HttpSettings
@@ -28,7 +27,6 @@ from quorate.scheduling.model.types import TRACEPARENT_PATTERN
 
 MIN_TIMEOUT_S: Final = 0.01
 MAX_TIMEOUT_S: Final = MAX_WAIT_S + 60.0
-MAX_QUERY_FIELDS: Final = 32
 STREAMED_BODY_BYTES: Final = 1024 * 1024
 TRANSFER_BYTES: Final = 1024 * 1024
 MIN_BODY_BYTES_PER_S: Final = 10_000
@@ -103,11 +101,6 @@ class HttpRequest:
         return TaskId(self.path_param)
 
     @property
-    def applied_preference(self) -> str:
-        """The `wait` preference that `preferred_wait_s` has found, or ""."""
-        return self.response_headers.get("Preference-Applied", "")
-
-    @property
     def principal(self) -> str:
         return self.caller.principal
 
@@ -139,32 +132,6 @@ class HttpRequest:
             raise AccessDeniedError("principal", "this operation gives no access to any namespace")
         return self._permission
 
-    def parse_query(self, allowed: Sequence[str]) -> dict[str, str]:
-        """Parse the query string, rejecting unknown, duplicate and non-UTF-8 parameters."""
-        if not self.query_string:
-            return {}
-        try:
-            pairs = parse_qsl(
-                self.query_string, keep_blank_values=True, errors="strict", max_num_fields=MAX_QUERY_FIELDS
-            )
-        except ValueError:
-            raise ProblemError(
-                400,
-                "bad_request",
-                f"invalid query string; expected at most {MAX_QUERY_FIELDS} UTF-8 parameters",
-            ) from None
-        found: dict[str, str] = {}
-        for name, value in pairs:
-            if name not in allowed:
-                raise invalid_field(
-                    name[:100],
-                    f"unknown query parameter {name[:100]!r}; supported parameters: {', '.join(allowed) or 'none'}",
-                )
-            if name in found:
-                raise invalid_field(name, "duplicate query parameter; send it only once")
-            found[name] = value
-        return found
-
     def timeout_s(self) -> float:
         """Return the time allowed for the cluster to respond, excluding any wait for tasks to finish."""
         text = self.headers.get("Quorate-Timeout")
@@ -183,6 +150,13 @@ class HttpRequest:
                 self.response_headers["Preference-Applied"] = f"wait={found[1].strip()}"
                 return wait_s
         return 0.0
+
+    def queue_wait_s(self, timeout_s: float) -> float:
+        """Return how long to stay open for a wait that the cluster ends after `timeout_s`, unless `Prefer` says so."""
+        wait_s = self.preferred_wait_s()
+        if "Preference-Applied" not in self.response_headers:
+            wait_s = timeout_s + self.timeout_s()  # Allow extra time for the timeout to be committed.
+        return self.clamp_wait_s(min(wait_s, MAX_WAIT_S))
 
     def result_wait_s(self) -> float:
         """Return how long a submission should wait for its outcome, which the caller must be allowed to read."""
@@ -224,55 +198,36 @@ class HttpRequest:
 
     def content_type(self) -> str:
         """Return the lowercase media type. Reject compressed bodies and charsets other than UTF-8 with 415."""
-        headers = self.headers
-        kind, _, parameters = headers.get("Content-Type", "").partition(";")
+        kind, _, parameters = self.headers.get("Content-Type", "").partition(";")
         if parameters:
             charset = re.search(r"charset\s*=\s*\"?([^\s;\"]+)", parameters, re.IGNORECASE)
             if charset and charset[1].lower() not in ("utf-8", "utf8", "us-ascii"):
-                raise ProblemError(
-                    415, "content_type", f"got charset {charset[1][:40]!r}, expected utf-8", field="Content-Type"
-                )
-        encoding = headers.get("Content-Encoding", "identity")
+                raise _unsupported_media(f"got charset {charset[1][:40]!r}, expected utf-8")
+        encoding = self.headers.get("Content-Encoding", "identity")
         if encoding.lower() != "identity":
-            raise ProblemError(
-                415,
-                "content_type",
-                f"unsupported content encoding {encoding[:40]!r}; send the body uncompressed",
-                field="Content-Encoding",
-            )
+            detail = f"unsupported content encoding {encoding[:40]!r}; send the body uncompressed"
+            raise _unsupported_media(detail, "Content-Encoding")
         return kind.strip().lower()
 
     def outlive_credential(self) -> None:
         """Let this request finish even if it revokes the caller's own credential."""
         self.connection.token_hash = self.connection.client_certificate = self.connection.forwarded_certificate = None
 
-    async def json_body(self) -> bytes:
-        """Read the body, enforcing the JSON content type and the size and time limits."""
-        kind = self.content_type()
-        if kind != "application/json":
-            detail = (
-                f"unsupported content type: got {kind[:80]!r}, expected application/json"
-                if kind
-                else "the request has no content type; expected `Content-Type: application/json`"
-            )
-            raise ProblemError(415, "content_type", detail, field="Content-Type")
-        return await self.body()
+    async def json_body(self, *, is_optional: bool = False) -> bytes:
+        """Read the body, enforcing the JSON content type and the size and time limits.
 
-    async def optional_json_body(self) -> bytes:
-        """Read the body like `json_body`, but return `{}` if it is empty."""
-        if self.headers.get("Content-Length") == "0" or not (self._body or self.raw.body_exists):
+        An optional body that is empty is returned as `{}`.
+        """
+        if is_optional and (self.headers.get("Content-Length") == "0" or not (self._body or self.raw.body_exists)):
             return b"{}"
-        if not self.headers.get("Content-Type"):
-            body = await self.body()
-            if body:
-                raise ProblemError(
-                    415,
-                    "content_type",
-                    "the request body must be JSON; expected `Content-Type: application/json`",
-                    field="Content-Type",
-                )
-            return b"{}"
-        return await self.json_body() or b"{}"
+        if is_optional and not self.headers.get("Content-Type"):
+            if await self.body():
+                raise _unsupported_media("the request body must be JSON; expected `Content-Type: application/json`")
+        elif not (kind := self.content_type()):
+            raise _unsupported_media("the request has no content type; expected `Content-Type: application/json`")
+        elif kind != JSON:
+            raise _unsupported_media(f"unsupported content type: got {kind[:80]!r}, expected application/json")
+        return await self.body() or (b"{}" if is_optional else b"")
 
     async def body(self) -> bytes:
         """Read the body, or return it again if it has been read."""
@@ -321,7 +276,9 @@ class HttpRequest:
             self.permit.reserve_body(len(data))
             self.connection.mark_established()
             return data
-        await self._before_body(limit)
+        if (self.raw.content_length or 0) > limit:
+            raise _body_too_large(limit)
+        await self.send_continue()
         chunks: list[bytes] = []
         size = 0
         try:
@@ -338,12 +295,6 @@ class HttpRequest:
         self.connection.mark_established()
         await self.permit.wait_for_turn()  # Many bodies can complete in the same iteration of the event loop.
         return b"".join(chunks)
-
-    async def _before_body(self, limit: int) -> None:
-        length = self.raw.content_length
-        if length is not None and length > limit:
-            raise _body_too_large(limit)
-        await self.send_continue()
 
     async def start_response(self, response: web.StreamResponse, /) -> BodyWriter:
         """Send the headers of a streaming response, and return the writer of its body."""
@@ -370,28 +321,26 @@ class HttpRequest:
 
         Fail if the client stalls or the framing is invalid.
         """
-        content = self.raw.content
         try:
             async with asyncio.timeout(self._limits.body_stall_s):
-                return await content.readany()
+                return await self.raw.content.readany()
         except TimeoutError:
             raise _body_timeout(self._limits.body_stall_s) from None
         except web.RequestPayloadError:
-            raise ProblemError(
-                400, "bad_request", "the request body has invalid chunked encoding or a wrong Content-Length"
-            ) from None
+            raise bad_request("the request body has invalid chunked encoding or a wrong Content-Length") from None
 
 
 def _parse_seconds(text: str, field: str, minimum: float, maximum: float) -> float:
     try:
-        value = float(text) if len(text) <= 32 and text.isascii() else math.nan
+        if len(text) <= 32 and text.isascii() and minimum <= (value := float(text)) <= maximum:
+            return value
     except ValueError:
-        value = math.nan
-    if not minimum <= value <= maximum:
-        raise invalid_field(
-            field, f"invalid duration: got {text[:32]!r}, expected seconds from {minimum:g} to {maximum:g}"
-        )
-    return value
+        pass
+    raise invalid_field(field, f"invalid duration: got {text[:32]!r}, expected seconds from {minimum:g} to {maximum:g}")
+
+
+def _unsupported_media(detail: str, field: str = "Content-Type") -> ProblemError:
+    return ProblemError(415, "content_type", detail, field=field)
 
 
 def _body_too_large(limit: int) -> ProblemError:
@@ -410,8 +359,6 @@ def _percent_decode(raw_path_param: str) -> str:
 
     If the decoded text is not printable UTF-8, return the original segment.
     """
-    if "%" not in raw_path_param:
-        return raw_path_param
     try:
         decoded = unquote_to_bytes(raw_path_param).decode()
     except UnicodeDecodeError:

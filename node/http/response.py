@@ -1,12 +1,14 @@
 """Builds HTTP responses. This code runs for every request, so it does as little work as possible."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from http import HTTPStatus
 from typing import Final
 
 from aiohttp import web
 
-from quorate.api.endpoint import JSON
+from quorate.api.endpoint import JSON, NDJSON, SSE
+from quorate.consensus.peer import Peer
 from quorate.node.admission.errors import ProblemError
 from quorate.node.http.serialization import encode
 
@@ -20,70 +22,51 @@ MEMBERS_HEADER: Final = "Quorate-Members"
 STALE_HEADER: Final = "Quorate-Stale-Seconds"
 """Response header with the age of the state in a stale read."""
 
+_STATIC_HEADERS: Final = {"Server": "quorate", "X-Content-Type-Options": "nosniff"}
+
 Headers = dict[str, str]
 
 
+@dataclass
 class ResponseBuilder:
-    """Creates responses with the headers that identify this peer."""
+    """Creates responses with the headers that identify this peer and its shard."""
 
-    def __init__(
-        self,
-        peer_id: str,
-        island: Callable[[], Sequence[str]],
-        members: Callable[[], int],
-        shard: Callable[[], Headers],
-    ) -> None:
-        """Initialize the builder.
-
-        Args:
-            peer_id: ID of this peer.
-            island: Returns the peers in this peer's minority partition, or an empty sequence if it has quorum.
-            members: Returns the current membership version.
-            shard: Returns the headers that identify this peer's shard, if any.
-        """
-        self._static_headers: Headers = {
-            "Quorate-Peer": peer_id,
-            "Server": "quorate",
-            "X-Content-Type-Options": "nosniff",
-        }
-        self._island = island
-        self._members = members
-        self._shard = shard
+    peer: Peer
+    shard_headers: Callable[[], Headers]
 
     @property
     def common_headers(self) -> Headers:
-        common = {**self._static_headers, MEMBERS_HEADER: str(self._members()), **self._shard()}
-        if island := self._island():
+        common = {"Quorate-Peer": self.peer.id, MEMBERS_HEADER: str(self.peer.raft.config.index)}
+        if island := self.peer.island.members:
             common[ISLAND_HEADER] = ",".join(island)
-        return common
-
-    @property
-    def stream_headers(self) -> Headers:
-        """The headers of a response whose parts must reach the client at once, which nginx would otherwise buffer."""
-        return {**self.common_headers, "X-Accel-Buffering": "no"}
-
-    def json(
-        self, body: bytes, *, status: int = 200, index: int | None = None, headers: Mapping[str, str] | None = None
-    ) -> web.Response:
-        return self.build(body, JSON, status=status, index=index, headers=headers)
+        return common | _STATIC_HEADERS | self.shard_headers()
 
     def build(
         self,
         body: bytes,
-        content_type: str,
+        content_type: str = JSON,
         *,
         status: int = 200,
         index: int | None = None,
-        headers: Mapping[str, str] | None = None,
+        headers: Mapping[str, str] = {},
     ) -> web.Response:
-        all_headers = self.common_headers
+        all_headers = {**self.common_headers, **headers}
         if status != 204:  # A response without content has no media type.
             all_headers["Content-Type"] = content_type
         if index is not None:
             all_headers["Quorate-Index"] = str(index)
-        if headers:
-            all_headers.update(headers)
         return web.Response(body=body, status=status, headers=all_headers)
+
+    def stream(
+        self, content_type: str, index: int | None = None, headers: Mapping[str, str] = {}, status: int = 200
+    ) -> web.StreamResponse:
+        """Create a response whose body is written in parts."""
+        all_headers = {**self.common_headers, **headers, "Content-Type": content_type}
+        if content_type in (NDJSON, SSE):  # Each line must reach the client at once, but nginx would buffer it.
+            all_headers["X-Accel-Buffering"] = "no"
+        if index is not None:
+            all_headers["Quorate-Index"] = str(index)
+        return web.StreamResponse(status=status, headers=all_headers)
 
     def problem(self, problem: ProblemError) -> web.Response:
         headers = dict(problem.headers or {})

@@ -1,4 +1,4 @@
-"""Binds handler functions to the endpoints declared in `quorate.api`.
+"""Binds handler functions to the endpoints declared in `quorate.api`, and matches requests to them.
 
 A handler takes the service and the request, followed by `query` and `body` if it needs them. It returns the response
 struct, None for an empty response, or an aiohttp response for anything that is not one JSON document.
@@ -41,7 +41,7 @@ class Route(NamedTuple):
 
 
 ROUTES: Final[list[Route]] = []
-"""All registered routes. `router` imports the handler modules that fill this list."""
+"""All registered routes. The package's `__init__.py` imports the handler modules that fill this list."""
 
 
 def route(
@@ -55,6 +55,38 @@ def route(
         return handler
 
     return register
+
+
+class Router:
+    """Looks up routes by exact path first, then by path template. An endpoint without an access rule is an error."""
+
+    def __init__(self) -> None:
+        self._by_path: dict[str, dict[str, Route]] = {}
+        for route in ROUTES:
+            if (route.endpoint.permission is None) != route.endpoint.public:
+                raise ValueError(f"endpoint {route.endpoint.name!r} must either declare a permission or be public")
+            self._by_path.setdefault(route.endpoint.path, {})[route.endpoint.method] = route
+        self._templates = {
+            tuple("" if part.startswith("{") else part for part in path.split("/")): path
+            for path in self._by_path
+            if "{" in path
+        }
+
+    def find(self, path: str) -> dict[str, Route] | None:
+        """Return the path's routes by method, or None if nothing matches."""
+        exact = self._by_path.get(path)
+        if exact is not None:
+            return exact
+        parts = path.split("/")
+        for position in (3, 4):
+            if position < len(parts) and parts[position]:
+                key = (*parts[:position], "", *parts[position + 1 :])
+                template = self._templates.get(key)
+                if template is None and len(key) > position + 2:  # The last segment may be a second parameter.
+                    template = self._templates.get((*key[:-1], ""))
+                if template is not None:
+                    return self._by_path[template]
+        return None
 
 
 def _bind(endpoint: Endpoint[Any], handler: Handler[Any]) -> RouteHandler:
@@ -73,10 +105,14 @@ def _bind(endpoint: Endpoint[Any], handler: Handler[Any]) -> RouteHandler:
 
     async def handle(service: HttpService, request: HttpRequest) -> web.StreamResponse:
         query = authorize_query(endpoint, request)
-        _check_path(endpoint, request)
+        for parameter, text in zip(endpoint.path_parameters, request.path_params, strict=True):
+            if parameter.kind is not UlidString:
+                parse_parameter(parameter.field, text, parameter.kind)
+            elif not is_task_id(text):
+                raise no_such_task(text)
         arguments: dict[str, object] = {"query": query} if takes_query else {}
         if decodes_body:
-            data = await (request.json_body() if endpoint.body_required else request.optional_json_body())
+            data = await request.json_body(is_optional=not endpoint.body_required)
             body = decode(data, endpoint.requests[0])
             arguments |= {"body": body} if takes_body else {}
         if isinstance(query, ReadQuery):
@@ -86,7 +122,7 @@ def _bind(endpoint: Endpoint[Any], handler: Handler[Any]) -> RouteHandler:
             return result
         index = service.peer.machine.index if request.index is None else request.index
         content = b"" if result is None else encode(result)
-        return service.responses.json(content, status=request.status, index=index, headers=request.response_headers)
+        return service.responses.build(content, status=request.status, index=index, headers=request.response_headers)
 
     return handle
 
@@ -97,14 +133,6 @@ def authorize_query(endpoint: Endpoint[Any], request: HttpRequest) -> Query:
     for namespace in query.scope:
         request.authorize(namespace)
     return query
-
-
-def _check_path(endpoint: Endpoint[Any], request: HttpRequest) -> None:
-    for parameter, text in zip(endpoint.path_parameters, request.path_params, strict=True):
-        if parameter.kind is not UlidString:
-            parse_parameter(parameter.field, text, parameter.kind)
-        elif not is_task_id(text):
-            raise no_such_task(text)
 
 
 async def prepare_read(service: HttpService, request: HttpRequest, consistency: str = "linearizable") -> int:

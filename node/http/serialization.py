@@ -7,11 +7,13 @@ timestamps the same width. Clients decode the same structs into Python objects a
 
 from datetime import UTC, datetime
 from functools import lru_cache
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias, TypeVar
 
 import msgspec
 
 from quorate.conversion.uploads import add_links
+
+T = TypeVar("T", bound=msgspec.Struct)
 
 WireTime: TypeAlias = Any
 """An RFC 3339 string, or None, for a response field that clients decode as `datetime`."""
@@ -19,6 +21,12 @@ OMITTED: Final[Any] = msgspec.UNSET
 """Leaves a field out of the JSON, so that the client uses the field's default."""
 NULL: Final[Any] = msgspec.Raw(b"null")
 encode: Final = msgspec.json.Encoder().encode
+
+
+def copy_fields(response: type[T], record: object, /, **converted: object) -> T:
+    """Build a response from the `converted` fields, and take each other field from the record's attribute."""
+    copied = {name: getattr(record, name) for name in response.__struct_fields__ if name not in converted}
+    return response(**copied, **converted)
 
 
 def render_value(stored: bytes) -> msgspec.Raw:

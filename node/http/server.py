@@ -5,7 +5,7 @@ Invariants:
 - An unexpected exception is logged and returned as 500, or closes the connection if the response has already started.
   It never stops the peer.
 - A request or TLS connection ends when its credential is revoked or removed from the token file.
-- Request bodies are never logged.
+- Request bodies are never logged. The audit log contains only names and status codes.
 """
 
 import asyncio
@@ -31,25 +31,24 @@ from quorate.consensus.protocol.ports import NoDescriptorError
 from quorate.consensus.protocol.revocations import is_certificate_revoked
 from quorate.consensus.replica.lookup import HISTORY_INCOMPLETE
 from quorate.consensus.status import ReadinessCheck
-from quorate.node.admission.errors import ProblemError, forbidden, invalid_field, problem_from_outcome
+from quorate.node.admission.errors import ProblemError, forbidden, invalid_field, not_found, problem_from_outcome
 from quorate.node.history.database import CorruptHistoryError
-from quorate.node.http import audit
 from quorate.node.http.authentication import ANONYMOUS, Authenticator, RevocationSync
 from quorate.node.http.blob_gateway import BlobGateway
-from quorate.node.http.cluster.metrics import OccurrenceMetrics, PeerCollector, RequestMetrics, TaskMetrics
+from quorate.node.http.cluster.metrics import PeerCollector, RequestMetrics, TaskMetrics
 from quorate.node.http.connection import HttpConnection
 from quorate.node.http.connection_limits import TOO_MANY_FILES, ConnectionLimiter, ConnectionSlot
-from quorate.node.http.dispatch import route_to_shard
+from quorate.node.http.dispatch import route_to_shard, wrong_shard
 from quorate.node.http.event_info import EventFrames
-from quorate.node.http.gateway import PeerGateway, ShutdownSignal, WaiterPool
+from quorate.node.http.gateway import PeerGateway, WaiterPool
 from quorate.node.http.listener import HttpListener
 from quorate.node.http.monitoring.monitor import ClusterTimeline, Monitor
 from quorate.node.http.monitoring.routes import list_and_group_failures
 from quorate.node.http.overload import AdmissionControl
+from quorate.node.http.parameters import split_query
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.response import STALE_HEADER, ResponseBuilder
-from quorate.node.http.route import Route
-from quorate.node.http.router import Router
+from quorate.node.http.route import Route, Router
 from quorate.node.http.service import HttpService
 from quorate.node.http.settings import (
     HistoryList,
@@ -82,6 +81,7 @@ _UNAUTHENTICATED: Final = Caller(ANONYMOUS, UNLISTED)
 """The caller of a public endpoint, which has no permissions."""
 
 log = structlog.get_logger(__name__)
+audit_log = structlog.get_logger("quorate.audit")
 
 
 def create_server(  # noqa: PLR0913 - one parameter for each dependency
@@ -112,7 +112,6 @@ def create_server(  # noqa: PLR0913 - one parameter for each dependency
         host_status: Reports on the peer's workers and certificates.
     """
     loop = asyncio.get_running_loop()
-    shutdown = ShutdownSignal()
     admission = AdmissionControl(settings.limits, loop, peer.now)
     gateway = PeerGateway(peer, wake, loop)
     blobs = BlobGateway(peer, gateway, loop)
@@ -133,20 +132,17 @@ def create_server(  # noqa: PLR0913 - one parameter for each dependency
         monitor=Monitor(peer, admission, host_status),
         gateway=gateway,
         blobs=blobs,
-        waiters=WaiterPool(peer, settings.limits.waiters, shutdown, loop),
-        responses=ResponseBuilder(
-            peer.id, lambda: peer.island.members, lambda: peer.raft.config.index, shards.response_headers
-        ),
+        waiters=WaiterPool(peer, settings.limits.waiters, loop),
+        responses=ResponseBuilder(peer, shards.response_headers),
         registry=registry,
         extra_checks=extra_checks,
-        shutdown=shutdown,
         admission=admission,
         event_frames=EventFrames(loop),
         timeline=ClusterTimeline(),
         shards=shards,
         telemetry=telemetry,
     )
-    return HttpServer(service, Authenticator(settings, identify_certificate, lambda: peer.raft.config, shards), loop)
+    return HttpServer(service, Authenticator(settings, identify_certificate, peer, shards), loop)
 
 
 class HttpServer:
@@ -164,18 +160,15 @@ class HttpServer:
         self._dashboard: Dashboard | None = None
         self.sweeper = Housekeeper(loop, self._sweep, self._is_busy)
         self._swept_index = 0
-        service.registry.register(self._request_metrics)
-        service.registry.register(PeerCollector(service, self._limiter))
         peer, started_at = service.peer, service.peer.now()
         task_metrics = TaskMetrics(
             peer.id, service.monitor.statistics, lambda: peer.wall_ms() - round((peer.now() - started_at) * 1000)
         )
-        service.registry.register(task_metrics)
-        self._task_subscription = service.peer.subscribe(None, task_metrics.on_events)
-        occurrence_metrics = OccurrenceMetrics()
-        service.registry.register(occurrence_metrics)
-        self._occurrence_subscription = service.peer.subscribe(None, occurrence_metrics.on_events)
-        self._timeline_subscription = service.peer.subscribe(None, service.timeline.on_events)
+        for collector in (self._request_metrics, PeerCollector(service, self._limiter), task_metrics):
+            service.registry.register(collector)
+        self._subscriptions = [
+            peer.subscribe(None, listener.on_events) for listener in (task_metrics, service.timeline)
+        ]
 
     async def start(self, host: str, port: int, tls: ssl.SSLContext | None) -> int:
         """Start listening and return the bound port. Port 0 selects a free one. Raise `OSError` on failure."""
@@ -201,10 +194,9 @@ class HttpServer:
         if self._listener is not None:
             self._listener.close()
         self.revocation_sync.stop()
-        self._task_subscription.close()
-        self._occurrence_subscription.close()
-        self._timeline_subscription.close()
-        self._service.shutdown.trigger()
+        for subscription in self._subscriptions:
+            subscription.close()
+        self._service.waiters.stop()
         self._server.pre_shutdown()
         # A forwarded long poll cannot return the current state, so it must fail while an error can still be sent.
         self._loop.call_later(timeout_s / 2, self._service.shards.client.abort)
@@ -216,7 +208,7 @@ class HttpServer:
 
     def end_waiting_requests(self) -> None:
         """End all long polls and streams, so that their clients move to another peer."""
-        self._service.shutdown.trigger()
+        self._service.waiters.stop()
 
     def _is_busy(self) -> bool:
         raft = self._service.peer.raft
@@ -247,8 +239,7 @@ class HttpServer:
                 name = DASHBOARD_OPERATION
                 response = await self._handle_dashboard(raw)
             else:
-                routes, path, query = self._match_path(raw)
-                route = self._match_method(routes, raw.method)
+                route, path, query = self._match(raw)
                 name = route.endpoint.name
                 response = await self._dispatch(route, HttpRequest(raw, route.endpoint, path, query, self._settings))
         except ProblemError as problem:
@@ -265,19 +256,16 @@ class HttpServer:
         return response
 
     async def _handle_dashboard(self, raw: BaseRequest) -> web.StreamResponse:
-        dashboard = self._dashboard or await self._load_dashboard()
+        if self._dashboard is None:
+            # The import runs in a thread, because it can delay heartbeats on a small machine.
+            await asyncio.to_thread(importlib.import_module, "quorate.node.http.dashboard")
+        if self._dashboard is None:  # Another request may have created it during the import.
+            from quorate.node.http.dashboard import Dashboard
+
+            self._dashboard = Dashboard(self._service, self._authenticator, self._call_api)
         if not raw.can_read_body:
             cast(HttpConnection, raw.protocol).mark_established()
-        return await dashboard.handle(raw)
-
-    async def _load_dashboard(self) -> "Dashboard":
-        """Import the dashboard in a thread, because the import can delay heartbeats on a small machine."""
-        await asyncio.to_thread(importlib.import_module, "quorate.node.http.dashboard")
-        from quorate.node.http.dashboard import Dashboard
-
-        if self._dashboard is None:  # Another request may have created it during the import.
-            self._dashboard = Dashboard(self._service, self._authenticator, self._call_api)
-        return self._dashboard
+        return await self._dashboard.handle(raw)
 
     async def _call_api(self, endpoint: Endpoint[Any], request: HttpRequest) -> web.StreamResponse:
         """Handle an API request that the dashboard makes for a visitor."""
@@ -285,42 +273,23 @@ class HttpServer:
         assert routes is not None
         return await self._dispatch(routes[endpoint.method], request)
 
-    def _match_path(self, raw: BaseRequest) -> tuple[dict[str, Route], str, str]:
+    def _match(self, raw: BaseRequest) -> tuple[Route, str, str]:
+        """Return the route of a request, its path and its query string."""
         path, _, query = raw.raw_path.partition("?")
         if not path.startswith("/"):  # Absolute-form target, as sent to a proxy.
             path = "/" + path.partition("://")[2].partition("/")[2]
-        found = self._router.find(path)
-        if found is None:
-            raise ProblemError(
-                404,
-                "not_found",
-                f"unknown path {path[:200]!r}; see /openapi.json for the available endpoints",
-                field="path",
-            )
-        return found, path, query
-
-    def _match_method(self, routes: dict[str, Route], method: str) -> Route:
-        route = routes.get(method)
-        if route is None:
+        routes = self._router.find(path)
+        if routes is None:
+            raise not_found("path", f"unknown path {path[:200]!r}; see /openapi.json for the available endpoints")
+        if raw.method not in routes:
             allowed = ", ".join(sorted(routes))
-            raise ProblemError(
-                405,
-                "method_not_allowed",
-                f"method {method[:20]} is not allowed; use {allowed}",
-                headers={"Allow": allowed},
-            )
-        return route
+            detail = f"method {raw.method[:20]} is not allowed; use {allowed}"
+            raise ProblemError(405, "method_not_allowed", detail, headers={"Allow": allowed})
+        return routes[raw.method], path, query
 
     async def _dispatch(self, route: Route, request: HttpRequest) -> web.StreamResponse:
         self._authenticator.check_origin(request.headers)
-        caller = _UNAUTHENTICATED
-        if self.revocation_sync.is_pending and not route.endpoint.public and not self._service.peer.replica.retirement:
-            await self._authenticate(request)  # Invalid credentials need not wait.
-            await self.revocation_sync.wait()
-        if self._service.shards.enabled and not route.endpoint.public and PRINCIPAL_HEADER not in request.headers:
-            await self._service.shards.revocations.wait_if_new_shard(is_new_peer=self.revocation_sync.is_new_peer)
-        if not route.endpoint.public or "verbose" in unquote(request.query_string):
-            caller = self._authorize(route.endpoint, await self._authenticate(request))
+        caller = await self._authorize(route.endpoint, request)
         principal = caller.principal
         if refusal := self._service.peer.replica.retirement:
             allowed = DIAGNOSTIC_OPERATIONS if self._service.peer.replica.superseded else QUARANTINE_OPERATIONS
@@ -335,7 +304,8 @@ class HttpServer:
             await permit.wait_for_turn()
             if self._service.peer.raft.is_replaying and route.endpoint.name not in DIAGNOSTIC_OPERATIONS:
                 await self._service.gateway.wait_for_replay(request.timeout_s())
-            request.query = request.parse_query(route.endpoint.query.__struct_fields__)
+            if request.query_string:
+                request.query = split_query(request.query_string, route.endpoint.query.__struct_fields__)
             response = await self._route(route, request)
             status = response.status
             return response
@@ -348,17 +318,13 @@ class HttpServer:
             status = 403
             raise forbidden(denial) from None
         except CorruptHistoryError:  # The lookup has started a repair. It may have followed a committed write.
-            outcome = (
-                HISTORY_INCOMPLETE
-                if route.endpoint.method == "GET"
-                else Unknown("this peer is repairing its task history")
-            )
-            failure = problem_from_outcome(outcome)
+            unknown = Unknown("this peer is repairing its task history")
+            failure = problem_from_outcome(HISTORY_INCOMPLETE if route.endpoint.method == "GET" else unknown)
             status = failure.status
             raise failure from None
         finally:
             permit.release()
-            audit.record(route.endpoint, principal, request.path_param, status)
+            _audit(route.endpoint, principal, request.path_param, status)
 
     def _route(self, route: Route, request: HttpRequest) -> Awaitable[web.StreamResponse]:
         if self._service.shards.enabled:
@@ -366,10 +332,8 @@ class HttpServer:
         if not request.shard:
             return route.handler(self._service, request)
         if request.is_forwarded:
-            detail = (
-                f"peer {self._service.peer.id} is not in shard {request.shard[:64]!r}, because its file has no shards"
-            )
-            raise ProblemError(503, "wrong_shard", detail, retry_after_s=1)
+            peer, shard = self._service.peer.id, request.shard[:64]
+            raise wrong_shard(f"peer {peer} is not in shard {shard!r}, because its file has no shards")
         raise invalid_field(SHARD_HEADER, "this cluster has no shards; remove `--shard` or the header")
 
     async def _authenticate(self, request: HttpRequest) -> Caller:
@@ -379,14 +343,32 @@ class HttpServer:
         principal = self._authenticator.authenticate(request.headers.get("Authorization"), connection)
         return identify(self._settings.principals, principal)
 
-    def _authorize(self, endpoint: Endpoint[Any], caller: Caller) -> Caller:
-        """Return the caller. Raise `ProblemError` (403) if its permissions do not cover the endpoint."""
+    async def _authorize(self, endpoint: Endpoint[Any], request: HttpRequest) -> Caller:
+        """Return the caller. Raise `ProblemError` unless it is authenticated and may call the endpoint."""
+        if not endpoint.public:
+            if self.revocation_sync.is_pending and not self._service.peer.replica.retirement:
+                await self._authenticate(request)  # Invalid credentials need not wait.
+                await self.revocation_sync.wait()
+            if self._service.shards.enabled and PRINCIPAL_HEADER not in request.headers:
+                await self._service.shards.revocations.wait_if_new_shard(is_new_peer=self.revocation_sync.is_new_peer)
+        elif "verbose" not in unquote(request.query_string):
+            return _UNAUTHENTICATED
+        caller = await self._authenticate(request)
         try:
             caller.check_endpoint(endpoint)
         except AccessDeniedError as denial:
-            audit.record(endpoint, caller.principal, "", 403)
+            _audit(endpoint, caller.principal, "", 403)
             raise forbidden(denial) from None
         return caller
+
+
+def _audit(endpoint: Endpoint[Any], principal: str, target: str, status: int) -> None:
+    """Log a signal, or a change by an operator or administrator, even if it was denied.
+
+    Submissions are not logged, because each task records its principal. `target` is the path parameter.
+    """
+    if (endpoint.permission in ("operate", "admin") and endpoint.method != "GET") or endpoint.name == "signal":
+        audit_log.info("audit", operation=endpoint.name, principal=principal, target=target, status=status)
 
 
 INTERNAL_ERROR: Final = ProblemError(

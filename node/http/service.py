@@ -15,14 +15,14 @@ from quorate.consensus.peer import Peer
 from quorate.consensus.replica.lookup import HISTORY_INCOMPLETE
 from quorate.consensus.status import ReadinessCheck
 from quorate.node.admission.defaults import TaskDefaults
-from quorate.node.admission.errors import ProblemError, no_such_task, problem_from_outcome
+from quorate.node.admission.errors import ProblemError, no_such_task, not_found, problem_from_outcome
 from quorate.node.http.blob_gateway import BlobGateway
 from quorate.node.http.event_info import EventFrames
-from quorate.node.http.gateway import PeerGateway, ShutdownSignal, WaiterPool
+from quorate.node.http.gateway import PeerGateway, WaiterPool
 from quorate.node.http.overload import AdmissionControl
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.response import ResponseBuilder
-from quorate.node.http.serialization import OMITTED, encode
+from quorate.node.http.serialization import OMITTED
 from quorate.node.http.settings import HistoryList, HttpSettings, SummarizeFailures
 from quorate.node.http.task_info import render_task
 from quorate.node.task_logs.store import TelemetryExchange
@@ -51,7 +51,6 @@ class HttpService:
     registry: CollectorRegistry
     extra_checks: Callable[[], Mapping[str, ReadinessCheck]]
     """Returns further readiness checks, such as disk space and event-loop lag."""
-    shutdown: ShutdownSignal
     admission: AdmissionControl
     event_frames: EventFrames
     timeline: "ClusterTimeline"
@@ -106,6 +105,10 @@ class HttpService:
         request.authorize_object(found.namespace)
         return found
 
+    def seconds_until(self, elapsed_ms: int) -> float:
+        """Return the time until a deadline on the cluster's monotonic clock, or 0 if it has passed."""
+        return max(0, elapsed_ms - self.peer.replica.cluster_time.elapsed()) / 1000
+
     def require_history(self) -> None:
         """Raise `ProblemError` (503) if finished tasks may be missing from this peer's history."""
         if not self.peer.replica.history_complete:
@@ -116,7 +119,7 @@ class HttpService:
         members = sorted(member.id for member in self.peer.status().members)
         if peer_id not in members:
             detail = f"peer {peer_id[:64]!r} not found; the members are {', '.join(members)}"
-            raise ProblemError(404, "not_found", detail, field=field)
+            raise not_found(field, detail)
         return peer_id
 
     @contextmanager
@@ -135,24 +138,19 @@ class HttpService:
         finally:
             self.ndjson_streams -= 1
 
-    def submission_headers(self, request: HttpRequest) -> dict[str, str]:
-        """Return the headers that every response to an accepted submission has, apart from the common ones."""
-        headers = {"Preference-Applied": request.applied_preference} if request.applied_preference else {}
+    def suggest_leader(self, request: HttpRequest) -> None:
+        """Name the leader in the response to a submission, if the client should send the next one there."""
         leader = self.peer.raft.leader
         if leader is None or leader == self.peer.id or "accept" in request.query:  # An outbox belongs to one peer.
-            return headers
+            return
         session = self.peer.machine.sessions.get(leader)
         # A client stays in its region, because the `geographic` strategy starts from the peer that accepts a task.
         if session is not None and session.info.region == self.settings.region:
-            headers[PREFERRED_PEER_HEADER] = leader
-        return headers
+            request.response_headers[PREFERRED_PEER_HEADER] = leader
 
-    def encode_task(self, task: Task, request: HttpRequest, *, has_args: bool = True) -> bytes:
-        info = render_task(task, self.peer.machine, request.caller)
+    def render_task(self, request: HttpRequest, task: Task | None = None, *, has_args: bool = True) -> TaskInfo:
+        """Render `task`, or the current state of the task in the request's path."""
+        info = render_task(task or self.require_task(request), self.peer.machine, request.caller)
         if not has_args:
             info.args = OMITTED
-        return encode(info)
-
-    def render_task(self, request: HttpRequest) -> TaskInfo:
-        """Return the current state of the task in the request's path."""
-        return render_task(self.require_task(request), self.peer.machine, request.caller)
+        return info

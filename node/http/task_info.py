@@ -8,6 +8,7 @@ from typing import Final
 
 import msgspec
 
+from quorate.api.pauses import PauseInfo
 from quorate.api.task_options import render_options
 from quorate.api.tasks import (
     ErrorInfo,
@@ -22,10 +23,13 @@ from quorate.api.tasks import (
     WorkflowProgressInfo,
 )
 from quorate.consensus.fsm import StateMachine
+from quorate.consensus.fsm.records.resources import PauseRecord
+from quorate.consensus.protocol.events import TaskEvent
 from quorate.consensus.protocol.rejections import expand_message
 from quorate.node.http.serialization import (
     NULL,
     OMITTED,
+    copy_fields,
     format_hlc,
     format_optional_hlc,
     format_optional_time,
@@ -52,21 +56,17 @@ def render_retry(retry: Retry) -> RetryInfo:
     return RetryInfo(retry.max, retry.schedule, retry.on, retry.preset)
 
 
+def render_pause(pause: PauseRecord) -> PauseInfo:
+    return PauseInfo(pause.kind, pause.name, pause.reason, pause.principal, format_hlc(pause.since_stamp))
+
+
 def render_recovery(task: Task) -> list[RecoveryPlanInfo]:
     return [] if task.runtime is None else [_render_plan(plan) for plan in task.runtime.plans]
 
 
 def _render_plan(plan: RecoveryPlan) -> RecoveryPlanInfo:
-    return RecoveryPlanInfo(
-        plan.failure,
-        plan.action,
-        plan.strategy,
-        plan.attempt,
-        plan.dependents,
-        plan.delay_ms / 1000,
-        plan.recovery_ms / 1000,
-        plan.outcome or None,
-    )
+    times = {"delay": plan.delay_ms / 1000, "recovery": plan.recovery_ms / 1000}
+    return copy_fields(RecoveryPlanInfo, plan, impact=plan.dependents, outcome=plan.outcome or None, **times)
 
 
 def render_task(task: Task, machine: StateMachine, caller: Caller) -> TaskInfo:
@@ -162,29 +162,20 @@ def read_timeline(task: Task) -> list[TimelineEvent]:
     return decode_timeline(task.timeline, task.event_count)
 
 
-def split_custom_event(kind: str, detail: str) -> tuple[str, msgspec.Raw | None]:
-    """Return the text and the JSON payload of an event in a task's timeline.
+def describe_event(event: TaskEvent | TimelineEvent) -> dict[str, object]:
+    """Return the converted fields that a task's event has both in its timeline and in an event stream.
 
-    For an event that a handler emitted, the text is the event's name. Built-in events have a message and no payload.
+    For an event that a handler emitted, `detail` is the event's name. Built-in events have a message and no payload.
     """
-    if kind != "event":
-        return expand_message(detail), None
-    name, _, data = detail.partition(" ")
-    return name, msgspec.Raw(data.encode()) if data else None
+    detail, _, data = event.detail.partition(" ") if event.kind == "event" else (expand_message(event.detail), "", "")
+    payload, description = msgspec.Raw(data.encode()) if data else None, EVENT_DESCRIPTIONS.get(event.kind, "")
+    return {"peer": event.peer or None, "detail": detail, "data": payload, "description": description}
 
 
 def render_timeline(task: Task) -> TimelineInfo:
     retained = read_timeline(task)
     events = [
-        TimelineEventInfo(
-            event.kind,
-            format_hlc(event.stamp),
-            event.attempt,
-            event.peer or None,
-            *split_custom_event(event.kind, event.detail),
-            EVENT_DESCRIPTIONS.get(event.kind, ""),
-        )
-        for event in retained
+        copy_fields(TimelineEventInfo, event, at=format_hlc(event.stamp), **describe_event(event)) for event in retained
     ]
     return TimelineInfo(task.id, events, task.event_count - len(retained))
 

@@ -6,9 +6,22 @@ from typing import Annotated, Any, Final, Literal
 import msgspec
 from msgspec import Meta
 
-from quorate.api.endpoint import WAIT_HEADERS, Endpoint, RetrySafety
+from quorate.api.endpoint import (
+    IDEMPOTENT,
+    WAIT_HEADERS,
+    Resource,
+    read,
+)
 from quorate.api.parameters import ListingQuery, NamespaceQuery, NamespaceReadQuery, PrefixQuery
-from quorate.api.types import EmptyRequest, Owner, SessionId, ShortText, WaitSeconds
+from quorate.api.types import (
+    EmptyRequest,
+    Owner,
+    SessionId,
+    ShortText,
+    WaitSeconds,
+    integer_range,
+    seconds_range,
+)
 from quorate.scheduling.model.limits import (
     MAX_BARRIER_TIMEOUT_MS,
     MAX_RETENTION_MS,
@@ -25,12 +38,10 @@ MAX_RETENTION_S: Final = MAX_RETENTION_MS // 1000
 MINUTE_S: Final = 60.0
 DAY_S: Final = 24 * 3600.0
 
-Parties = Annotated[int, Meta(ge=1, le=PARTIES_MAX, description=f"an integer from 1 to {PARTIES_MAX:,}")]
-Timeout = Annotated[
-    float, Meta(ge=0.001, le=MAX_BARRIER_TIMEOUT_S, description=f"seconds, 0.001 to {MAX_BARRIER_TIMEOUT_S:,}")
-]
-Retention = Annotated[float, Meta(ge=0, le=MAX_RETENTION_S, description=f"seconds, 0 to {MAX_RETENTION_S:,}")]
-Weight = Annotated[int, Meta(ge=1, le=MAX_VOTER_WEIGHT, description=f"an integer from 1 to {MAX_VOTER_WEIGHT:,}")]
+Parties = Annotated[int, integer_range(1, PARTIES_MAX)]
+Timeout = Annotated[float, seconds_range(0.001, MAX_BARRIER_TIMEOUT_S)]
+Retention = Annotated[float, seconds_range(0, MAX_RETENTION_S)]
+Weight = Annotated[int, integer_range(1, MAX_VOTER_WEIGHT)]
 Quorum = Annotated[int, Meta(ge=1, le=MAX_VOTERS * MAX_VOTER_WEIGHT, description="an integer, at least 1")]
 
 
@@ -269,111 +280,65 @@ class VoteQuery(NamespaceReadQuery, kw_only=True):
     wait: WaitSeconds | None = None
 
 
-LIST: Final = Endpoint(
-    "GET",
-    "/v1/barriers",
-    "barriers",
-    "List the barriers in use",
-    BarrierListInfo,
-    permission="read",
-    query=ListingQuery,
+_BARRIER: Final = Resource("/v1/barriers/{name}", "barrier_", NamespaceQuery)
+_VOTE: Final = Resource("/v1/votes/{name}", "vote_", NamespaceQuery)
+
+LIST: Final = read("/v1/barriers", "barriers", "List the barriers in use", BarrierListInfo, ListingQuery)
+GET: Final = read(
+    "/v1/barriers/{name}", "barrier", "Get the state and arrivals of a barrier", BarrierInfo, NamespaceReadQuery
 )
-GET: Final = Endpoint(
-    "GET",
-    "/v1/barriers/{name}",
-    "barrier",
-    "Get the state and arrivals of a barrier",
-    BarrierInfo,
-    permission="read",
-    query=NamespaceReadQuery,
-)
-RELEASE: Final = Endpoint(
-    "POST",
-    "/v1/barriers/{name}/release",
-    "barrier_release",
+RELEASE: Final = _BARRIER.action(
+    "release",
     "Force a barrier to release its waiting parties or to fail them",
+    "operate",
+    BarrierReleaseRequest,
     BarrierReleaseInfo,
-    permission="operate",
-    retry=RetrySafety.NOT_IDEMPOTENT,
-    requests=(BarrierReleaseRequest,),
-    query=NamespaceQuery,
 )
-ARRIVE: Final = Endpoint(
-    "POST",
-    "/v1/barriers/{name}/arrive",
-    "barrier_arrive",
+ARRIVE: Final = _BARRIER.action(
+    "arrive",
     "Arrive at a barrier and wait for all parties; 409 if it breaks or times out",
+    "submit",
+    BarrierArriveRequest,
     GenerationInfo,
-    permission="submit",
-    requests=(BarrierArriveRequest,),
     may_be_pending=True,
-    query=NamespaceQuery,
     headers=("Idempotency-Key", *WAIT_HEADERS),
 )
-LEAVE: Final = Endpoint(
-    "POST",
-    "/v1/barriers/{name}/leave",
-    "barrier_leave",
+LEAVE: Final = _BARRIER.action(
+    "leave",
     "Wait until all parties are ready to leave a double barrier",
+    "submit",
+    BarrierLeaveRequest,
     GenerationInfo,
-    permission="submit",
-    requests=(BarrierLeaveRequest,),
     may_be_pending=True,
-    query=NamespaceQuery,
     headers=("Idempotency-Key", *WAIT_HEADERS),
 )
-PROPOSE_VOTE: Final = Endpoint(
-    "POST",
-    "/v1/votes/{name}/propose",
-    "vote_propose",
+PROPOSE_VOTE: Final = _VOTE.action(
+    "propose",
     "Start a vote; repeating a proposal returns the existing vote",
+    "submit",
+    ProposalRequest,
     VoteInfo,
-    permission="submit",
-    retry=RetrySafety.IDEMPOTENT,
-    requests=(ProposalRequest,),
-    query=NamespaceQuery,
+    retry=IDEMPOTENT,
     headers=WAIT_HEADERS,
 )
-CAST_VOTE: Final = Endpoint(
-    "POST",
-    "/v1/votes/{name}/cast",
-    "vote_cast",
-    "Cast a ballot",
-    VoteInfo,
-    permission="submit",
-    retry=RetrySafety.IDEMPOTENT,
-    requests=(BallotRequest,),
-    query=NamespaceQuery,
-    headers=WAIT_HEADERS,
+CAST_VOTE: Final = _VOTE.action(
+    "cast", "Cast a ballot", "submit", BallotRequest, VoteInfo, retry=IDEMPOTENT, headers=WAIT_HEADERS
 )
-CLOSE_VOTE: Final = Endpoint(
-    "POST",
-    "/v1/votes/{name}/close",
-    "vote_close",
+CLOSE_VOTE: Final = _VOTE.action(
+    "close",
     "Decide a vote now from the ballots cast",
+    "operate",
+    EmptyRequest,
     VoteInfo,
-    permission="operate",
-    retry=RetrySafety.IDEMPOTENT,
-    requests=(EmptyRequest,),
-    query=NamespaceQuery,
+    retry=IDEMPOTENT,
     headers=WAIT_HEADERS,
 )
-LIST_VOTES: Final = Endpoint(
-    "GET",
-    "/v1/votes",
-    "votes",
-    "List open and recently decided votes",
-    VoteListInfo,
-    permission="read",
-    query=PrefixQuery,
-)
-GET_VOTE: Final = Endpoint(
-    "GET",
+LIST_VOTES: Final = read("/v1/votes", "votes", "List open and recently decided votes", VoteListInfo, PrefixQuery)
+GET_VOTE: Final = read(
     "/v1/votes/{name}",
     "vote",
     "Get a vote, optionally waiting for the decision",
     VoteInfo,
-    permission="read",
-    query=VoteQuery,
+    VoteQuery,
     headers=WAIT_HEADERS,
 )

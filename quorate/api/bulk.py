@@ -5,7 +5,13 @@ from typing import Annotated, Final, Literal
 import msgspec
 from msgspec import Meta
 
-from quorate.api.endpoint import JSON, NDJSON, Endpoint, ResponseVariant, RetrySafety
+from quorate.api.endpoint import (
+    IDEMPOTENT,
+    JSON,
+    NDJSON,
+    ResponseVariant,
+    post,
+)
 from quorate.api.tasks import MAX_FILTER_LABELS
 from quorate.api.types import (
     ErrorName,
@@ -16,6 +22,7 @@ from quorate.api.types import (
     SearchText,
     Timestamp,
     UlidString,
+    integer_range,
 )
 from quorate.scheduling.model.task import State
 
@@ -88,7 +95,7 @@ class BulkRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     filter: TaskFilterRequest = TaskFilterRequest()
     all: bool = False
     dry_run: bool = False
-    limit: Annotated[int, Meta(ge=1, le=MAX_TASKS, description=f"an integer from 1 to {MAX_TASKS:,}")] = 100000
+    limit: Annotated[int, integer_range(1, MAX_TASKS)] = 100000
     cursor: str | None = None
     priority: Annotated[int, Meta(ge=-100, le=100)] | None = None
     reason: Annotated[str, Meta(max_length=200, description="at most 200 characters")] = ""
@@ -170,15 +177,14 @@ class BulkPreviewInfo(msgspec.Struct):
     sample: list[TaskSummaryInfo]
 
 
-APPLY: Final = Endpoint(
-    "POST",
+APPLY: Final = post(
     "/v1/tasks/bulk",
     "bulk",
     "Apply an action to all matching tasks and stream the results",
+    "operate",
+    BulkRequest,
     BulkResultInfo,
-    permission="operate",
-    retry=RetrySafety.IDEMPOTENT,
-    requests=(BulkRequest,),
+    retry=IDEMPOTENT,
     content_type=NDJSON,
     other_responses=(BulkTrailerInfo,),
     variants=(ResponseVariant(200, JSON, "A preview, with `dry_run`", (BulkPreviewInfo,)),),

@@ -1,16 +1,26 @@
 """Schemas and endpoints for cluster status, membership, maintenance, health checks and monitoring."""
 
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from datetime import datetime
 from typing import Annotated, Final, Literal
 
 import msgspec
 from msgspec import Meta
 
-from quorate.api.endpoint import ANY_PERMISSION, Endpoint, ResponseVariant, RetrySafety
+from quorate.api.endpoint import (
+    ANY_PERMISSION,
+    IDEMPOTENT,
+    Endpoint,
+    Resource,
+    ResponseVariant,
+    post,
+    read,
+    read_local,
+)
 from quorate.api.parameters import Query
 from quorate.api.shards import ShardStatusInfo
-from quorate.api.types import PATTERN_END, Reason
+from quorate.api.types import PATTERN_END, Reason, integer_range
 from quorate.scheduling.model.task import State
 
 PEER_ID_PATTERN = r"^[a-z0-9][a-z0-9-]{0,30}" + PATTERN_END
@@ -63,7 +73,7 @@ class FeatureLevelRequest(msgspec.Struct, forbid_unknown_fields=True):
         to: New level. Defaults to the highest level that all voters support.
     """
 
-    to: Annotated[int, Meta(ge=1, le=1000000, description="an integer from 1 to 1,000,000")] | None = None
+    to: Annotated[int, integer_range(1, 1000000)] | None = None
 
 
 class MemberInfo(msgspec.Struct):
@@ -313,108 +323,72 @@ class ClusterQuery(Query, kw_only=True):
     local: bool = False
 
 
-STATUS: Final = Endpoint(
-    "GET",
+PEER: Final = Resource("/v1/peers/{id}", "peer_")
+
+STATUS: Final = read_local(
     "/v1/cluster",
     "cluster",
     "Get the cluster status as seen by this peer",
     ClusterInfo,
-    permission="read",
-    query=ClusterQuery,
-    headers=(),
+    ClusterQuery,
     response_headers=("Quorate-Stale-Seconds",),
     namespaced=True,
 )
-ACTIVITY: Final = Endpoint(
-    "GET",
+ACTIVITY: Final = read_local(
     "/v1/cluster/activity",
     "cluster_activity",
     "Get the broken links, and the recent elections and restarts, as seen by this peer",
     ClusterActivityInfo,
-    permission="read",
-    headers=(),
 )
-PEERS: Final = Endpoint(
-    "GET",
-    "/v1/cluster/peers",
-    "peers",
-    "List the HTTP addresses of the members",
-    PeerListInfo,
-    permission=ANY_PERMISSION,
-    headers=(),
+PEERS: Final = read_local(
+    "/v1/cluster/peers", "peers", "List the HTTP addresses of the members", PeerListInfo, permission=ANY_PERMISSION
 )
-ADD_MEMBER: Final = Endpoint(
-    "POST",
+ADD_MEMBER: Final = post(
     "/v1/cluster/peers",
     "peer_add",
     "Add a peer, or change its role or address",
+    "admin",
+    MemberRequest,
     MemberChangeInfo,
-    permission="admin",
-    retry=RetrySafety.IDEMPOTENT,
-    requests=(MemberRequest,),
+    retry=IDEMPOTENT,
 )
 REMOVE_MEMBER: Final = Endpoint(
-    "DELETE",
-    "/v1/cluster/peers/{id}",
-    "peer_remove",
-    "Remove a peer",
-    MemberChangeInfo,
-    permission="admin",
-    retry=RetrySafety.NOT_IDEMPOTENT,
+    "DELETE", "/v1/cluster/peers/{id}", "peer_remove", "Remove a peer", MemberChangeInfo, permission="admin"
 )
-TRANSFER_LEADERSHIP: Final = Endpoint(
-    "POST",
+TRANSFER_LEADERSHIP: Final = post(
     "/v1/cluster/leader",
     "leader_transfer",
     "Transfer leadership to another peer",
+    "admin",
+    LeaderTransferRequest,
     LeaderInfo,
-    permission="admin",
-    retry=RetrySafety.NOT_IDEMPOTENT,
-    requests=(LeaderTransferRequest,),
 )
-RAISE_LEVEL: Final = Endpoint(
-    "POST",
+RAISE_LEVEL: Final = post(
     "/v1/cluster/level",
     "level_raise",
     "Enable new features by raising the feature level; peers cannot be downgraded below it",
+    "admin",
+    FeatureLevelRequest,
     FeatureLevelInfo,
-    permission="admin",
-    retry=RetrySafety.IDEMPOTENT,
-    requests=(FeatureLevelRequest,),
+    retry=IDEMPOTENT,
 )
-DRAIN: Final = Endpoint(
-    "POST",
-    "/v1/peers/{id}/drain",
-    "peer_drain",
+DRAIN: Final = PEER.action(
+    "drain",
     "Drain a peer: move its tasks and leadership to other peers, and give it no new tasks",
+    "admin",
+    DrainRequest,
     DrainInfo,
-    permission="admin",
-    retry=RetrySafety.IDEMPOTENT,
-    requests=(DrainRequest,),
+    retry=IDEMPOTENT,
 )
-BACKUP: Final = Endpoint(
-    "GET",
+BACKUP: Final = read(
     "/v1/snapshot",
     "snapshot",
     "Download a backup of the cluster",
     bytes,
+    Query,
     permission="admin",
     content_type="application/octet-stream",
     response_headers=("Content-Disposition",),
-)
-LIVEZ: Final = Endpoint(
-    "GET",
-    "/livez",
-    "livez",
-    "Check that the process is alive",
-    bytes,
-    permission=None,
-    content_type="text/plain",
-    variants=(ResponseVariant(503, "text/plain", "A check failed; the body lists every check"),),
-    response_headers=("Quorate-Peer-Key", "Quorate-Shard-Group"),
-    query=HealthCheckQuery,
-    headers=(),
-    public=True,
 )
 READYZ: Final = Endpoint(
     "GET",
@@ -429,8 +403,14 @@ READYZ: Final = Endpoint(
     headers=(),
     public=True,
 )
-METRICS: Final = Endpoint(
-    "GET",
+LIVEZ: Final = replace(
+    READYZ,
+    path="/livez",
+    name="livez",
+    summary="Check that the process is alive",
+    response_headers=("Quorate-Peer-Key", "Quorate-Shard-Group"),
+)
+METRICS: Final = read_local(
     "/metrics",
     "metrics",
     "Get Prometheus metrics",
@@ -438,15 +418,5 @@ METRICS: Final = Endpoint(
     permission="metrics",
     content_type="text/plain",
     variants=(ResponseVariant(200, "application/openmetrics-text", "OpenMetrics, if `Accept` requests it"),),
-    headers=(),
 )
-OPENAPI: Final = Endpoint(
-    "GET",
-    "/openapi.json",
-    "openapi",
-    "Get this OpenAPI document",
-    bytes,
-    permission="read",
-    headers=(),
-    namespaced=True,
-)
+OPENAPI: Final = read_local("/openapi.json", "openapi", "Get this OpenAPI document", bytes, namespaced=True)

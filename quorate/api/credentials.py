@@ -8,17 +8,10 @@ import msgspec
 from msgspec import Meta
 
 from quorate.api.cluster import ADDRESS, PEER_ID_PATTERN
-from quorate.api.endpoint import Endpoint, RetrySafety
-from quorate.api.parameters import ReadQuery
-from quorate.api.types import PATTERN_END
+from quorate.api.endpoint import IDEMPOTENT, Endpoint, delete, post, read
+from quorate.api.types import PATTERN_END, integer_range, matching
 
-_Token = Annotated[
-    str,
-    Meta(
-        pattern="^([a-z0-9][a-z0-9-]{0,30}|[0-9a-f]{64})" + PATTERN_END,
-        description="a token name or a SHA-256 hash in hex",
-    ),
-]
+_Token = Annotated[str, matching("([a-z0-9][a-z0-9-]{0,30}|[0-9a-f]{64})", "a token name or a SHA-256 hash in hex")]
 _Certificate = Annotated[str, Meta(min_length=1, max_length=16_384, description="a PEM certificate or a serial number")]
 _Text = Annotated[str, Meta(max_length=80)]
 _Time = Annotated[int, Meta(ge=0, le=253_402_300_799_000)]
@@ -36,7 +29,7 @@ class JoinTokenRequest(msgspec.Struct, forbid_unknown_fields=True):
         role: Role of the joining peers. A voter starts as a learner.
     """
 
-    uses: Annotated[int, Meta(ge=1, le=64, description="an integer from 1 to 64")] = 1
+    uses: Annotated[int, integer_range(1, 64)] = 1
     ttl: Annotated[float, Meta(ge=1, le=2592000, description="seconds from 1 to 2,592,000")] = 3600.0
     role: Literal["voter", "nonvoter"] = "nonvoter"
 
@@ -236,35 +229,23 @@ class RevocationExchangeInfo(msgspec.Struct):
     pending: Sequence[str]
 
 
-CREATE_JOIN_TOKEN: Final = Endpoint(
-    "POST",
+CREATE_JOIN_TOKEN: Final = post(
     "/v1/cluster/join-tokens",
     "join_token_create",
     "Create a join token",
+    "admin",
+    JoinTokenRequest,
     NewJoinTokenInfo,
-    permission="admin",
-    retry=RetrySafety.NOT_IDEMPOTENT,
-    requests=(JoinTokenRequest,),
     status=201,
 )
-LIST_JOIN_TOKENS: Final = Endpoint(
-    "GET",
+LIST_JOIN_TOKENS: Final = read(
     "/v1/cluster/join-tokens",
     "join_tokens",
     "List join tokens and the peers that used them",
     JoinTokenListInfo,
     permission="admin",
-    query=ReadQuery,
 )
-REVOKE_JOIN_TOKEN: Final = Endpoint(
-    "DELETE",
-    "/v1/cluster/join-tokens/{id}",
-    "join_token_revoke",
-    "Revoke a join token",
-    bytes,
-    permission="admin",
-    retry=RetrySafety.NOT_IDEMPOTENT,
-)
+REVOKE_JOIN_TOKEN: Final = delete("/v1/cluster/join-tokens/{id}", "join_token_revoke", "Revoke a join token", "admin")
 AUTHORITIES: Final = Endpoint(
     "GET",
     "/v1/cluster/authorities",
@@ -283,46 +264,39 @@ JOIN: Final = Endpoint(
     "Exchange a join token for a peer ID, a cluster file and a certificate",
     JoinInfo,
     permission=None,
-    retry=RetrySafety.IDEMPOTENT,
+    retry=IDEMPOTENT,
     requests=(JoinRequest,),
     public=True,
 )
-REVOKE_CREDENTIALS: Final = Endpoint(
-    "POST",
+REVOKE_CREDENTIALS: Final = post(
     "/v1/cluster/revocations",
     "revoke",
     "Revoke bearer tokens or certificates on all peers",
+    "admin",
+    RevocationRequest,
     RevocationResultInfo,
-    permission="admin",
-    retry=RetrySafety.IDEMPOTENT,
-    requests=(RevocationRequest,),
+    retry=IDEMPOTENT,
     body_required=True,
 )
-LIST_REVOCATIONS: Final = Endpoint(
-    "GET",
+LIST_REVOCATIONS: Final = read(
     "/v1/cluster/revocations",
     "revocations",
     "List revoked tokens, certificates and peer identities",
     RevocationListInfo,
     permission="admin",
-    query=ReadQuery,
 )
-DELETE_REVOCATION: Final = Endpoint(
-    "DELETE",
+DELETE_REVOCATION: Final = delete(
     "/v1/cluster/revocations/{id}",
     "revocation_delete",
     "Delete a revocation, which makes the credential valid again",
-    bytes,
-    permission="admin",
-    retry=RetrySafety.NOT_IDEMPOTENT,
+    "admin",
 )
-EXCHANGE_REVOCATIONS: Final = Endpoint(
-    "POST",
+EXCHANGE_REVOCATIONS: Final = post(
     "/v1/shards/revocations",
     "revocation_exchange",
     "Exchange revocations with a peer of another shard (internal)",
+    "admin",
+    RevocationExchangeRequest,
     RevocationExchangeInfo,
-    permission="admin",
-    retry=RetrySafety.IDEMPOTENT,
-    requests=(RevocationExchangeRequest,),
+    retry=IDEMPOTENT,
 )

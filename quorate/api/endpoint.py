@@ -1,4 +1,8 @@
-"""The `Endpoint` declaration, which describes one HTTP operation to the server, OpenAPI and the clients."""
+"""The `Endpoint` declaration, which describes one HTTP operation to the server, OpenAPI and the clients.
+
+The functions and `Resource` at the end declare the usual kinds of endpoint. Their `options` are the keyword
+arguments of `Endpoint`.
+"""
 
 import re
 from dataclasses import KW_ONLY, dataclass
@@ -9,7 +13,7 @@ from urllib.parse import quote
 
 import msgspec
 
-from quorate.api.parameters import PATH_PARAMETERS, Query
+from quorate.api.parameters import PATH_PARAMETERS, Query, ReadQuery
 from quorate.errors import InvalidResponseError, OutcomeUnknownError, QuorateError
 
 JSON: Final = "application/json"
@@ -20,6 +24,7 @@ PROBLEM_TYPE_PREFIX: Final = "urn:quorate:problem:"
 """The start of the `type` field in every error response of a peer."""
 TIMEOUT_HEADERS: Final = ("Quorate-Timeout",)
 WAIT_HEADERS: Final = (*TIMEOUT_HEADERS, "Prefer")
+KEY_HEADERS: Final = ("Idempotency-Key", *TIMEOUT_HEADERS)
 
 Permission = Literal["submit", "read", "operate", "admin", "metrics"]
 """`submit` creates tasks and writes keys, `read` inspects state, `operate` changes existing tasks and resources, and
@@ -28,6 +33,7 @@ Prometheus needs."""
 
 ANY_PERMISSION: Final = "any"
 """The rule of an endpoint that every known principal may call, whatever its permissions and namespaces."""
+Body = type[msgspec.Struct] | None
 PathParameter = str | int | tuple[str, ...]
 ResponseT = TypeVar("ResponseT")
 T = TypeVar("T")
@@ -42,6 +48,9 @@ class RetrySafety(Enum):
     """Repeating the request has no further effect. If it has an idempotency key, the same key must be sent again."""
     NOT_IDEMPOTENT = "not_idempotent"
     """A repeated request may take effect twice, or may be rejected because the first request succeeded."""
+
+
+IDEMPOTENT: Final = RetrySafety.IDEMPOTENT
 
 
 @dataclass(frozen=True, slots=True)
@@ -182,6 +191,72 @@ class Endpoint(Generic[ResponseT]):
             "check that the endpoint is a Quorate peer of a compatible version"
         )
         return InvalidResponseError(message) if self.retry is RetrySafety.READ_ONLY else OutcomeUnknownError(message)
+
+
+def read(
+    path: str, name: str, summary: str, response: type[T], query: type[Query] = ReadQuery, **options: Any
+) -> Endpoint[T]:
+    """Declare a `GET` endpoint. It needs the `read` permission, unless `options` name another."""
+    options.setdefault("permission", "read")
+    return Endpoint("GET", path, name, summary, response, query=query, **options)
+
+
+def read_local(
+    path: str, name: str, summary: str, response: type[T], query: type[Query] = Query, **options: Any
+) -> Endpoint[T]:
+    """Like `read`, for a report on the responding peer's own state, which needs no quorum and has no timeout."""
+    return read(path, name, summary, response, query, headers=(), **options)
+
+
+def post(
+    path: str, name: str, summary: str, permission: Permission, body: Body, response: type[T], **options: Any
+) -> Endpoint[T]:
+    """Declare a `POST` endpoint. `body` is None if no struct describes the request."""
+    requests = (body,) if body else ()
+    return Endpoint("POST", path, name, summary, response, permission=permission, requests=requests, **options)
+
+
+def put(
+    path: str, name: str, summary: str, permission: Permission, body: Body, response: type[T], **options: Any
+) -> Endpoint[T]:
+    """Declare a `PUT` endpoint."""
+    requests = (body,) if body else ()
+    return Endpoint("PUT", path, name, summary, response, permission=permission, requests=requests, **options)
+
+
+def delete(path: str, name: str, summary: str, permission: Permission, **options: Any) -> Endpoint[bytes]:
+    """Declare a `DELETE` endpoint whose response is empty."""
+    return Endpoint("DELETE", path, name, summary, bytes, permission=permission, **options)
+
+
+class Resource(NamedTuple):
+    """Declares the endpoints below the path of one object, such as `/v1/locks/{name}/renew`.
+
+    Attributes:
+        path: Path of the object.
+        prefix: Start of each operation name, which ends with the last segment of the path, as in `lock_renew`.
+        query: Query of the actions.
+        namespaced: See `Endpoint`.
+    """
+
+    path: str
+    prefix: str = ""
+    query: type[Query] = Query
+    namespaced: bool = False
+
+    def view(self, segment: str, summary: str, response: type[T], query: type[Query] = ReadQuery) -> Endpoint[T]:
+        """Declare a `GET` endpoint that needs the `read` permission."""
+        return read(*self._locate(segment), summary, response, query, namespaced=self.namespaced)
+
+    def action(
+        self, segment: str, summary: str, permission: Permission, body: Body, response: type[T], **options: Any
+    ) -> Endpoint[T]:
+        """Declare a `POST` endpoint."""
+        options.setdefault("query", self.query)
+        return post(*self._locate(segment), summary, permission, body, response, namespaced=self.namespaced, **options)
+
+    def _locate(self, segment: str) -> tuple[str, str]:
+        return f"{self.path}/{segment}", self.prefix + segment.replace("-", "_")
 
 
 def _has_required_field(kind: type[msgspec.Struct]) -> bool:

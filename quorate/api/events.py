@@ -4,11 +4,16 @@ from datetime import datetime
 from typing import Annotated, Any, Final
 
 import msgspec
-from msgspec import Meta
 
-from quorate.api.endpoint import NDJSON, SSE, TIMEOUT_HEADERS, Endpoint, ResponseVariant
+from quorate.api.endpoint import (
+    NDJSON,
+    SSE,
+    TIMEOUT_HEADERS,
+    ResponseVariant,
+    read,
+)
 from quorate.api.parameters import NamespaceFilterQuery
-from quorate.api.types import PATTERN_END, HandlerName, Identifier, ScheduleName
+from quorate.api.types import HandlerName, Identifier, ScheduleName, matching
 from quorate.scheduling.model.task import State
 
 
@@ -254,9 +259,7 @@ _OTHER_EVENTS: Final = (
     KeyValueEventInfo,
     GapInfo,
 )
-EventId = Annotated[
-    str, Meta(pattern=r"^[0-9]{1,19}\.[0-9]{1,9}" + PATTERN_END, description="an event ID such as 1042.3")
-]
+EventId = Annotated[str, matching(r"[0-9]{1,19}\.[0-9]{1,9}", "an event ID such as 1042.3")]
 
 
 class EventQuery(NamespaceFilterQuery, kw_only=True):
@@ -283,13 +286,12 @@ class EventQuery(NamespaceFilterQuery, kw_only=True):
     after: EventId | None = None
 
 
-STREAM: Final = Endpoint(
-    "GET",
+STREAM: Final = read(
     "/v1/events",
     "events",
     "Stream cluster events as server-sent events or NDJSON",
     TaskEventInfo,
-    permission="read",
+    EventQuery,
     content_type=SSE,
     other_responses=_OTHER_EVENTS,
     variants=(
@@ -297,6 +299,5 @@ STREAM: Final = Endpoint(
             200, NDJSON, "One event per line, if `Accept` requests NDJSON", (TaskEventInfo, *_OTHER_EVENTS)
         ),
     ),
-    query=EventQuery,
     headers=("Last-Event-ID", *TIMEOUT_HEADERS),
 )

@@ -7,10 +7,9 @@ from typing import Annotated, Any, Final, Literal
 import msgspec
 from msgspec import Meta
 
-from quorate.api.endpoint import Endpoint
 from quorate.api.parameters import ReadQuery
 from quorate.api.pauses import PauseInfo
-from quorate.api.tasks import RecoveryPlanInfo
+from quorate.api.tasks import TASK, RecoveryPlanInfo
 from quorate.scheduling.model.task import State
 
 MAX_TAIL: Final = 1_000
@@ -360,43 +359,7 @@ class LogsQuery(ProgressQuery, kw_only=True):
     tail: Annotated[int, Meta(ge=0, le=MAX_TAIL)] | None = None
 
 
-WHY: Final = Endpoint(
-    "GET",
-    "/v1/tasks/{id}/why",
-    "why",
-    "Explain why a task is in its current state",
-    ExplanationInfo,
-    permission="read",
-    query=ReadQuery,
-    namespaced=True,
-)
-PLACEMENT: Final = Endpoint(
-    "GET",
-    "/v1/tasks/{id}/placement",
-    "placement",
-    "Rank the peers for a task and list unmet requirements",
-    PlacementInfo,
-    permission="read",
-    query=ReadQuery,
-    namespaced=True,
-)
-LOGS: Final = Endpoint(
-    "GET",
-    "/v1/tasks/{id}/logs",
-    "logs",
-    "Get the lines that the attempts of a task printed or logged",
-    TaskLogsInfo,
-    permission="read",
-    query=LogsQuery,
-    namespaced=True,
-)
-PROGRESS: Final = Endpoint(
-    "GET",
-    "/v1/tasks/{id}/progress",
-    "progress",
-    "Get the latest progress of a running task",
-    ProgressInfo,
-    permission="read",
-    query=ProgressQuery,
-    namespaced=True,
-)
+WHY: Final = TASK.view("why", "Explain why a task is in its current state", ExplanationInfo)
+PLACEMENT: Final = TASK.view("placement", "Rank the peers for a task and list unmet requirements", PlacementInfo)
+LOGS: Final = TASK.view("logs", "Get the lines that the attempts of a task printed or logged", TaskLogsInfo, LogsQuery)
+PROGRESS: Final = TASK.view("progress", "Get the latest progress of a running task", ProgressInfo, ProgressQuery)

@@ -6,7 +6,7 @@ from typing import Annotated, Any, Final
 import msgspec
 from msgspec import Meta
 
-from quorate.api.endpoint import TIMEOUT_HEADERS, Endpoint
+from quorate.api.endpoint import KEY_HEADERS, delete, post, put, read
 from quorate.api.parameters import NamespaceQuery, NamespaceReadQuery, PrefixQuery
 from quorate.api.types import SessionId
 from quorate.scheduling.model.effects import COUNTER_MAX
@@ -97,50 +97,43 @@ class PutValueQuery(NamespaceQuery, kw_only=True):
     session: SessionId | None = None
 
 
-LIST: Final = Endpoint(
-    "GET", "/v1/kv", "kv_list", "List key-value entries", KeyValueListInfo, permission="read", query=PrefixQuery
-)
-GET: Final = Endpoint(
-    "GET",
+LIST: Final = read("/v1/kv", "kv_list", "List key-value entries", KeyValueListInfo, PrefixQuery)
+GET: Final = read(
     "/v1/kv/{key}",
     "kv_get",
     "Get a key-value entry; the ETag is its version",
     KeyValueInfo,
-    permission="read",
-    query=NamespaceReadQuery,
+    NamespaceReadQuery,
     response_headers=("ETag",),
 )
-PUT: Final = Endpoint(
-    "PUT",
+PUT: Final = put(
     "/v1/kv/{key}",
     "kv_put",
     "Store the JSON request body under a key",
+    "submit",
+    None,
     KeyVersionInfo,
-    permission="submit",
     query=PutValueQuery,
     accepts_any_json=True,
     response_headers=("ETag",),
-    headers=("If-Match", "If-None-Match", "Idempotency-Key", *TIMEOUT_HEADERS),
+    headers=("If-Match", "If-None-Match", *KEY_HEADERS),
 )
-INCREMENT: Final = Endpoint(
-    "POST",
+INCREMENT: Final = post(
     "/v1/kv/{key}/increment",
     "kv_increment",
     "Increment a counter atomically",
+    "submit",
+    IncrementRequest,
     CounterInfo,
-    permission="submit",
-    requests=(IncrementRequest,),
     body_required=True,
     query=NamespaceQuery,
-    headers=("Idempotency-Key", *TIMEOUT_HEADERS),
+    headers=KEY_HEADERS,
 )
-DELETE: Final = Endpoint(
-    "DELETE",
+DELETE: Final = delete(
     "/v1/kv/{key}",
     "kv_delete",
     "Delete a key",
-    bytes,
-    permission="submit",
+    "submit",
     query=NamespaceQuery,
-    headers=("If-Match", "If-None-Match", "Idempotency-Key", *TIMEOUT_HEADERS),
+    headers=("If-Match", "If-None-Match", *KEY_HEADERS),
 )

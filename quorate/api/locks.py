@@ -13,19 +13,37 @@ from typing import Annotated, Any, Final, Literal
 import msgspec
 from msgspec import Meta
 
-from quorate.api.endpoint import WAIT_HEADERS, Endpoint, RetrySafety
+from quorate.api.endpoint import (
+    IDEMPOTENT,
+    WAIT_HEADERS,
+    Endpoint,
+    Resource,
+    read,
+)
 from quorate.api.parameters import ListingQuery, NamespaceQuery, NamespaceReadQuery
 from quorate.api.sessions import Ttl
-from quorate.api.types import Key, Owner, PrimitiveName, Priority, SessionId, ShortText
+from quorate.api.types import (
+    Key,
+    Owner,
+    PrimitiveName,
+    Priority,
+    SessionId,
+    ShortText,
+    integer_range,
+    seconds_range,
+)
 from quorate.scheduling.model.limits import MAX_LOCK_NAMES, PrimitiveKind
 
 MAX_QUEUE_WAIT_S: Final = 365 * 24 * 3600
 """Maximum seconds that a client can wait for a lock. A long wait spans several HTTP requests."""
 MAX_DELAY_S: Final = 3600
 
-Wait = Annotated[float, Meta(ge=0, le=MAX_QUEUE_WAIT_S, description=f"seconds, 0 to {MAX_QUEUE_WAIT_S:,}")]
-Delay = Annotated[float, Meta(ge=0, le=MAX_DELAY_S, description=f"seconds, 0 to {MAX_DELAY_S:,}")]
-Permits = Annotated[int, Meta(ge=1, le=1000000, description="an integer from 1 to 1,000,000")]
+Wait = Annotated[float, seconds_range(0, MAX_QUEUE_WAIT_S)]
+Delay = Annotated[float, seconds_range(0, MAX_DELAY_S)]
+Permits = Annotated[int, integer_range(1, 1000000)]
+FurtherNames = Annotated[
+    list[PrimitiveName], Meta(max_length=MAX_LOCK_NAMES - 1, description=f"at most {MAX_LOCK_NAMES - 1} names")
+]
 Fence = Annotated[int, Meta(ge=1, lt=1 << 53, description="the fencing token returned on acquisition")]
 
 
@@ -68,9 +86,7 @@ class LockRequest(AcquireRequest, frozen=True, forbid_unknown_fields=True, kw_on
 
     shared: bool = False
     delay: Delay = 0
-    also: Annotated[
-        list[PrimitiveName], Meta(max_length=MAX_LOCK_NAMES - 1, description=f"at most {MAX_LOCK_NAMES - 1} names")
-    ] = []
+    also: FurtherNames = []
 
 
 class SemaphoreRequest(AcquireRequest, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -128,9 +144,7 @@ class ReleaseRequest(OwnerRequest, frozen=True, forbid_unknown_fields=True, kw_o
 
     fence: Fence | None = None
     key: Key | None = None
-    also: Annotated[
-        list[PrimitiveName], Meta(max_length=MAX_LOCK_NAMES - 1, description=f"at most {MAX_LOCK_NAMES - 1} names")
-    ] = []
+    also: FurtherNames = []
 
 
 class ProclaimRequest(OwnerRequest, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -342,18 +356,10 @@ class ElectionListQuery(LockListQuery, kw_only=True):
     kind: Literal["election"] = "election"
 
 
-LIST: Final = Endpoint(
-    "GET", "/v1/locks", "locks", "List the locks in use", PrimitiveListInfo, permission="read", query=LockListQuery
-)
-GET: Final = Endpoint(
-    "GET",
-    "/v1/locks/{name}",
-    "lock",
-    "Get the holders and waiters",
-    PrimitiveInfo,
-    permission="read",
-    query=LockReadQuery,
-)
+_LOCK: Final = Resource("/v1/locks/{name}", "lock_", LockQuery)
+
+LIST: Final = read("/v1/locks", "locks", "List the locks in use", PrimitiveListInfo, LockListQuery)
+GET: Final = read("/v1/locks/{name}", "lock", "Get the holders and waiters", PrimitiveInfo, LockReadQuery)
 ACQUIRE: Final = Endpoint(
     "POST",
     "/v1/locks/{name}/acquire",
@@ -367,50 +373,38 @@ ACQUIRE: Final = Endpoint(
     query=LockQuery,
     headers=("Idempotency-Key", *WAIT_HEADERS),
 )
-RENEW: Final = Endpoint(
-    "POST",
-    "/v1/locks/{name}/renew",
-    "lock_renew",
+RENEW: Final = _LOCK.action(
+    "renew",
     "Renew the holder's session and confirm that it is still the holder",
+    "submit",
+    RenewRequest,
     GrantInfo,
-    permission="submit",
-    retry=RetrySafety.IDEMPOTENT,
-    requests=(RenewRequest,),
+    retry=IDEMPOTENT,
     body_required=True,
-    query=LockQuery,
 )
-RELEASE: Final = Endpoint(
-    "POST",
-    "/v1/locks/{name}/release",
-    "lock_release",
+RELEASE: Final = _LOCK.action(
+    "release",
     "Release the grant, or leave the wait queue",
+    "submit",
+    ReleaseRequest,
     bytes,
-    permission="submit",
-    retry=RetrySafety.IDEMPOTENT,
-    requests=(ReleaseRequest,),
+    retry=IDEMPOTENT,
     body_required=True,
-    query=LockQuery,
 )
-FORCE_RELEASE: Final = Endpoint(
-    "POST",
-    "/v1/locks/{name}/force-release",
-    "lock_force_release",
+FORCE_RELEASE: Final = _LOCK.action(
+    "force-release",
     "Revoke the grant of one or all of the current holders",
+    "operate",
+    ForceReleaseRequest,
     RevokedFencesInfo,
-    permission="operate",
-    retry=RetrySafety.NOT_IDEMPOTENT,
-    requests=(ForceReleaseRequest,),
-    query=LockQuery,
 )
-PROCLAIM: Final = Endpoint(
-    "POST",
-    "/v1/locks/{name}/proclaim",
-    "lock_proclaim",
+PROCLAIM: Final = _LOCK.action(
+    "proclaim",
     "Update the value that a leader or a member publishes",
+    "submit",
+    ProclaimRequest,
     bytes,
-    permission="submit",
-    retry=RetrySafety.IDEMPOTENT,
-    requests=(ProclaimRequest,),
+    retry=IDEMPOTENT,
     query=ProclaimQuery,
 )
 LIST_ELECTIONS: Final = replace(

@@ -7,19 +7,25 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta
 
-from quorate.api.endpoint import TIMEOUT_HEADERS, Endpoint, RetrySafety
-from quorate.api.parameters import FilteredPageQuery, PageQuery, ReadQuery
+from quorate.api.endpoint import (
+    IDEMPOTENT,
+    TIMEOUT_HEADERS,
+    delete,
+    put,
+    read,
+)
+from quorate.api.parameters import FilteredPageQuery, PageQuery
 from quorate.api.pauses import PauseInfo
 from quorate.api.shards import MergedListInfo
 from quorate.api.tasks import RetryInfo, StrategyName
-from quorate.api.types import MAX_QUOTA, MAX_TIMEOUT_S, Identifier
+from quorate.api.types import MAX_QUOTA, MAX_TIMEOUT_S, Identifier, integer_range
 from quorate.scheduling.model.configs import RETRIES_MAX, TIMEOUT_MIN_S, Mode
 from quorate.scheduling.model.limits import MAX_QUEUE_WEIGHTS, MAX_WEIGHT
 from quorate.scheduling.model.task import Retry
 
 MAX_SUBMIT_RATE: Final = 1_000_000
 
-Weight = Annotated[int, Meta(ge=1, le=MAX_WEIGHT, description=f"an integer from 1 to {MAX_WEIGHT:,}")]
+Weight = Annotated[int, integer_range(1, MAX_WEIGHT)]
 Quota = Annotated[int, Meta(ge=1, le=MAX_QUOTA, description=f"from 1 to {MAX_QUOTA:,}; null for no limit")]
 ByteQuota = Annotated[int, Meta(ge=1, le=2**48, description="a positive number of bytes; null for no limit")]
 Rate = Annotated[int, Meta(ge=1, le=MAX_SUBMIT_RATE, description=f"from 1 to {MAX_SUBMIT_RATE:,}; null for no limit")]
@@ -27,8 +33,8 @@ Timeout = Annotated[
     float,
     Meta(ge=TIMEOUT_MIN_S, le=MAX_TIMEOUT_S, description=f"seconds per attempt, {TIMEOUT_MIN_S} to {MAX_TIMEOUT_S}"),
 ]
-Percent = Annotated[int, Meta(ge=0, le=100, description="an integer from 0 to 100")]
-Parallel = Annotated[int, Meta(ge=1, le=100, description="an integer from 1 to 100")]
+Percent = Annotated[int, integer_range(0, 100)]
+Parallel = Annotated[int, integer_range(1, 100)]
 Retries = Annotated[int, Meta(ge=0, le=RETRIES_MAX, description=f"an integer from 0 to {RETRIES_MAX}")]
 Interval = Annotated[
     float, Meta(ge=1, le=MAX_TIMEOUT_S, description=f"seconds between checkpoints, 1 to {MAX_TIMEOUT_S}")
@@ -208,91 +214,49 @@ class ConfigListInfo(msgspec.Struct):
     configs: list[ConfigInfo]
 
 
-LIST: Final = Endpoint(
-    "GET",
+LIST: Final = read(
     "/v1/namespaces",
     "namespaces",
     "List namespaces with their settings and usage",
     NamespaceListInfo,
-    permission="read",
-    query=PageQuery,
+    PageQuery,
     namespaced=True,
 )
-GET: Final = Endpoint(
-    "GET",
-    "/v1/namespaces/{name}",
-    "namespace",
-    "Get the settings and usage of a namespace",
-    NamespaceInfo,
-    permission="read",
-    query=ReadQuery,
-    namespaced=True,
+GET: Final = read(
+    "/v1/namespaces/{name}", "namespace", "Get the settings and usage of a namespace", NamespaceInfo, namespaced=True
 )
-PUT: Final = Endpoint(
-    "PUT",
+PUT: Final = put(
     "/v1/namespaces/{name}",
     "namespace_set",
     "Replace the settings of a namespace",
+    "admin",
+    NamespaceRequest,
     NamespaceInfo,
-    permission="admin",
-    requests=(NamespaceRequest,),
 )
-RESET: Final = Endpoint(
-    "DELETE",
+RESET: Final = delete(
     "/v1/namespaces/{name}",
     "namespace_reset",
     "Reset a namespace to weight 1 and no quotas, keeping its tasks",
-    bytes,
-    permission="admin",
-    retry=RetrySafety.IDEMPOTENT,
+    "admin",
+    retry=IDEMPOTENT,
 )
-LIST_QUEUES: Final = Endpoint(
-    "GET",
-    "/v1/queues",
-    "queues",
-    "List queues with their unfinished tasks by state",
-    QueueListInfo,
-    permission="read",
-    query=FilteredPageQuery,
+LIST_QUEUES: Final = read(
+    "/v1/queues", "queues", "List queues with their unfinished tasks by state", QueueListInfo, FilteredPageQuery
 )
-LIST_CONFIGS: Final = Endpoint(
-    "GET",
-    "/v1/configs",
-    "configs",
-    "List task configs",
-    ConfigListInfo,
-    permission="read",
-    query=ReadQuery,
-    namespaced=True,
+LIST_CONFIGS: Final = read("/v1/configs", "configs", "List task configs", ConfigListInfo, namespaced=True)
+GET_CONFIG: Final = read(
+    "/v1/configs/{name}", "config", "Get a task config", ConfigInfo, response_headers=("ETag",), namespaced=True
 )
-GET_CONFIG: Final = Endpoint(
-    "GET",
-    "/v1/configs/{name}",
-    "config",
-    "Get a task config",
-    ConfigInfo,
-    permission="read",
-    query=ReadQuery,
-    response_headers=("ETag",),
-    namespaced=True,
-)
-PUT_CONFIG: Final = Endpoint(
-    "PUT",
+PUT_CONFIG: Final = put(
     "/v1/configs/{name}",
     "config_put",
     "Create or replace a task config; existing tasks are not affected",
+    "operate",
+    ConfigRequest,
     ConfigInfo,
-    permission="operate",
-    requests=(ConfigRequest,),
     response_headers=("ETag",),
     headers=("If-Match", "If-None-Match", *TIMEOUT_HEADERS),
 )
-DELETE_CONFIG: Final = Endpoint(
-    "DELETE",
-    "/v1/configs/{name}",
-    "config_delete",
-    "Delete a task config; existing tasks are not affected",
-    bytes,
-    permission="operate",
-    retry=RetrySafety.NOT_IDEMPOTENT,
+DELETE_CONFIG: Final = delete(
+    "/v1/configs/{name}", "config_delete", "Delete a task config; existing tasks are not affected", "operate"
 )

@@ -9,8 +9,8 @@ from typing import Final, Literal
 
 import msgspec
 
-from quorate.api.endpoint import Endpoint
-from quorate.api.parameters import NamespaceFilterQuery, ReadQuery
+from quorate.api.endpoint import read, read_local
+from quorate.api.parameters import NamespaceFilterQuery
 
 Window = Literal["5m", "1h", "24h"]
 Severity = Literal["critical", "warning"]
@@ -252,42 +252,23 @@ class PeerFailureListInfo(msgspec.Struct):
     failures: Sequence[PeerFailureInfo]
 
 
-STATISTICS: Final = Endpoint(
-    "GET",
+STATISTICS: Final = read_local(
     "/v1/statistics",
     "statistics",
     "Get recent throughput, failures, latency and queue depth",
     StatisticsInfo,
-    permission="read",
-    query=StatisticsQuery,
-    headers=(),
+    StatisticsQuery,
 )
-FAILURES: Final = Endpoint(
-    "GET",
+FAILURES: Final = read_local(
     "/v1/statistics/failures",
     "failure_summary",
     "Count recently failed tasks by handler and error type",
     FailureSummaryInfo,
-    permission="read",
-    query=NamespaceFilterQuery,
-    headers=(),
+    NamespaceFilterQuery,
 )
-HEALTH: Final = Endpoint(
-    "GET",
-    "/v1/health",
-    "health",
-    "List current health problems with their runbooks",
-    HealthInfo,
-    permission="read",
-    query=NamespaceFilterQuery,
-    headers=(),
+HEALTH: Final = read_local(
+    "/v1/health", "health", "List current health problems with their runbooks", HealthInfo, NamespaceFilterQuery
 )
-PEER_FAILURES: Final = Endpoint(
-    "GET",
-    "/v1/failures",
-    "failures",
-    "List peer failures and their recovery, newest first",
-    PeerFailureListInfo,
-    permission="read",
-    query=ReadQuery,
+PEER_FAILURES: Final = read(
+    "/v1/failures", "failures", "List peer failures and their recovery, newest first", PeerFailureListInfo
 )

@@ -12,12 +12,12 @@ from msgspec import Meta
 from quorate.api.types import (
     DEFAULT_PAGE_SIZE,
     MAX_PAGE_SIZE,
-    PATTERN_END,
     HandlerName,
     Identifier,
     PrimitiveName,
     SessionId,
     UlidString,
+    matching,
 )
 from quorate.conversion.blobs import BLOB_PATTERN
 from quorate.scheduling.model.effects import KEY_DESCRIPTION, KEY_PATTERN
@@ -29,12 +29,10 @@ Consistency = Literal["linearizable", "stale"]
 """Read consistency. A "stale" read uses one peer's local state and works without quorum."""
 PageSize = Annotated[int, Meta(ge=1, le=MAX_PAGE_SIZE)]
 RecordNumber = Annotated[int, Meta(ge=0, le=10**15)]
-KeyName = Annotated[str, Meta(pattern=f"^{KEY_PATTERN.pattern}{PATTERN_END}", description=KEY_DESCRIPTION)]
-SignalName = Annotated[
-    str, Meta(pattern=f"^{SIGNAL_NAME_PATTERN}{PATTERN_END}", description="1 to 128 letters, digits or `_.:-`")
-]
+KeyName = Annotated[str, matching(KEY_PATTERN.pattern, KEY_DESCRIPTION)]
+SignalName = Annotated[str, matching(SIGNAL_NAME_PATTERN, "1 to 128 letters, digits or `_.:-`")]
 
-BlobId = Annotated[str, Meta(pattern=f"^{BLOB_PATTERN}{PATTERN_END}", description="the ID of a blob")]
+BlobId = Annotated[str, matching(BLOB_PATTERN, "the ID of a blob")]
 
 PATH_PARAMETERS: Final[dict[str, tuple[Any, str]]] = {
     "tasks/{id}": (UlidString, "Task ID."),

@@ -6,8 +6,9 @@ from typing import Annotated, Final, Literal
 import msgspec
 from msgspec import Meta
 
-from quorate.api.endpoint import Endpoint, RetrySafety
-from quorate.api.parameters import Query, ReadQuery
+from quorate.api.cluster import PEER
+from quorate.api.endpoint import IDEMPOTENT, delete, post, read
+from quorate.api.parameters import Query
 from quorate.api.types import Reason
 
 PauseScope = Literal["cluster", "namespace", "queue", "handler", "peer"]
@@ -159,66 +160,33 @@ class BreakerResetInfo(msgspec.Struct):
     state: str
 
 
-LIST: Final = Endpoint(
-    "GET", "/v1/pauses", "pauses", "List active pauses", PauseListInfo, permission="read", query=ReadQuery
-)
-PAUSE: Final = Endpoint(
-    "POST",
+LIST: Final = read("/v1/pauses", "pauses", "List active pauses", PauseListInfo)
+PAUSE: Final = post(
     "/v1/pauses",
     "pause",
     "Pause the cluster, a namespace, a queue, a handler or a peer",
+    "operate",
+    PauseRequest,
     PauseInfo,
-    permission="operate",
-    retry=RetrySafety.IDEMPOTENT,
-    requests=(PauseRequest,),
+    retry=IDEMPOTENT,
     namespaced=True,
 )
-RESUME: Final = Endpoint(
-    "DELETE",
-    "/v1/pauses",
-    "resume",
-    "End a pause",
-    bytes,
-    permission="operate",
-    retry=RetrySafety.IDEMPOTENT,
-    query=ResumeQuery,
-    namespaced=True,
+RESUME: Final = delete(
+    "/v1/pauses", "resume", "End a pause", "operate", retry=IDEMPOTENT, query=ResumeQuery, namespaced=True
 )
-PAUSE_PEER: Final = Endpoint(
-    "POST",
-    "/v1/peers/{id}/pause",
-    "peer_pause",
-    "Stop a peer from claiming new tasks",
-    PauseInfo,
-    permission="operate",
-    retry=RetrySafety.IDEMPOTENT,
-    requests=(PeerPauseRequest,),
+PAUSE_PEER: Final = PEER.action(
+    "pause", "Stop a peer from claiming new tasks", "operate", PeerPauseRequest, PauseInfo, retry=IDEMPOTENT
 )
-RESUME_PEER: Final = Endpoint(
-    "POST",
-    "/v1/peers/{id}/resume",
-    "peer_resume",
-    "Resume a paused or drained peer",
-    bytes,
-    permission="operate",
-    retry=RetrySafety.IDEMPOTENT,
+RESUME_PEER: Final = PEER.action("resume", "Resume a paused or drained peer", "operate", None, bytes, retry=IDEMPOTENT)
+LIST_BREAKERS: Final = read(
+    "/v1/breakers", "breakers", "List circuit breakers that are not closed or have recent failures", BreakerListInfo
 )
-LIST_BREAKERS: Final = Endpoint(
-    "GET",
-    "/v1/breakers",
-    "breakers",
-    "List circuit breakers that are not closed or have recent failures",
-    BreakerListInfo,
-    permission="read",
-    query=ReadQuery,
-)
-RESET_BREAKER: Final = Endpoint(
-    "POST",
+RESET_BREAKER: Final = post(
     "/v1/breakers/reset",
     "breaker_reset",
     "Close a circuit breaker",
+    "operate",
+    BreakerResetRequest,
     BreakerResetInfo,
-    permission="operate",
-    retry=RetrySafety.IDEMPOTENT,
-    requests=(BreakerResetRequest,),
+    retry=IDEMPOTENT,
 )

@@ -5,8 +5,8 @@ from typing import Any, Final, Literal
 
 import msgspec
 
-from quorate.api.endpoint import Endpoint, RetrySafety
-from quorate.api.parameters import FilteredPageQuery, PageQuery, PageSize, Query, ReadQuery, RecordNumber
+from quorate.api.endpoint import IDEMPOTENT, delete, post, read, read_local
+from quorate.api.parameters import FilteredPageQuery, PageQuery, PageSize, Query, RecordNumber
 from quorate.api.tasks import ErrorInfo
 from quorate.api.types import DEFAULT_PAGE_SIZE, HandlerName
 from quorate.scheduling.model.limits import ConflictResolution
@@ -271,83 +271,54 @@ class OutboxQuery(Query, kw_only=True):
     cursor: str | None = None
 
 
-LIST: Final = Endpoint(
-    "GET",
+LIST: Final = read(
     "/v1/reconciliations",
     "reconciliations",
     "List the uploads of task results that peers produced during network partitions, newest first",
     ReconciliationListInfo,
-    permission="read",
-    query=ReconciliationQuery,
+    ReconciliationQuery,
 )
-GET: Final = Endpoint(
-    "GET",
+GET: Final = read(
     "/v1/reconciliations/{number}",
     "reconciliation",
     "Get one peer's upload of the task results that it produced during a network partition",
     ReconciliationInfo,
-    permission="read",
-    query=ReadQuery,
 )
-LIST_CONFLICTS: Final = Endpoint(
-    "GET",
+LIST_CONFLICTS: Final = read(
     "/v1/conflicts",
     "conflicts",
     "List conflicts over tasks that both sides of a network partition handled, newest first",
     ConflictListInfo,
-    permission="read",
-    query=ConflictQuery,
+    ConflictQuery,
 )
-GET_CONFLICT: Final = Endpoint(
-    "GET",
+GET_CONFLICT: Final = read(
     "/v1/conflicts/{number}",
     "conflict",
     "Get what each side of a network partition did with a task, and how the conflict is resolved",
     ConflictInfo,
-    permission="read",
-    query=ReadQuery,
     namespaced=True,
 )
-RESOLVE_CONFLICT: Final = Endpoint(
-    "POST",
+RESOLVE_CONFLICT: Final = post(
     "/v1/conflicts/{number}/resolve",
     "conflict_resolve",
     "Choose the outcome of a task that both sides of a network partition handled",
+    "operate",
+    ResolveRequest,
     ConflictInfo,
-    permission="operate",
-    retry=RetrySafety.IDEMPOTENT,
-    requests=(ResolveRequest,),
+    retry=IDEMPOTENT,
     namespaced=True,
 )
-LIST_OUTBOX: Final = Endpoint(
-    "GET",
-    "/v1/outbox",
-    "outbox",
-    "List the entries in this peer's outbox",
-    OutboxInfo,
-    permission="read",
-    query=OutboxQuery,
-    headers=(),
-    namespaced=True,
+LIST_OUTBOX: Final = read_local(
+    "/v1/outbox", "outbox", "List the entries in this peer's outbox", OutboxInfo, OutboxQuery, namespaced=True
 )
-GET_OUTBOX_ENTRY: Final = Endpoint(
-    "GET",
-    "/v1/outbox/{number}",
-    "outbox_entry",
-    "Get an outbox entry",
-    OutboxEntryInfo,
-    permission="read",
-    headers=(),
-    namespaced=True,
+GET_OUTBOX_ENTRY: Final = read_local(
+    "/v1/outbox/{number}", "outbox_entry", "Get an outbox entry", OutboxEntryInfo, namespaced=True
 )
-DELETE_OUTBOX_ENTRY: Final = Endpoint(
-    "DELETE",
+DELETE_OUTBOX_ENTRY: Final = delete(
     "/v1/outbox/{number}",
     "outbox_delete",
     "Withdraw a submission that cannot have reached the cluster, or delete a rejected one",
-    bytes,
-    permission="submit",
-    retry=RetrySafety.NOT_IDEMPOTENT,
+    "submit",
     headers=(),
     namespaced=True,
 )

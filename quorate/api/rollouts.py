@@ -7,16 +7,12 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta
 
-from quorate.api.endpoint import Endpoint, RetrySafety
-from quorate.api.parameters import ReadQuery
-from quorate.api.types import PATTERN_END, Identifier, Reason
+from quorate.api.endpoint import IDEMPOTENT, Resource, delete, put, read
+from quorate.api.types import Identifier, Reason, integer_range, matching, seconds_range
 from quorate.scheduling.model.limits import MAX_ROLLOUT_TARGETS
 from quorate.scheduling.model.rollout import VERSION_DESCRIPTION, VERSION_PATTERN, RolloutKind
 
-VariantName = Annotated[
-    str,
-    Meta(pattern=f"^{VERSION_PATTERN.pattern}{PATTERN_END}", description=f"a version or a name: {VERSION_DESCRIPTION}"),
-]
+VariantName = Annotated[str, matching(VERSION_PATTERN.pattern, f"a version or a name: {VERSION_DESCRIPTION}")]
 
 
 class RollbackRuleRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -31,9 +27,9 @@ class RollbackRuleRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=Tru
         window: Length of the sliding window, in seconds.
     """
 
-    percent: Annotated[int, Meta(ge=1, le=100, description="an integer from 1 to 100")] = 20
+    percent: Annotated[int, integer_range(1, 100)] = 20
     failures: Annotated[int, Meta(ge=1, le=1000000, description="an integer, at least 1")] = 5
-    window: Annotated[float, Meta(ge=1, le=86400, description="seconds, 1 to 86,400")] = 600.0
+    window: Annotated[float, seconds_range(1, 86400)] = 600.0
 
 
 class RolloutRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -159,53 +155,27 @@ class RolloutListInfo(msgspec.Struct):
     rollouts: list[RolloutInfo]
 
 
-LIST: Final = Endpoint(
-    "GET", "/v1/rollouts", "rollouts", "List rollouts", RolloutListInfo, permission="read", query=ReadQuery
+_ROLLOUT: Final = Resource("/v1/rollouts/{name}", "rollout_")
+
+LIST: Final = read("/v1/rollouts", "rollouts", "List rollouts", RolloutListInfo)
+GET: Final = read("/v1/rollouts/{name}", "rollout", "Get a rollout with statistics for both variants", RolloutInfo)
+PUT: Final = put(
+    "/v1/rollouts/{name}", "rollout_set", "Start or update a rollout", "operate", RolloutRequest, RolloutInfo
 )
-GET: Final = Endpoint(
-    "GET",
-    "/v1/rollouts/{name}",
-    "rollout",
-    "Get a rollout with statistics for both variants",
-    RolloutInfo,
-    permission="read",
-    query=ReadQuery,
+PROMOTE: Final = _ROLLOUT.action(
+    "promote", "Switch all tasks to the new variant", "operate", RolloutDecisionRequest, RolloutInfo, retry=IDEMPOTENT
 )
-PUT: Final = Endpoint(
-    "PUT",
-    "/v1/rollouts/{name}",
-    "rollout_set",
-    "Start or update a rollout",
-    RolloutInfo,
-    permission="operate",
-    requests=(RolloutRequest,),
-)
-PROMOTE: Final = Endpoint(
-    "POST",
-    "/v1/rollouts/{name}/promote",
-    "rollout_promote",
-    "Switch all tasks to the new variant",
-    RolloutInfo,
-    permission="operate",
-    retry=RetrySafety.IDEMPOTENT,
-    requests=(RolloutDecisionRequest,),
-)
-ROLL_BACK: Final = Endpoint(
-    "POST",
-    "/v1/rollouts/{name}/rollback",
-    "rollout_rollback",
+ROLL_BACK: Final = _ROLLOUT.action(
+    "rollback",
     "Switch all tasks back to the old variant",
+    "operate",
+    RolloutDecisionRequest,
     RolloutInfo,
-    permission="operate",
-    retry=RetrySafety.IDEMPOTENT,
-    requests=(RolloutDecisionRequest,),
+    retry=IDEMPOTENT,
 )
-DELETE: Final = Endpoint(
-    "DELETE",
+DELETE: Final = delete(
     "/v1/rollouts/{name}",
     "rollout_delete",
     "Delete a rollout, so that each peer uses its own default version of the handler, plugin or flag",
-    bytes,
-    permission="operate",
-    retry=RetrySafety.NOT_IDEMPOTENT,
+    "operate",
 )

@@ -6,7 +6,16 @@ from typing import Annotated, Any, Final
 import msgspec
 from msgspec import Meta
 
-from quorate.api.endpoint import JSON, TIMEOUT_HEADERS, Endpoint, ResponseVariant, RetrySafety
+from quorate.api.endpoint import (
+    IDEMPOTENT,
+    JSON,
+    KEY_HEADERS,
+    Resource,
+    ResponseVariant,
+    delete,
+    put,
+    read,
+)
 from quorate.api.parameters import NamespaceQuery, NamespaceReadQuery, PageSize, ReadQuery
 from quorate.api.shards import MergedListInfo
 from quorate.api.tasks import TaskRequest
@@ -187,70 +196,38 @@ class OccurrenceQuery(NamespaceReadQuery, kw_only=True):
     n: Annotated[int, Meta(ge=0, le=1_000)] = 0
 
 
-LIST: Final = Endpoint(
-    "GET", "/v1/schedules", "schedules", "List schedules", ScheduleListInfo, permission="read", query=ScheduleListQuery
-)
-GET: Final = Endpoint(
-    "GET",
-    "/v1/schedules/{name}",
-    "schedule",
-    "Get a schedule",
-    ScheduleInfo,
-    permission="read",
-    query=OccurrenceQuery,
-)
-PUT: Final = Endpoint(
-    "PUT",
+_SCHEDULE: Final = Resource("/v1/schedules/{name}", "schedule_", NamespaceQuery)
+
+LIST: Final = read("/v1/schedules", "schedules", "List schedules", ScheduleListInfo, ScheduleListQuery)
+GET: Final = read("/v1/schedules/{name}", "schedule", "Get a schedule", ScheduleInfo, OccurrenceQuery)
+PUT: Final = put(
     "/v1/schedules/{name}",
     "schedule_set",
     "Create (201) or replace (200) a schedule",
+    "submit",
+    ScheduleRequest,
     ScheduleInfo,
-    permission="submit",
-    requests=(ScheduleRequest,),
     variants=(ResponseVariant(201, JSON, "The schedule was created", (ScheduleInfo,)),),
     query=NamespaceQuery,
 )
-DELETE: Final = Endpoint(
-    "DELETE",
+DELETE: Final = delete(
     "/v1/schedules/{name}",
     "schedule_delete",
     "Delete a schedule; its unfinished tasks continue",
-    bytes,
-    permission="submit",
-    retry=RetrySafety.IDEMPOTENT,
+    "submit",
+    retry=IDEMPOTENT,
     query=NamespaceQuery,
 )
-PAUSE: Final = Endpoint(
-    "POST",
-    "/v1/schedules/{name}/pause",
-    "schedule_pause",
-    "Pause a schedule",
-    ScheduleInfo,
-    permission="operate",
-    retry=RetrySafety.IDEMPOTENT,
-    requests=(EmptyRequest,),
-    query=NamespaceQuery,
+PAUSE: Final = _SCHEDULE.action("pause", "Pause a schedule", "operate", EmptyRequest, ScheduleInfo, retry=IDEMPOTENT)
+RESUME: Final = _SCHEDULE.action(
+    "resume", "Resume a schedule from its next occurrence", "operate", EmptyRequest, ScheduleInfo, retry=IDEMPOTENT
 )
-RESUME: Final = Endpoint(
-    "POST",
-    "/v1/schedules/{name}/resume",
-    "schedule_resume",
-    "Resume a schedule from its next occurrence",
-    ScheduleInfo,
-    permission="operate",
-    retry=RetrySafety.IDEMPOTENT,
-    requests=(EmptyRequest,),
-    query=NamespaceQuery,
-)
-TRIGGER: Final = Endpoint(
-    "POST",
-    "/v1/schedules/{name}/trigger",
-    "schedule_trigger",
+TRIGGER: Final = _SCHEDULE.action(
+    "trigger",
     "Run a schedule once, in addition to its regular occurrences",
+    "submit",
+    TriggerRequest,
     TriggerInfo,
-    permission="submit",
-    requests=(TriggerRequest,),
     status=201,
-    query=NamespaceQuery,
-    headers=("Idempotency-Key", *TIMEOUT_HEADERS),
+    headers=KEY_HEADERS,
 )

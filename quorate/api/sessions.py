@@ -5,21 +5,31 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta
 
-from quorate.api.endpoint import NDJSON, TIMEOUT_HEADERS, Endpoint, RetrySafety
-from quorate.api.parameters import Query, ReadQuery
-from quorate.api.types import EmptyRequest, Identifier, Key, PrimitiveName, ProblemInfo, ShortText, WaitSeconds
+from quorate.api.endpoint import (
+    IDEMPOTENT,
+    KEY_HEADERS,
+    NDJSON,
+    Resource,
+    delete,
+    post,
+    read,
+)
+from quorate.api.parameters import Query
+from quorate.api.types import (
+    EmptyRequest,
+    Identifier,
+    Key,
+    PrimitiveName,
+    ProblemInfo,
+    ShortText,
+    WaitSeconds,
+    seconds_range,
+)
 from quorate.scheduling.model.limits import MAX_TTL_MS, MIN_TTL_MS, PrimitiveKind
 
 MAX_BATCH_SIZE: Final = 1_000
 
-Ttl = Annotated[
-    float,
-    Meta(
-        ge=MIN_TTL_MS / 1000,
-        le=MAX_TTL_MS / 1000,
-        description=f"seconds, {MIN_TTL_MS // 1000} to {MAX_TTL_MS // 1000:,}",
-    ),
-]
+Ttl = Annotated[float, seconds_range(MIN_TTL_MS // 1000, MAX_TTL_MS // 1000)]
 
 
 class SessionRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -154,59 +164,42 @@ class SessionQuery(Query, kw_only=True):
         return (self.namespace,) if self.namespace else ()
 
 
-OPEN: Final = Endpoint(
-    "POST",
+_SESSION: Final = Resource("/v1/sessions/{id}", "session_", namespaced=True)
+
+OPEN: Final = post(
     "/v1/sessions",
     "session_open",
     "Open a session",
+    "submit",
+    SessionRequest,
     SessionInfo,
-    permission="submit",
-    requests=(SessionRequest,),
     response_headers=("Location",),
     status=201,
     query=SessionQuery,
-    headers=("Idempotency-Key", *TIMEOUT_HEADERS),
+    headers=KEY_HEADERS,
 )
-GET: Final = Endpoint(
-    "GET",
+GET: Final = read(
     "/v1/sessions/{id}",
     "session",
     "Get a session and the locks that it holds or waits for",
     SessionDetailInfo,
-    permission="read",
-    query=ReadQuery,
     namespaced=True,
 )
-RENEW: Final = Endpoint(
-    "POST",
-    "/v1/sessions/{id}/renew",
-    "session_renew",
-    "Renew a session",
-    SessionInfo,
-    permission="submit",
-    retry=RetrySafety.IDEMPOTENT,
-    requests=(EmptyRequest,),
-    namespaced=True,
-)
-ACQUIRE: Final = Endpoint(
-    "POST",
-    "/v1/sessions/{id}/acquire",
-    "session_acquire",
+RENEW: Final = _SESSION.action("renew", "Renew a session", "submit", EmptyRequest, SessionInfo, retry=IDEMPOTENT)
+ACQUIRE: Final = _SESSION.action(
+    "acquire",
     "Request several locks or other primitives and stream the result of each request",
+    "submit",
+    BatchAcquireRequest,
     BatchItemInfo,
-    permission="submit",
-    retry=RetrySafety.IDEMPOTENT,
-    requests=(BatchAcquireRequest,),
+    retry=IDEMPOTENT,
     content_type=NDJSON,
-    namespaced=True,
 )
-CLOSE: Final = Endpoint(
-    "DELETE",
+CLOSE: Final = delete(
     "/v1/sessions/{id}",
     "session_close",
     "Close a session and release everything that it holds",
-    bytes,
-    permission="submit",
-    retry=RetrySafety.IDEMPOTENT,
+    "submit",
+    retry=IDEMPOTENT,
     namespaced=True,
 )

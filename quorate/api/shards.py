@@ -5,7 +5,7 @@ from typing import Final, Literal
 
 import msgspec
 
-from quorate.api.endpoint import ANY_PERMISSION, Endpoint
+from quorate.api.endpoint import ANY_PERMISSION, read, read_local
 from quorate.api.parameters import Query
 from quorate.scheduling.model.shards import ShardMap
 from quorate.scheduling.model.task import State
@@ -183,21 +183,14 @@ class OwnershipQuery(Query, kw_only=True):
     newer_in: str = ""
 
 
-MAP: Final = Endpoint(
-    "GET",
-    "/v1/shards",
-    "shards",
-    "List the shards, their peers and their namespaces",
-    ShardMapInfo,
-    permission=ANY_PERMISSION,
-    headers=(),
+MAP: Final = read_local(
+    "/v1/shards", "shards", "List the shards, their peers and their namespaces", ShardMapInfo, permission=ANY_PERMISSION
 )
-OWNERSHIP: Final = Endpoint(
-    "GET",
+OWNERSHIP: Final = read(
     "/v1/shards/ownership",
     "shard_ownership",
     "Get the owners of namespaces as recorded in this shard's log",
     OwnershipInfo,
+    OwnershipQuery,
     permission="admin",
-    query=OwnershipQuery,
 )

@@ -7,7 +7,19 @@ from typing import Annotated, Any, Final, Literal
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
-from quorate.api.endpoint import BINARY, NDJSON, TIMEOUT_HEADERS, WAIT_HEADERS, Endpoint, ResponseVariant, RetrySafety
+from quorate.api.endpoint import (
+    BINARY,
+    IDEMPOTENT,
+    KEY_HEADERS,
+    NDJSON,
+    WAIT_HEADERS,
+    Endpoint,
+    Resource,
+    ResponseVariant,
+    RetrySafety,
+    post,
+    read,
+)
 from quorate.api.parameters import FilteredPageQuery, NamespaceQuery, Query, ReadQuery
 from quorate.api.shards import MergedListInfo
 from quorate.api.types import (
@@ -29,6 +41,9 @@ from quorate.api.types import (
     Traceparent,
     UlidString,
     WaitSeconds,
+    integer_range,
+    matching,
+    seconds_range,
 )
 from quorate.scheduling.model.options import DeadlineAction, OnConflict, OnPartition
 from quorate.scheduling.model.task import TERMINAL_STATES, Count, Retry, State, TaskId
@@ -47,6 +62,7 @@ MAX_THROTTLE_STARTS: Final = 1_000
 MAX_THROTTLE_PERIOD_S: Final = 7 * 24 * 3600
 MAX_FILTER_LABELS: Final = 16
 
+Arguments = Annotated[dict[str, Any] | list[Any], Meta(description="an object or an array")]
 AttemptSeconds = Annotated[
     float, Meta(ge=0, le=MAX_TIMEOUT_S, description=f"seconds per attempt, at most {MAX_TIMEOUT_S}; 0 for none")
 ]
@@ -56,9 +72,8 @@ TimeOrSeconds = Annotated[
 ]
 StrategyName = Annotated[
     str,
-    Meta(
-        pattern="^[a-z0-9][a-z0-9._-]{0,62}" + PATTERN_END,
-        description="spread, round-robin, load, capability, geographic, cost, or the name of a plugin",
+    matching(
+        "[a-z0-9][a-z0-9._-]{0,62}", "spread, round-robin, load, capability, geographic, cost, or the name of a plugin"
     ),
 ]
 _ResourceName = Annotated[str, Meta(pattern=f"^{NAME_PATTERN.pattern}{PATTERN_END}")]
@@ -89,7 +104,7 @@ class FailureHandlerRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=T
     """
 
     handler: HandlerName
-    args: Annotated[dict[str, Any] | list[Any], Meta(description="an object or an array")] = {}
+    args: Arguments = {}
 
 
 class CompensationRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -105,7 +120,7 @@ class CompensationRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=Tru
 
     handler: HandlerName
     args: dict[str, Any] | list[Any] | None = None
-    retries: Annotated[int, Meta(ge=0, le=1000, description="an integer from 0 to 1,000")] = 20
+    retries: Annotated[int, integer_range(0, 1000)] = 20
     timeout: AttemptSeconds | None = None
 
 
@@ -140,19 +155,11 @@ class ThrottleRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     key: Key | None = None
     running: Annotated[int, Meta(ge=1, le=MAX_QUOTA, description="an integer, at least 1")] | None = None
-    starts: (
-        Annotated[int, Meta(ge=1, le=MAX_THROTTLE_STARTS, description=f"an integer from 1 to {MAX_THROTTLE_STARTS:,}")]
-        | None
-    ) = None
-    per: (
-        Annotated[
-            float, Meta(ge=0.001, le=MAX_THROTTLE_PERIOD_S, description=f"seconds, 0.001 to {MAX_THROTTLE_PERIOD_S:,}")
-        ]
-        | None
-    ) = None
+    starts: Annotated[int, integer_range(1, MAX_THROTTLE_STARTS)] | None = None
+    per: Annotated[float, seconds_range(0.001, MAX_THROTTLE_PERIOD_S)] | None = None
 
 
-DebounceSeconds = Annotated[float, Meta(ge=0.001, le=MAX_DELAY_S, description=f"seconds, 0.001 to {MAX_DELAY_S:,}")]
+DebounceSeconds = Annotated[float, seconds_range(0.001, MAX_DELAY_S)]
 
 
 class TaskRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -206,7 +213,7 @@ class TaskRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     """
 
     handler: HandlerName
-    args: Annotated[dict[str, Any] | list[Any], Meta(description="an object or an array")] = {}
+    args: Arguments = {}
     key: Key | None = None
     unique_key: Key | None = None
     debounce: DebounceSeconds | None = None
@@ -216,7 +223,7 @@ class TaskRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     priority: Priority | UnsetType = UNSET
     deadline: TimeOrSeconds | None = None
     not_before: Timestamp | None = None
-    delay: Annotated[float, Meta(ge=0, le=MAX_DELAY_S, description=f"seconds, 0 to {MAX_DELAY_S:,}")] = 0.0
+    delay: Annotated[float, seconds_range(0, MAX_DELAY_S)] = 0.0
     expires: TimeOrSeconds | None = None
     timeout: AttemptSeconds | None = None
     at_deadline: DeadlineAction = "nothing"
@@ -809,6 +816,8 @@ class TaskListQuery(FilteredPageQuery, kw_only=True):
     counts: bool = False
 
 
+TASK: Final = Resource("/v1/tasks/{id}", namespaced=True)
+
 SUBMIT: Final = Endpoint(
     "POST",
     "/v1/tasks",
@@ -833,30 +842,25 @@ SUBMIT: Final = Endpoint(
     headers=("Idempotency-Key", "traceparent", LINKS_HEADER, *WAIT_HEADERS),
     namespaced=True,
 )
-LIST: Final = Endpoint(
-    "GET", "/v1/tasks", "list", "List tasks, newest first", TaskListInfo, permission="read", query=TaskListQuery
-)
-WAIT: Final = Endpoint(
-    "POST",
+LIST: Final = read("/v1/tasks", "list", "List tasks, newest first", TaskListInfo, TaskListQuery)
+WAIT: Final = post(
     "/v1/tasks/wait",
     "wait",
     "Wait for several tasks and stream each one as it finishes",
+    "read",
+    WaitRequest,
     TaskInfo,
-    permission="read",
     retry=RetrySafety.READ_ONLY,
-    requests=(WaitRequest,),
     content_type=NDJSON,
     other_responses=(MissingTaskInfo,),
     namespaced=True,
 )
-GET: Final = Endpoint(
-    "GET",
+GET: Final = read(
     "/v1/tasks/{id}",
     "get",
     "Get a task, optionally waiting for it to finish",
     TaskInfo,
-    permission="read",
-    query=TaskQuery,
+    TaskQuery,
     headers=(LINKS_HEADER, *WAIT_HEADERS),
     namespaced=True,
 )
@@ -870,92 +874,53 @@ EXISTS: Final = Endpoint(
     query=ReadQuery,
     namespaced=True,
 )
-TIMELINE: Final = Endpoint(
-    "GET",
+TIMELINE: Final = read(
     "/v1/tasks/{id}/events",
     "timeline",
     "Get the timeline of a task",
     TimelineInfo,
-    permission="read",
-    query=ReadQuery,
     variants=(ResponseVariant(200, NDJSON, "One event per line, if `Accept` requests NDJSON", (TimelineEventInfo,)),),
     namespaced=True,
 )
-READY: Final = Endpoint(
-    "POST",
-    "/v1/tasks/{id}/ready",
-    "ready",
-    "Allow a held task to run",
-    TaskInfo,
-    permission="operate",
-    requests=(ReadyRequest,),
-    headers=("Idempotency-Key", *TIMEOUT_HEADERS),
-    namespaced=True,
-)
-CANCEL: Final = Endpoint(
-    "POST",
-    "/v1/tasks/{id}/cancel",
+READY: Final = TASK.action("ready", "Allow a held task to run", "operate", ReadyRequest, TaskInfo, headers=KEY_HEADERS)
+CANCEL: Final = TASK.action(
     "cancel",
     "Cancel a task, or ask a started workflow to cancel",
+    "operate",
+    TaskCancelRequest,
     TaskInfo,
-    permission="operate",
-    requests=(TaskCancelRequest,),
-    headers=("Idempotency-Key", *TIMEOUT_HEADERS),
-    namespaced=True,
+    headers=KEY_HEADERS,
 )
-RETRY: Final = Endpoint(
-    "POST",
-    "/v1/tasks/{id}/retry",
-    "retry",
-    "Retry a failed task",
-    TaskInfo,
-    permission="operate",
-    requests=(EmptyRequest,),
-    headers=("Idempotency-Key", *TIMEOUT_HEADERS),
-    namespaced=True,
-)
-CHECKPOINTS: Final = Endpoint(
-    "GET",
-    "/v1/tasks/{id}/checkpoints",
-    "checkpoints",
-    "List the checkpoints of a task",
-    CheckpointListInfo,
-    permission="read",
-    query=ReadQuery,
-    namespaced=True,
-)
-RESTORE: Final = Endpoint(
-    "POST",
-    "/v1/tasks/{id}/restore",
+RETRY: Final = TASK.action("retry", "Retry a failed task", "operate", EmptyRequest, TaskInfo, headers=KEY_HEADERS)
+CHECKPOINTS: Final = TASK.view("checkpoints", "List the checkpoints of a task", CheckpointListInfo)
+RESTORE: Final = TASK.action(
     "restore",
     "Select the checkpoint from which the next attempt resumes",
+    "operate",
+    CheckpointRestoreRequest,
     CheckpointListInfo,
-    permission="operate",
-    retry=RetrySafety.IDEMPOTENT,
-    requests=(CheckpointRestoreRequest,),
-    namespaced=True,
+    retry=IDEMPOTENT,
 )
-UPLOAD_BLOB: Final = Endpoint(
-    "POST",
+UPLOAD_BLOB: Final = post(
     "/v1/blobs",
     "blob_upload",
     "Upload a large argument. It is deleted unless a task or signal refers to it within ten minutes",
+    "submit",
+    None,
     BlobInfo,
-    permission="submit",
-    retry=RetrySafety.IDEMPOTENT,
+    retry=IDEMPOTENT,
     body_required=True,
     accepts_any_json=True,
     accepts_binary=True,
     status=201,
     query=UploadQuery,
 )
-DOWNLOAD_BLOB: Final = Endpoint(
-    "GET",
+DOWNLOAD_BLOB: Final = read(
     "/v1/blobs/{id}",
     "blob_download",
     "Download a large argument or result",
     bytes,
-    permission="read",
+    Query,
     content_type=BINARY,
     response_headers=("Content-Disposition",),
     namespaced=True,

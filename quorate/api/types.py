@@ -25,38 +25,47 @@ MAX_QUOTA: Final = 1_000_000_000
 DEFAULT_PAGE_SIZE: Final = 100
 MAX_PAGE_SIZE: Final = 1_000
 
-UlidString = Annotated[str, Meta(pattern=f"^{PATTERN.pattern}{PATTERN_END}", description="a task ID (ULID)")]
-HandlerName = Annotated[str, Meta(pattern=f"^{NAME_PATTERN.pattern}{PATTERN_END}", description=NAME_DESCRIPTION)]
+
+def matching(pattern: str, description: str) -> Meta:
+    """Return the constraint that a whole string matches a regular expression."""
+    return Meta(pattern=f"^{pattern}{PATTERN_END}", description=description)
+
+
+def integer_range(low: int, high: int) -> Meta:
+    """Return the constraint that an integer is between two inclusive bounds."""
+    return Meta(ge=low, le=high, description=f"an integer from {low} to {high:,}")
+
+
+def seconds_range(low: float, high: float) -> Meta:
+    """Return the constraint that a duration is between two inclusive bounds."""
+    return Meta(ge=low, le=high, description=f"seconds, {low} to {high:,}")
+
+
+UlidString = Annotated[str, matching(PATTERN.pattern, "a task ID (ULID)")]
+HandlerName = Annotated[str, matching(NAME_PATTERN.pattern, NAME_DESCRIPTION)]
 Traceparent = Annotated[
     str,
-    Meta(
-        pattern=f"^{TRACEPARENT_PATTERN}{PATTERN_END}",
-        description="a W3C traceparent, such as 00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01",
-    ),
+    matching(TRACEPARENT_PATTERN, "a W3C traceparent, such as 00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"),
 ]
 Identifier = Annotated[
     str,
-    Meta(
-        pattern="^[A-Za-z0-9][A-Za-z0-9._-]{0,62}" + PATTERN_END,
-        description="1 to 63 letters, digits, `.`, `_` and `-`, beginning with a letter or digit",
+    matching(
+        "[A-Za-z0-9][A-Za-z0-9._-]{0,62}", "1 to 63 letters, digits, `.`, `_` and `-`, beginning with a letter or digit"
     ),
 ]
 ScheduleName = Annotated[
     str,
-    Meta(
-        pattern="^[A-Za-z0-9][A-Za-z0-9._-]{0,62}/[A-Za-z0-9][A-Za-z0-9._-]{0,62}" + PATTERN_END,
-        description="a schedule as `namespace/name`, e.g. `default/nightly`",
+    matching(
+        "[A-Za-z0-9][A-Za-z0-9._-]{0,62}/[A-Za-z0-9][A-Za-z0-9._-]{0,62}",
+        "a schedule as `namespace/name`, e.g. `default/nightly`",
     ),
 ]
-Key = Annotated[
-    str,
-    Meta(pattern=r"^[^\x00-\x1f\x7f]{1,200}" + PATTERN_END, description="1 to 200 characters, no control characters"),
-]
+Key = Annotated[str, matching(r"[^\x00-\x1f\x7f]{1,200}", "1 to 200 characters, no control characters")]
 Ref = Annotated[
     str,
-    Meta(
-        pattern="^[A-Za-z0-9_][A-Za-z0-9_.:-]{0,127}" + PATTERN_END,
-        description="1 to 128 letters, digits, `_`, `.`, `:` and `-`, beginning with a letter, digit or `_`",
+    matching(
+        "[A-Za-z0-9_][A-Za-z0-9_.:-]{0,127}",
+        "1 to 128 letters, digits, `_`, `.`, `:` and `-`, beginning with a letter, digit or `_`",
     ),
 ]
 LabelValue = Annotated[str, Meta(max_length=256, description="at most 256 characters")]
@@ -65,19 +74,11 @@ Timestamp = Annotated[
     datetime, Meta(tz=True, description="an RFC 3339 timestamp with a time zone, e.g. 2026-11-20T18:00:00Z")
 ]
 WaitSeconds = Annotated[float, Meta(ge=0, le=MAX_WAIT_S, description=f"seconds, at most {MAX_WAIT_S}")]
-SessionId = Annotated[
-    str, Meta(pattern="^[A-Za-z0-9_-]{1,64}" + PATTERN_END, description="a session ID returned by POST /v1/sessions")
-]
-Owner = Annotated[
-    str,
-    Meta(pattern=r"^[^\x00-\x1f\x7f]{1,128}" + PATTERN_END, description="1 to 128 characters, no control characters"),
-]
+SessionId = Annotated[str, matching("[A-Za-z0-9_-]{1,64}", "a session ID returned by POST /v1/sessions")]
+Owner = Annotated[str, matching(r"[^\x00-\x1f\x7f]{1,128}", "1 to 128 characters, no control characters")]
 PrimitiveName = Annotated[
     str,
-    Meta(
-        pattern=rf"^[^\x00-\x1f\x7f]{{1,{MAX_NAME_LENGTH}}}" + PATTERN_END,
-        description=f"1 to {MAX_NAME_LENGTH} characters, no control characters",
-    ),
+    matching(rf"[^\x00-\x1f\x7f]{{1,{MAX_NAME_LENGTH}}}", f"1 to {MAX_NAME_LENGTH} characters, no control characters"),
 ]
 Priority = Annotated[int, Meta(ge=-100, le=100, description="an integer from -100 to 100; higher goes first")]
 Labels = Annotated[

@@ -5,9 +5,9 @@ from typing import Any, Final, Literal
 
 import msgspec
 
-from quorate.api.endpoint import TIMEOUT_HEADERS, Endpoint
+from quorate.api.endpoint import KEY_HEADERS, post
 from quorate.api.parameters import PageQuery
-from quorate.api.tasks import ErrorInfo, TaskInfo
+from quorate.api.tasks import TASK, ErrorInfo, TaskInfo
 
 
 class SignalRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -94,24 +94,14 @@ class JournalInfo(msgspec.Struct):
     cursor: str | None = None
 
 
-SIGNAL: Final = Endpoint(
-    "POST",
+SIGNAL: Final = post(
     "/v1/tasks/{id}/signals/{name}",
     "signal",
     "Send a signal to a workflow",
+    "submit",
+    SignalRequest,
     TaskInfo,
-    permission="submit",
-    requests=(SignalRequest,),
-    headers=("Idempotency-Key", *TIMEOUT_HEADERS),
+    headers=KEY_HEADERS,
     namespaced=True,
 )
-JOURNAL: Final = Endpoint(
-    "GET",
-    "/v1/tasks/{id}/journal",
-    "journal",
-    "Get the journal of a workflow",
-    JournalInfo,
-    permission="read",
-    query=PageQuery,
-    namespaced=True,
-)
+JOURNAL: Final = TASK.view("journal", "Get the journal of a workflow", JournalInfo, PageQuery)

@@ -9,7 +9,9 @@ Invariants:
 """
 
 import asyncio
+from collections import deque
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
 from math import inf
 from typing import Final, NamedTuple
 
@@ -23,6 +25,7 @@ from quorate.consensus.fsm import TaskFilter
 from quorate.consensus.protocol.events import BarrierEvent, Event, LockEvent, TaskEvent, ValueEvent
 from quorate.consensus.replica.reactor import IndexedEvent
 from quorate.node.admission.errors import ProblemError, invalid_field
+from quorate.node.http.gateway import Wakeup
 from quorate.node.http.parameters import parse_parameter
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
@@ -36,6 +39,7 @@ HEARTBEAT_S: Final = 15.0
 STALLED_S: Final = 1.0
 """A stream counts as stalled if it has sent none of its buffered events for this long."""
 WRITE_BYTES: Final = 256 * 1024
+_MISSING: Final = "some events after this ID are missing because this peer"
 
 
 class StreamFormat(NamedTuple):
@@ -64,49 +68,19 @@ SSE_FORMAT: Final = StreamFormat("text/event-stream", b"retry: %d\n\n" % RECONNE
 NDJSON_FORMAT: Final = StreamFormat(NDJSON, b"", b"\n", _ndjson_frame)
 
 
-def negotiate_format(request: HttpRequest) -> StreamFormat:
-    """Choose NDJSON if the `Accept` header requests it, and server-sent events otherwise."""
-    return NDJSON_FORMAT if NDJSON in request.headers.get("Accept", "") else SSE_FORMAT
-
-
-class WatchTarget(NamedTuple):
-    """Selects the events of a lock, election, key-value entry or similar object instead of task events.
-
-    A `name` of None matches every object of that kind.
-    """
-
-    kind: str
-    name: str | None
-
-
 @route(api.STREAM)
 async def get_events(service: HttpService, request: HttpRequest, query: EventQuery) -> web.StreamResponse:
     task_filter = build_filter(query, request.caller)
-    target = _parse_target(query)
+    _check_watch(query)
     after = _parse_event_id(request.headers.get("Last-Event-ID") or query.after)
     limit = service.settings.limits.event_streams
     if service.event_streams >= limit:
-        raise ProblemError(
-            429,
-            "too_many",
-            f"this peer has reached its limit of {limit} event streams; use another peer",
-            retry_after_s=5,
-        )
+        detail = f"this peer has reached its limit of {limit} event streams; use another peer"
+        raise ProblemError(429, "too_many", detail, retry_after_s=5)
     service.event_streams += 1
     try:
-        stream = _EventStream(service, request, task_filter, target)
-        if after is not None and await _is_beyond_log(service, request, after):
-            return await stream.run(
-                None,
-                stream.encode_gap(
-                    after,
-                    (
-                        "the stream cannot resume at the requested event, because the cluster was restored from "
-                        "a backup that predates it"
-                    ),
-                ),
-            )
-        return await stream.run(after)
+        wire_format = NDJSON_FORMAT if NDJSON in request.headers.get("Accept", "") else SSE_FORMAT
+        return await _EventStream(service, request, wire_format, task_filter, query.primitive, query.name).run(after)
     finally:
         service.event_streams -= 1
 
@@ -123,30 +97,15 @@ async def _is_beyond_log(service: HttpService, request: HttpRequest, after: tupl
     return after[0] > machine.index
 
 
-def _parse_target(query: EventQuery) -> WatchTarget | None:
-    kind, name = query.primitive, query.name
-    if kind is None and name is None:
-        return None
-    if kind is None:
-        raise invalid_field(
-            "primitive",
-            (
-                "the `name` parameter requires the `primitive` parameter, which gives the kind of object to "
-                "watch, for example primitive=lock"
-            ),
-        )
-    others = [
-        field for field in ("handler", "label", "queue", "schedule", "state") if getattr(query, field) is not None
-    ]
-    if others:
-        raise invalid_field(
-            others[0],
-            (
-                "task filters cannot be combined with `primitive`, which watches locks or similar objects "
-                "instead of tasks; remove one of them"
-            ),
-        )
-    return WatchTarget(kind, name)
+def _check_watch(query: EventQuery) -> None:
+    """Check the parameters that select the events of a lock or similar object instead of task events."""
+    if query.primitive is None and query.name is not None:
+        detail = "the `name` parameter requires the `primitive` parameter, which gives the kind of object to watch"
+        raise invalid_field("primitive", f"{detail}, for example primitive=lock")
+    for name in ("handler", "label", "queue", "schedule", "state"):
+        if query.primitive is not None and getattr(query, name) is not None:
+            detail = "task filters cannot be combined with `primitive`, which watches locks or similar objects"
+            raise invalid_field(name, f"{detail} instead of tasks; remove one of them")
 
 
 def _parse_event_id(text: str | None) -> tuple[int, int] | None:
@@ -156,78 +115,70 @@ def _parse_event_id(text: str | None) -> tuple[int, int] | None:
     return int(index), int(position)
 
 
+@dataclass
 class _EventStream:
-    def __init__(
-        self, service: HttpService, request: HttpRequest, task_filter: TaskFilter, target: WatchTarget | None
-    ) -> None:
-        self._service = service
-        self._request = request
-        self._filter = task_filter
-        self._target = target
-        self._unfiltered = task_filter == TaskFilter() and target is None
-        self._selection = repr((task_filter, target))
-        self._limit: float = inf
-        self._is_aborted = False
-        self._now = asyncio.get_running_loop().time
-        self._progressed_at = 0.0
-        """When a write last completed, or when the buffer last stopped being empty."""
-        self._buffer: list[bytes] = []
-        self._size = 0
-        self._format = negotiate_format(request)
-        self._last_id = (0, 0)
-        """ID of the latest event, including events that the filter excluded."""
-        self._wakeup = asyncio.Event()
-        headers = {
-            **service.responses.stream_headers,
-            "Content-Type": self._format.content_type,
-            "Cache-Control": "no-store",
-        }
-        self._response = web.StreamResponse(headers=headers)
+    service: HttpService
+    request: HttpRequest
+    format: StreamFormat
+    filter: TaskFilter
+    primitive: str | None
+    name: str | None
+    """The watched object. None matches every object of the kind `primitive`."""
+    _buffer: deque[bytes] = field(default_factory=deque)
+    _wakeup: Wakeup = field(default_factory=Wakeup)
+    _size: int = 0
+    _limit: float = inf
+    _is_aborted: bool = False
+    _progressed_at: float = 0.0
+    """When a write last completed, or when the buffer last stopped being empty."""
+    _last_id: tuple[int, int] = (0, 0)
+    """ID of the latest event, including events that the filter excluded."""
 
-    async def run(self, after: tuple[int, int] | None, first: bytes = b"") -> web.StreamResponse:
+    def __post_init__(self) -> None:
+        self._unfiltered = self.filter == TaskFilter() and self.primitive is None
+        self._selection = repr((self.filter, self.primitive, self.name))
+        self._now = asyncio.get_running_loop().time
+
+    async def run(self, after: tuple[int, int] | None) -> web.StreamResponse:
+        service, preamble = self.service, self.format.preamble
+        if after is not None and await _is_beyond_log(service, self.request, after):
+            cause = "because the cluster was restored from a backup that predates it"
+            preamble += self._encode_gap(after, f"the stream cannot resume at the requested event, {cause}")
+            after = None
+        response = service.responses.stream(self.format.content_type, headers={"Cache-Control": "no-store"})
         self._last_id = after or self._last_id
-        subscription = self._service.peer.subscribe(after, self._on_events)
+        subscription = service.peer.subscribe(after, self._on_events)
         subscription.expedite()
         # The replayed events may exceed the limit of one stream. Counting them would make every resumption fail.
-        self._limit = self._size + self._service.settings.limits.event_buffer_bytes
+        self._limit = self._size + service.settings.limits.event_buffer_bytes
         try:
-            await self._response.prepare(self._request.raw)
-            preamble = self._format.preamble + first
+            await response.prepare(self.request.raw)
             if subscription.gap and after is not None:
-                preamble += self.encode_gap(
-                    after, "some events after this ID are missing because this peer no longer retains them"
-                )
-            await self._response.write(preamble)
-            with self._service.shutdown.subscribe(self._wakeup.set):
-                while not self._service.shutdown.is_set:
-                    await self._wait()
-                    await self._flush()
-            await self._response.write_eof()
-            return self._response
+                preamble += self._encode_gap(after, f"{_MISSING} no longer retains them")
+            await response.write(preamble)
+            while not service.waiters.is_stopping:
+                with service.waiters.time_limit(HEARTBEAT_S, self._wakeup.set):
+                    await self._wakeup.consume()
+                if self._buffer:
+                    await self._flush(response)
+                elif not service.waiters.is_stopping:
+                    await response.write(self.format.keepalive)
+            await response.write_eof()
+            return response
         finally:
             subscription.close()
             self._release(self._size)
 
-    async def _wait(self) -> None:
-        try:
-            async with asyncio.timeout(HEARTBEAT_S):
-                await self._wakeup.wait()
-        except TimeoutError:
-            await self._response.write(self._format.keepalive)
-        self._wakeup.clear()
-
-    async def _flush(self) -> None:
+    async def _flush(self, response: web.StreamResponse) -> None:
         while self._buffer:
-            await self._service.admission.background.enter()
-            frames: list[bytes] = []
-            size = 0
-            while size < WRITE_BYTES and len(frames) < len(self._buffer):
-                size += len(self._buffer[len(frames)])
-                frames.append(self._buffer[len(frames)])
-            del self._buffer[: len(frames)]
-            await self._response.write(b"".join(frames))
-            self._release(size)
+            await self.service.admission.background.enter()
+            data = bytearray()
+            while self._buffer and len(data) < WRITE_BYTES:
+                data += self._buffer.popleft()
+            await response.write(data)
+            self._release(len(data))
             self._progressed_at = self._now()
+        self._wakeup.clear()
 
     def _on_events(self, events: Sequence[IndexedEvent]) -> None:
         """Buffer events for the client without blocking the peer.
@@ -236,56 +187,49 @@ class _EventStream:
         """
         if self._is_aborted:
             return
-        if not events:
-            self._add(
-                self.encode_gap(
-                    self._last_id, "some events after this ID are missing because this peer caught up from a snapshot"
-                )
-            )
-        for chunk in self._service.event_frames.encode(events, self._selection, self._matches, self._format.frame):
-            self._add(chunk)
         if events:
             self._last_id = events[-1][:2]
+        else:
+            self._add(self._encode_gap(self._last_id, f"{_MISSING} caught up from a snapshot"))
+        for chunk in self.service.event_frames.encode(events, self._selection, self._matches, self.format.frame):
+            self._add(chunk)
         if self._is_too_far_behind():
             self._is_aborted = True
             self._release(sum(map(len, self._buffer)))
             self._buffer.clear()
-            transport = self._request.raw.transport
-            if transport is not None:
-                transport.abort()
-            return
-        if self._buffer:
+            self.request.connection.abort()
+        elif self._buffer:
             self._wakeup.set()
 
     def _is_too_far_behind(self) -> bool:
-        service = self._service
+        service = self.service
         total_limit = service.settings.limits.event_buffers_total_bytes
         exceeds_share = service.event_stream_bytes > total_limit and self._size * service.event_streams > total_limit
         return (exceeds_share and self._now() - self._progressed_at > STALLED_S) or self._size > self._limit
 
     def _release(self, size: int) -> None:
         self._size -= size
-        self._service.event_stream_bytes -= size
+        self.service.event_stream_bytes -= size
 
-    def encode_gap(self, after: tuple[int, int], detail: str) -> bytes:
-        return self._format.frame(b"", b"gap", encode(GapInfo(f"{after[0]}.{after[1]}", detail)))
+    def _encode_gap(self, after: tuple[int, int], detail: str) -> bytes:
+        return self.format.frame(b"", b"gap", encode(GapInfo(f"{after[0]}.{after[1]}", detail)))
 
     def _add(self, text: bytes) -> None:
         if not self._size:
             self._progressed_at = self._now()
         self._size += len(text)
-        self._service.event_stream_bytes += len(text)
+        self.service.event_stream_bytes += len(text)
         self._buffer.append(text)
 
     def _matches(self, event: Event) -> bool:
         if self._unfiltered:
             return True
-        task_filter = self._filter
-        if self._target is not None:
+        task_filter = self.filter
+        if self.primitive is not None:
             return (
                 isinstance(event, LockEvent | BarrierEvent | ValueEvent)
-                and self._target.kind == event.primitive
-                and self._target.name in (None, event.name)
+                and self.primitive == event.primitive
+                and self.name in (None, event.name)
                 and task_filter.namespace in (None, event.namespace)
             )
         if not isinstance(event, TaskEvent):

@@ -20,7 +20,7 @@ from quorate.node.admission.errors import invalid_field
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.response import STALE_HEADER, TEXT
 from quorate.node.http.route import route
-from quorate.node.http.serialization import OMITTED
+from quorate.node.http.serialization import OMITTED, copy_fields
 from quorate.node.http.service import HttpService
 from quorate.node.http.shards.credentials import KEY_HEADER
 from quorate.node.http.shards.status import fetch_statuses, select_shards, spans_shards
@@ -114,53 +114,35 @@ async def get_cluster(service: HttpService, request: HttpRequest, query: Cluster
     else:
         for counts in machine.counts().values():
             by_state.update(counts)
-    peers = [
-        MemberInfo(
-            member.id,
-            member.role or None,
-            member.voter,
-            member.connected,
-            bool(member.session),
-            member.incarnation,
-            member.http or service.monitor.peer_urls.get(member.id) or service.settings.peer_urls.get(member.id),
-            member.region or service.settings.peer_regions.get(member.id) or None,
-            member.slots,
-            member.running,
-            member.version or None,
-            member.address or None,
-            member.replication_lag,
-            member.state,
-            member.levels,
-        )
-        for member in status.members
-    ]
     request.response_headers[STALE_HEADER] = f"{status.stale_s:.3f}"
-    return ClusterInfo(
-        cluster=status.cluster,
-        peer=status.peer,
-        role=status.role,
-        leader=status.leader,
-        term=status.term,
-        commit_index=status.commit_index,
-        applied_index=status.applied_index,
-        peers=peers,
+    return copy_fields(
+        ClusterInfo,
+        status,
+        peers=[_render_member(service, member) for member in status.members],
         versions={member.id: member.version for member in status.members if member.version},
-        skew_ms=status.skew_ms,
         stale_s=status.stale_s if math.isfinite(status.stale_s) else None,
         unreachable=[member.id for member in status.members if not member.connected],
         quarantined=status.quarantined or None,
-        incarnation=status.incarnation,
-        disk_id=status.disk_id,
         state_hash=machine.state_hash.hex(),
         live_tasks=live_tasks,
         accepted=machine.last_seq,
         ended=machine.end_seq,
         tasks=by_state,
-        ready=status.ready,
-        island=status.island,
-        level=status.level,
-        next_level=status.next_level,
         regions=summarize_regions(status.members),
         shard=service.shards.local or OMITTED,
         shards=shards,
+    )
+
+
+def _render_member(service: HttpService, member: MemberStatus) -> MemberInfo:
+    return copy_fields(
+        MemberInfo,
+        member,
+        role=member.role or None,
+        session=bool(member.session),
+        http=member.http or service.monitor.peer_urls.get(member.id) or service.settings.peer_urls.get(member.id),
+        region=member.region or service.settings.peer_regions.get(member.id) or None,
+        version=member.version or None,
+        raft=member.address or None,
+        lag=member.replication_lag,
     )

@@ -24,11 +24,10 @@ from quorate.api.credentials import (
     JoinTokenRequest,
     NewJoinTokenInfo,
 )
-from quorate.consensus.fsm.records.core import JoinTokenRecord
 from quorate.consensus.protocol.commands import CreateJoinToken, Join, RevokeJoinToken
 from quorate.consensus.protocol.members import ConfChange
 from quorate.node.admin.join_bundle import JoinBundleIssuer, JoinRejectedError
-from quorate.node.admission.errors import ProblemError
+from quorate.node.admission.errors import ProblemError, not_found
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import format_time
@@ -48,36 +47,28 @@ async def create_join_token(service: HttpService, request: HttpRequest, body: Jo
     command = CreateJoinToken(
         name, _hash_secret(secret), body.uses, round(body.ttl * 1_000), body.role, request.principal
     )
-    outcome = await service.gateway.commit(command, request.timeout_s())
+    value = await service.gateway.propose(command, request.timeout_s())
     fingerprint = issuer.fingerprint()
-    info = NewJoinTokenInfo(
+    request.response_headers["Cache-Control"] = "no-store"
+    return NewJoinTokenInfo(
         id=name,
         token=f"quorate_join_{name}.{secret}" + (f".{fingerprint}" if fingerprint else ""),
         url=issuer.url,
-        expires_at=format_time(int(outcome.value[0])),
+        expires_at=format_time(int(value[0])),
         role=body.role,
         uses=body.uses,
         issues_certificates=issuer.issues_certificates,
     )
-    request.response_headers["Cache-Control"] = "no-store"
-    return info
 
 
 @route(api.LIST_JOIN_TOKENS)
 async def list_join_tokens(service: HttpService, _request: HttpRequest) -> JoinTokenListInfo:
     machine = service.peer.machine
     origin_ms = machine.scheduling_ms - machine.age
-    tokens = [
-        JoinTokenInfo(
-            token.name,
-            token.role,
-            token.uses,
-            sorted(token.joined),
-            format_time(max(0, origin_ms + token.until_age)),
-            token.by,
-        )
-        for token in sorted(machine.join_tokens.values(), key=lambda token: (token.until_age, token.name))
-    ]
+    tokens = []
+    for token in sorted(machine.join_tokens.values(), key=lambda token: (token.until_age, token.name)):
+        expires_at = format_time(max(0, origin_ms + token.until_age))
+        tokens.append(JoinTokenInfo(token.name, token.role, token.uses, sorted(token.joined), expires_at, token.by))
     return JoinTokenListInfo(tokens)
 
 
@@ -99,23 +90,22 @@ async def revoke_join_token(service: HttpService, request: HttpRequest) -> None:
 async def get_authorities(service: HttpService, _request: HttpRequest) -> web.StreamResponse:
     found = _require_issuer(service).ca_certificates()
     if not found:
-        raise ProblemError(
-            404, "not_found", "this cluster does not use TLS, so it has no certificate authority", field="path"
-        )
+        raise not_found("path", "this cluster does not use TLS, so it has no certificate authority")
     return service.responses.build(found, "application/x-pem-file")
 
 
 @route(api.JOIN)
 async def join(service: HttpService, request: HttpRequest, body: JoinRequest) -> JoinInfo:
     issuer, peer_hash = _require_issuer(service), _hash_secret(body.peer_secret)
-    if not TOKEN.fullmatch(body.token):
+    if not (found := TOKEN.fullmatch(body.token)):
         raise _invalid_token(service)
     await service.gateway.read_index(request.timeout_s())
-    name, secret = _verify_token(service, body.token)
+    token = service.peer.machine.join_tokens.get(found[1])
+    if token is None or not hmac.compare_digest(token.secret, _hash_secret(found[2])):
+        raise _invalid_token(service)
     requested_id = body.id or "peer-" + "".join(secrets.choice(ID_ALPHABET) for _ in range(5))
     members = {member.id: member for member in service.peer.status().members}
-    joined = service.peer.machine.join_tokens[name].joined
-    if requested_id in members and joined.get(requested_id) != peer_hash:
+    if requested_id in members and token.joined.get(requested_id) != peer_hash:
         raise ProblemError(
             409, "peer_exists", f"the peer ID {requested_id!r} is already in use; choose another ID", field="id"
         )
@@ -123,8 +113,9 @@ async def join(service: HttpService, request: HttpRequest, body: JoinRequest) ->
         issuer.issue(requested_id, body.raft, body.http, body.csr, members.values())
     except JoinRejectedError as error:
         raise ProblemError(400, "bad_field", str(error), field=error.field) from error
-    outcome = await service.gateway.commit(Join(name, secret, peer_hash, requested_id), request.timeout_s())
-    peer, role = outcome.value
+    peer, role = await service.gateway.propose(
+        Join(token.name, token.secret, peer_hash, requested_id), request.timeout_s()
+    )
     member = members.get(peer)  # On a retry the peer is already a member, and its role may have changed.
     role = role if member is None else member.role
     change = ConfChange(peer, "nonvoter" if role == "nonvoter" else "voter", body.raft)
@@ -143,15 +134,6 @@ def _require_issuer(service: HttpService) -> JoinBundleIssuer:
             "this peer cannot admit new members because it was started without a cluster file; use another peer",
         )
     return issuer
-
-
-def _verify_token(service: HttpService, token: str) -> tuple[str, bytes]:
-    """Return the token's ID and the hash of its secret, or raise `ProblemError` (403)."""
-    found = TOKEN.fullmatch(token)
-    record: JoinTokenRecord | None = service.peer.machine.join_tokens.get(found[1]) if found else None
-    if found is None or record is None or not hmac.compare_digest(record.secret, _hash_secret(found[2])):
-        raise _invalid_token(service)
-    return record.name, record.secret
 
 
 def _invalid_token(service: HttpService) -> ProblemError:

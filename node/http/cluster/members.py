@@ -12,6 +12,8 @@ truncation.
 
 import asyncio
 import re
+from contextlib import closing
+from functools import partial
 
 from aiohttp import web
 
@@ -30,11 +32,12 @@ from quorate.api.cluster import (
     PeerAddressInfo,
     PeerListInfo,
 )
+from quorate.api.endpoint import BINARY
 from quorate.consensus.admin.backup import BackupStream
 from quorate.consensus.protocol.commands import Pause
 from quorate.consensus.protocol.members import ConfChange
 from quorate.conversion.blobs import BlobId
-from quorate.node.admission.errors import ProblemError
+from quorate.node.admission.errors import ProblemError, not_found
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import OMITTED, format_time
@@ -56,7 +59,7 @@ async def add_member(service: HttpService, request: HttpRequest, body: MemberReq
 @route(api.REMOVE_MEMBER)
 async def remove_member(service: HttpService, request: HttpRequest) -> MemberChangeInfo:
     if not re.match(PEER_ID_PATTERN, request.path_param):
-        raise ProblemError(404, "not_found", f"peer {request.path_param[:40]!r} not found", field="id")
+        raise not_found("id", f"peer {request.path_param[:40]!r} not found")
     await service.gateway.prevent_rejoin({request.path_param}, request.timeout_s())
     request.outlive_credential()
     response = await _change(service, request, ConfChange(request.path_param, None))
@@ -97,16 +100,18 @@ async def get_activity(service: HttpService, _request: HttpRequest) -> ClusterAc
 async def transfer_leadership(service: HttpService, request: HttpRequest, body: LeaderTransferRequest) -> LeaderInfo:
     if body.to is not None:
         service.require_member(body.to, "to")
-    leader, _ = await service.gateway.transfer_leadership(body.to or "", request.timeout_s())
-    return LeaderInfo(leader, service.peer.status().term)
+    start = partial(service.peer.transfers.request, body.to or "")
+    value, _ = await service.gateway.await_done(start, request.timeout_s())
+    return LeaderInfo(value[0], service.peer.status().term)
 
 
 @route(api.RAISE_LEVEL)
 async def raise_feature_level(
     service: HttpService, request: HttpRequest, body: FeatureLevelRequest
 ) -> FeatureLevelInfo:
-    level, _ = await service.gateway.raise_level(body.to or 0, request.timeout_s())
-    return FeatureLevelInfo(level)
+    start = partial(service.peer.upgrades.raise_level, body.to or 0)
+    value, _ = await service.gateway.await_done(start, request.timeout_s())
+    return FeatureLevelInfo(int(value[0]))
 
 
 @route(api.DRAIN)
@@ -131,37 +136,32 @@ async def get_snapshot(service: HttpService, request: HttpRequest) -> web.Stream
         )
         raise ProblemError(503, "history_incomplete", detail, retry_after_s=5)
     await service.gateway.read_index(request.timeout_s())
-    backup = await service.gateway.open_backup(BACKUP_TIMEOUT_S)
-    if backup is None:
-        raise ProblemError(
-            503,
-            "overloaded",
-            "cannot create a backup: too many are in progress, or the snapshot timed out; retry later",
-            retry_after_s=10,
-        )
-    try:
-        return await _send(service, request, backup)
-    finally:
-        backup.close()
+    with closing(await _open_backup(service)) as backup:
+        disposition = f'attachment; filename="{backup.header.cluster}-{backup.header.index}.backup"'
+        response = service.responses.stream(BINARY, backup.header.index, {"Content-Disposition": disposition})
+        request.connection.mark_established()
+        await response.prepare(request.raw)
+        for chunk in backup.chunks():
+            await (response.write(chunk) if chunk else _fetch_blob(service, backup.next_blob))
+            await asyncio.sleep(0)  # Reading a chunk blocks on the disk, so yield between chunks.
+        await response.write_eof()
+        return response
 
 
-async def _send(service: HttpService, request: HttpRequest, backup: BackupStream) -> web.StreamResponse:
-    name = f"{backup.header.cluster}-{backup.header.index}.backup"
-    response = web.StreamResponse(
-        headers={
-            **service.responses.common_headers,
-            "Content-Type": "application/octet-stream",
-            "Content-Disposition": f'attachment; filename="{name}"',
-            "Quorate-Index": str(backup.header.index),
-        }
-    )
-    request.connection.mark_established()
-    await response.prepare(request.raw)
-    for chunk in backup.chunks():
-        await (response.write(chunk) if chunk else _fetch_blob(service, backup.next_blob))
-        await asyncio.sleep(0)  # Reading a chunk blocks on the disk, so yield between chunks.
-    await response.write_eof()
-    return response
+async def _open_backup(service: HttpService) -> BackupStream:
+    opened: asyncio.Future[BackupStream | None] = asyncio.Future()
+
+    def on_ready(backup: BackupStream | None) -> None:
+        if not opened.done():
+            opened.set_result(backup)
+        elif backup is not None:
+            backup.close()
+
+    service.peer.backups.request(service.peer.now() + BACKUP_TIMEOUT_S, on_ready)
+    if (backup := await service.gateway.await_future(opened, BACKUP_TIMEOUT_S, None)) is None:
+        detail = "cannot create a backup: too many are in progress, or the snapshot timed out; retry later"
+        raise ProblemError(503, "overloaded", detail, retry_after_s=10)
+    return backup
 
 
 async def _fetch_blob(service: HttpService, blob: BlobId) -> None:

@@ -10,6 +10,7 @@ Invariants:
 
 import collections
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from functools import cache, partial
 from heapq import nlargest
 from typing import Any, Final
@@ -25,6 +26,7 @@ from quorate.consensus.execution.placement import NO_LOAD
 from quorate.consensus.fsm.store.store import PARKED_REASONS
 from quorate.consensus.protocol.events import OccurrenceEvent, TaskEvent
 from quorate.consensus.replica.reactor import IndexedEvent
+from quorate.consensus.status import PeerStatus
 from quorate.node.http.connection_limits import ConnectionLimiter
 from quorate.node.http.monitoring.monitor import describe_clock_problem
 from quorate.node.http.monitoring.statistics import TaskStatistics
@@ -54,6 +56,8 @@ ATTEMPT_END_EVENTS: Final = FAILURE_EVENTS | {
     "handed_back",
 }
 Series = tuple[str, str, str]
+Reading = tuple[str, float, str]
+"""The name, value and description of a metric without labels."""
 
 
 def build_gauge(name: str, description: str, labels: Sequence[str], values: Mapping[Any, float]) -> Metric:
@@ -87,32 +91,11 @@ class _RecordedMetrics(Collector):
             yield family
 
 
-class OccurrenceMetrics(Collector):
-    """Counts schedule occurrences by outcome.
-
-    Every peer counts all occurrences since it started, so read this metric from one peer instead of summing it.
-    """
-
-    def __init__(self) -> None:
-        self._counts = dict.fromkeys(OUTCOMES, 0)
-
-    def on_events(self, events: Sequence[IndexedEvent]) -> None:
-        for _, _, event in events:
-            if type(event) is TaskEvent:
-                if event.kind == "submitted" and event.record.options is not None and event.record.options.schedule:
-                    self._counts["fired" if event.record.options.occurrence_ms else "triggered"] += 1
-            elif type(event) is OccurrenceEvent:
-                self._counts[event.kind] += event.count
-
-    def collect(self) -> Iterator[Metric]:
-        description = "Schedule occurrences by outcome; every peer counts all of them"
-        yield build_counter("quorate_schedule_occurrences", description, "outcome", self._counts)
-
-
 class TaskMetrics(_RecordedMetrics):
     """Measures the attempts that this peer runs, and counts the finished tasks of the whole cluster.
 
-    A task can finish without an attempt, or because its peer failed, so every peer counts all finished tasks.
+    A task can finish without an attempt, or because its peer failed, so every peer counts all finished tasks, and all
+    occurrences of schedules. Read these metrics from one peer instead of summing them.
     The same pass over the events feeds `statistics`, which also counts replayed events.
     """
 
@@ -131,13 +114,10 @@ class TaskMetrics(_RecordedMetrics):
         waits = histogram("quorate_task_wait_seconds", "Time from ready to running for attempts on this peer")
         runs = histogram("quorate_task_run_seconds", "Run time of attempts on this peer")
         self._wait_times, self._run_times = cache(waits.labels), cache(runs.labels)
-        self._retries = Counter(
-            "quorate_task_retries",
-            "Failed attempts on this peer that will be retried",
-            _LABELS,
-            registry=self._registry,
-        )
+        description = "Failed attempts on this peer that will be retried"
+        self._retries = Counter("quorate_task_retries", description, _LABELS, registry=self._registry)
         self._failures: dict[str, int] = {}
+        self._occurrences = dict.fromkeys(OUTCOMES, 0)
         self._series: set[Series] = set()
 
     def on_events(self, events: Sequence[IndexedEvent]) -> None:
@@ -148,12 +128,16 @@ class TaskMetrics(_RecordedMetrics):
         aggregate = self._statistics.observe
         for _, _, event in events:
             if type(event) is not TaskEvent:
+                if type(event) is OccurrenceEvent and event.stamp >= since_stamp:
+                    self._occurrences[event.kind] += event.count
                 continue
             aggregate(event)
             if event.stamp >= since_stamp:
                 self._started_ms = None
                 if event.kind in finished:
                     finished[event.state] += 1
+                elif event.kind == "submitted" and (options := event.record.options) and options.schedule:
+                    self._occurrences["fired" if options.occurrence_ms else "triggered"] += 1
                 if event.peer == peer_id:
                     self._observe(event)
         self._statistics.observe_depth()
@@ -189,6 +173,8 @@ class TaskMetrics(_RecordedMetrics):
         yield build_counter("quorate_task_failures", description, "type", self._failures)
         description = "Finished tasks by final state; every peer counts all of them"
         yield build_counter("quorate_tasks_finished", description, "state", self._finished)
+        description = "Schedule occurrences by outcome; every peer counts all of them"
+        yield build_counter("quorate_schedule_occurrences", description, "outcome", self._occurrences)
 
 
 class RequestMetrics(_RecordedMetrics):
@@ -213,138 +199,93 @@ class RequestMetrics(_RecordedMetrics):
         self._durations(operation).observe(duration_s)
 
 
+@dataclass(eq=False)
 class PeerCollector(Collector):
-    def __init__(self, service: HttpService, limiter: ConnectionLimiter) -> None:
-        self._peer = service.peer
-        self._service = service
-        self._limiter = limiter
+    service: HttpService
+    limiter: ConnectionLimiter
 
     def collect(self) -> Iterator[Metric]:
-        yield from self._http()
-        yield from self._overload()
-        yield from self._cluster()
-
-    def _http(self) -> Iterator[Metric]:
-        limiter = self._limiter
-        yield GaugeMetricFamily("quorate_http_connections", "Open HTTP connections", value=len(limiter))
-        yield GaugeMetricFamily(
-            "quorate_http_pending_connections", "Open connections without a complete request", value=limiter.pending
-        )
-        yield CounterMetricFamily(
-            "quorate_http_evicted_connections",
-            "Pending or idle connections closed to admit new ones",
-            value=limiter.evicted,
-        )
-        yield CounterMetricFamily(
-            "quorate_http_rejected_connections", "Connections rejected at the connection limit", value=limiter.rejected
-        )
-        yield CounterMetricFamily(
-            "quorate_http_timed_out_connections",
-            "Connections closed because a request did not arrive in time",
-            value=limiter.timed_out,
-        )
-        yield GaugeMetricFamily(
-            "quorate_http_waiting",
-            "Tasks, locks and other primitives that open HTTP requests are waiting for",
-            value=self._service.waiters.waiting,
-        )
-        yield GaugeMetricFamily("quorate_http_event_streams", "Open event streams", value=self._service.event_streams)
-        yield GaugeMetricFamily(
-            "quorate_http_event_stream_bytes", "Unsent events of all streams", value=self._service.event_stream_bytes
-        )
-
-    def _overload(self) -> Iterator[Metric]:
-        admission = self._service.admission
+        status = self.service.peer.status()
+        for name, value, description in self._counters():
+            yield CounterMetricFamily(name, description, value)
+        for name, value, description in (*self._http_gauges(), *self._cluster_gauges(status)):
+            yield GaugeMetricFamily(name, description, value)
         description = "Requests rejected with 429 by admission control"
-        yield build_counter("quorate_overload_rejections", description, "cause", admission.rejections)
-        yield GaugeMetricFamily("quorate_admission_waiting", "Requests waiting for their turn", value=admission.waiting)
-        yield GaugeMetricFamily(
-            "quorate_admission_work", "Units of admitted work that are not applied yet", value=admission.work
-        )
-        yield GaugeMetricFamily(
-            "quorate_admission_body_bytes", "Size of the large request bodies in memory", value=admission.body_bytes
-        )
-
-    def _cluster(self) -> Iterator[Metric]:
-        status = self._peer.status()
+        yield build_counter("quorate_overload_rejections", description, "cause", self.service.admission.rejections)
         description = "Always 1; the labels give this peer's cluster, ID and role"
         identity = (status.cluster, status.peer, status.role)
         yield build_gauge("quorate_peer_info", description, ["cluster", "peer", "role"], {identity: 1})
-        yield GaugeMetricFamily(
-            "quorate_is_leader", "Whether this peer is the leader", value=float(status.leader == status.peer)
-        )
-        yield GaugeMetricFamily(
-            "quorate_has_leader", "Whether this peer knows a leader", value=float(status.leader is not None)
-        )
-        yield GaugeMetricFamily("quorate_raft_term", "Current Raft term", value=status.term)
-        yield GaugeMetricFamily(
-            "quorate_raft_commit_index", "Log index known to be committed", value=status.commit_index
-        )
-        yield GaugeMetricFamily(
-            "quorate_raft_applied_index", "Last log index applied by this peer", value=status.applied_index
-        )
-        yield GaugeMetricFamily(
-            "quorate_stale_seconds", "Time since this peer last knew that its state was current", value=status.stale_s
-        )
-        yield CounterMetricFamily(
-            "quorate_rejected_frames",
-            "Messages from other peers that were dropped because they are invalid",
-            value=self._peer.replica.rejected_frames,
-        )
-        island = self._peer.island
-        yield GaugeMetricFamily(
-            "quorate_island_peers",
-            "Peers in this peer's minority partition, including itself; 0 with quorum",
-            len(island.members),
-        )
-        yield GaugeMetricFamily(
-            "quorate_island_pending_uploads",
-            ("Task results that this peer produced without a quorum and has not yet uploaded to the cluster"),
-            value=island.offline_log.pending_upload,
-        )
-        yield GaugeMetricFamily(
-            "quorate_conflicts_open",
-            "Unresolved conflicts between task results from a network partition and the cluster's state",
-            value=self._peer.machine.reconciliation.open_count,
-        )
-        yield GaugeMetricFamily(
-            "quorate_outbox_waiting",
-            "Submissions in this peer's outbox that await delivery",
-            value=self._peer.outbox.waiting,
-        )
-        yield GaugeMetricFamily(
-            "quorate_clock_skew_seconds",
-            "Offset of this peer's wall clock from the median of the voters' clocks",
-            value=status.skew_ms / 1000,
-        )
-        yield GaugeMetricFamily(
-            "quorate_clock_implausible",
-            "1 while this peer's wall clock is unset or differs from the time that the cluster has kept",
-            value=bool(describe_clock_problem(self._peer)),
-        )
-        yield GaugeMetricFamily("quorate_feature_level", "Feature level of the cluster", value=status.level)
-        yield GaugeMetricFamily(
-            "quorate_feature_level_next",
-            "Highest feature level that all voters support; 0 while a voter is disconnected",
-            value=status.next_level,
-        )
-        yield GaugeMetricFamily("quorate_tasks_live", "Unfinished tasks", value=status.live_tasks)
-        yield GaugeMetricFamily(
-            "quorate_quarantined",
-            "Whether this peer's state differs from the majority's",
-            value=float(bool(status.quarantined)),
-        )
         checks = {name: check.ok for name, check in status.checks.items()}
         description = "Result of each readiness check: 1 if it passes, 0 if it fails"
         yield build_gauge("quorate_check", description, ["check"], checks)
+        yield self._tickets()
         yield self._breakers()
-        yield from self._coordination()
         yield from self._blocked_tasks()
         yield from self._peers()
         yield from self._queues()
 
+    def _counters(self) -> Iterator[Reading]:
+        limiter, frames = self.limiter, self.service.peer.replica.rejected_frames
+        yield (
+            "quorate_http_evicted_connections",
+            limiter.evicted,
+            "Pending or idle connections closed to admit new ones",
+        )
+        yield "quorate_http_rejected_connections", limiter.rejected, "Connections rejected at the connection limit"
+        yield (
+            "quorate_http_timed_out_connections",
+            limiter.timed_out,
+            "Connections closed because a request did not arrive in time",
+        )
+        yield "quorate_rejected_frames", frames, "Messages from other peers that were dropped because they are invalid"
+
+    def _http_gauges(self) -> Iterator[Reading]:
+        service, admission, waiting = self.service, self.service.admission, self.service.waiters.waiting
+        yield "quorate_http_connections", len(self.limiter), "Open HTTP connections"
+        yield "quorate_http_pending_connections", self.limiter.pending, "Open connections without a complete request"
+        yield (
+            "quorate_http_waiting",
+            waiting,
+            "Tasks, locks and other primitives that open HTTP requests are waiting for",
+        )
+        yield "quorate_http_event_streams", service.event_streams, "Open event streams"
+        yield "quorate_http_event_stream_bytes", service.event_stream_bytes, "Unsent events of all streams"
+        yield "quorate_admission_waiting", admission.waiting, "Requests waiting for their turn"
+        yield "quorate_admission_work", admission.work, "Units of admitted work that are not applied yet"
+        yield "quorate_admission_body_bytes", admission.body_bytes, "Size of the large request bodies in memory"
+
+    def _cluster_gauges(self, status: PeerStatus) -> Iterator[Reading]:
+        peer, island = self.service.peer, self.service.peer.island
+        yield "quorate_is_leader", status.leader == status.peer, "Whether this peer is the leader"
+        yield "quorate_has_leader", status.leader is not None, "Whether this peer knows a leader"
+        yield "quorate_raft_term", status.term, "Current Raft term"
+        yield "quorate_raft_commit_index", status.commit_index, "Log index known to be committed"
+        yield "quorate_raft_applied_index", status.applied_index, "Last log index applied by this peer"
+        yield "quorate_stale_seconds", status.stale_s, "Time since this peer last knew that its state was current"
+        yield "quorate_tasks_live", status.live_tasks, "Unfinished tasks"
+        yield "quorate_quarantined", bool(status.quarantined), "Whether this peer's state differs from the majority's"
+        yield "quorate_client_sessions", len(peer.machine.coordination.sessions), "Open client sessions"
+        yield (
+            "quorate_outbox_waiting",
+            peer.outbox.waiting,
+            "Submissions in this peer's outbox that await delivery",
+        )
+        yield "quorate_feature_level", status.level, "Feature level of the cluster"
+        description = "Highest feature level that all voters support; 0 while a voter is disconnected"
+        yield "quorate_feature_level_next", status.next_level, description
+        description = "Peers in this peer's minority partition, including itself; 0 with quorum"
+        yield "quorate_island_peers", len(island.members), description
+        description = "Task results that this peer produced without a quorum and has not yet uploaded to the cluster"
+        yield "quorate_island_pending_uploads", island.offline_log.pending_upload, description
+        description = "Unresolved conflicts between task results from a network partition and the cluster's state"
+        yield "quorate_conflicts_open", peer.machine.reconciliation.open_count, description
+        description = "Offset of this peer's wall clock from the median of the voters' clocks"
+        yield "quorate_clock_skew_seconds", status.skew_ms / 1000, description
+        description = "1 while this peer's wall clock is unset or differs from the time that the cluster has kept"
+        yield "quorate_clock_implausible", bool(describe_clock_problem(peer)), description
+
     def _queues(self) -> Iterator[Metric]:
-        counts = self._peer.machine.counts()
+        counts = self.service.peer.machine.counts()
         named = set(nlargest(MAX_QUEUES, counts, key=lambda queue: sum(counts[queue].values())))
         totals: collections.Counter[tuple[str, str]] = collections.Counter()
         for queue, states in counts.items():
@@ -354,9 +295,9 @@ class PeerCollector(Collector):
             f"Unfinished tasks by queue and state; queues beyond the {MAX_QUEUES} largest are combined as `{OTHER}`"
         )
         yield build_gauge("quorate_tasks", description, ["queue", "state"], totals)
-        now_ms = self._peer.wall_ms()
+        now_ms = self.service.peer.wall_ms()
         waits_s = {queue: 0.0 for queue, _ in totals}
-        for queue, ready_ms in self._peer.machine.oldest_ready_ms().items():
+        for queue, ready_ms in self.service.peer.machine.oldest_ready_ms().items():
             label = queue if queue in named else OTHER
             waits_s[label] = max(waits_s[label], (now_ms - ready_ms) / 1000)
         description = (
@@ -364,27 +305,26 @@ class PeerCollector(Collector):
         )
         yield build_gauge("quorate_oldest_ready_task_seconds", description, ["queue"], waits_s)
 
-    def _coordination(self) -> Iterator[Metric]:
-        coordination = self._peer.machine.coordination
-        yield GaugeMetricFamily("quorate_client_sessions", "Open client sessions", value=len(coordination.sessions))
+    def _tickets(self) -> Metric:
+        coordination = self.service.peer.machine.coordination
         tickets = {
             (kind, "held" if is_held else "waiting"): count
             for (kind, is_held), count in sorted(coordination.ticket_counts.items())
         }
         description = "Holders and waiters of locks, semaphores, elections, memberships and rings"
-        yield build_gauge("quorate_lock_tickets", description, ["kind", "state"], tickets)
+        return build_gauge("quorate_lock_tickets", description, ["kind", "state"], tickets)
 
     def _breakers(self) -> Metric:
         """Report the open and half-open circuit breakers. Closed ones are omitted to limit the number of series."""
         tripped = {
             key: 1.0 if breaker.state == "open" else 0.5
-            for key, breaker in sorted(self._peer.machine.breakers.items())
+            for key, breaker in sorted(self.service.peer.machine.breakers.items())
             if breaker.state != "closed"
         }
         return build_gauge("quorate_breaker_open", "Circuit breakers: 1 open, 0.5 half-open", ["kind", "name"], tripped)
 
     def _blocked_tasks(self) -> Iterator[Metric]:
-        machine = self._peer.machine
+        machine = self.service.peer.machine
         waiting = {"no_suitable_peer": 0, "no_free_peer": 0} | dict(machine.count_by_blocking_reason())
         waiting.pop("", None)
         yield build_gauge("quorate_waiting_tasks", "Ready tasks that no peer can run, by reason", ["reason"], waiting)
@@ -394,7 +334,7 @@ class PeerCollector(Collector):
         yield build_gauge("quorate_stalled_tasks", description, ["reason"], stalled)
 
     def _peers(self) -> Iterator[Metric]:
-        machine, loads = self._peer.machine, self._peer.replica.peer_loads
+        machine, loads = self.service.peer.machine, self.service.peer.replica.peer_loads
         gauge = partial(GaugeMetricFamily, labels=["peer"])
         running = gauge("quorate_attempts_running", "Running attempts on each live peer")
         slots = gauge("quorate_attempt_slots", "Worker slots of each live peer")

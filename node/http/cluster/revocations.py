@@ -19,7 +19,7 @@ from quorate.api.credentials import (
 from quorate.api.parameters import ReadQuery
 from quorate.consensus.protocol.revocations import Revocation, RevocationChange, supersede
 from quorate.node.admission.decode import decode
-from quorate.node.admission.errors import ProblemError, invalid_field
+from quorate.node.admission.errors import invalid_field, not_found
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import OMITTED, format_time
@@ -65,7 +65,7 @@ async def delete_revocation(service: HttpService, request: HttpRequest) -> None:
     entry = service.peer.raft.config.revocations.get(request.path_param)
     if entry is None or entry.deleted_ms:
         detail = f"revocation {request.path_param[:100]!r} not found; see `quorate cluster revocations list`"
-        raise ProblemError(404, "not_found", detail, field="id")
+        raise not_found("id", detail)
     tombstone = replace(entry, deleted_ms=service.peer.wall_ms())
     change = RevocationChange((tombstone,)) if service.shards.enabled else RevocationChange(delete=(entry.id,))
     _, index = await service.gateway.change_config(change, request.timeout_s())
@@ -92,7 +92,7 @@ def _token_revocation(service: HttpService, token: str) -> Revocation:
         f"the token file of peer {service.peer.id} has no token named {token!r}; send the request to a peer that has "
         "it, or give the token's hash instead of its name"
     )
-    raise ProblemError(404, "not_found", detail, field="tokens")
+    raise not_found("tokens", detail)
 
 
 def _certificate_revocation(service: HttpService, certificate: str) -> Revocation:

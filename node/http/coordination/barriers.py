@@ -18,14 +18,13 @@ from quorate.api.barriers import (
     GenerationInfo,
 )
 from quorate.api.parameters import ListingQuery
-from quorate.api.types import MAX_WAIT_S
-from quorate.consensus.fsm.records.coordination import Address, BarrierArrival, BarrierGeneration
+from quorate.consensus.fsm.records.coordination import Address, BarrierArrival
 from quorate.consensus.protocol.commands import Arrive, Depart, ResolveBarrier
 from quorate.node.admission.errors import ProblemError
 from quorate.node.http.coordination.owners import authorize_session, parse_address, select_page
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
-from quorate.node.http.serialization import format_hlc
+from quorate.node.http.serialization import copy_fields, format_hlc
 from quorate.node.http.service import HttpService
 
 MAX_LISTED_ARRIVALS: Final = 100
@@ -34,8 +33,7 @@ MAX_LISTED_ARRIVALS: Final = 100
 @route(api.GET)
 async def get_barrier(service: HttpService, request: HttpRequest) -> BarrierInfo:
     """Respond with the state of a barrier. An unused name is reported as idle."""
-    address = parse_address(request, "barrier")
-    return _render_barrier(service, address, MAX_LISTED_ARRIVALS)
+    return _render_barrier(service, parse_address(request, "barrier"), MAX_LISTED_ARRIVALS)
 
 
 @route(api.LIST)
@@ -50,28 +48,18 @@ def _render_barrier(service: HttpService, address: Address, max_arrivals: int) -
     current = machine.coordination.current_generation(address[1], address[2])
     if current is None:
         return BarrierInfo(address[1], address[2])
-    return BarrierInfo(
-        address[1],
-        address[2],
-        current.number,
-        _display_state(current),
-        current.present,
-        current.parties,
-        current.on_death,
-        current.style,
-        max(0, current.until - service.peer.replica.cluster_time.elapsed()) / 1000,
-        [_render_arrival(arrival) for arrival in machine.coordination.arrivals(current.number, max_arrivals)],
+    return copy_fields(
+        BarrierInfo,
+        current,
+        generation=current.number,
+        state="leaving" if current.entry_generation else current.state,
+        ends_in=service.seconds_until(current.until),
+        arrivals=[_render_arrival(arrival) for arrival in machine.coordination.arrivals(current.number, max_arrivals)],
     )
-
-
-def _display_state(current: BarrierGeneration) -> str:
-    return "leaving" if current.entry_generation else current.state
 
 
 def _render_arrival(arrival: BarrierArrival) -> ArrivalInfo:
-    return ArrivalInfo(
-        arrival.party, arrival.lease or None, format_hlc(arrival.since), arrival.principal, arrival.is_lost
-    )
+    return copy_fields(ArrivalInfo, arrival, session=arrival.lease or None, since=format_hlc(arrival.since))
 
 
 @route(api.ARRIVE)
@@ -106,8 +94,8 @@ async def leave(service: HttpService, request: HttpRequest, body: BarrierLeaveRe
 async def release(service: HttpService, request: HttpRequest, body: BarrierReleaseRequest) -> BarrierReleaseInfo:
     _, namespace, name = parse_address(request, "barrier")
     command = ResolveBarrier(namespace, name, body.outcome, body.reason, request.principal)
-    outcome = await service.gateway.commit(command, request.timeout_s())
-    return BarrierReleaseInfo(int(outcome.value[0]))
+    value = await service.gateway.propose(command, request.timeout_s())
+    return BarrierReleaseInfo(int(value[0]))
 
 
 def _arrival_key(service: HttpService, request: HttpRequest) -> str:
@@ -126,13 +114,10 @@ async def _propose_and_wait(
 
     The wait ends when the barrier releases its waiters or fails, or after the time given in `Prefer: wait`.
     """
-    outcome = await service.gateway.commit(command, request.timeout_s())
-    number, state, detail = int(outcome.value[0]), outcome.value[1], outcome.value[2]
+    value = await service.gateway.propose(command, request.timeout_s())
+    number, state, detail = int(value[0]), value[1], value[2]
     if state == "open":
-        wait_s = request.preferred_wait_s()
-        if not request.applied_preference:
-            wait_s = timeout_s + request.timeout_s()  # Allow extra time for the timeout to be committed.
-        result = await service.waiters.wait_for_result(number, request.clamp_wait_s(min(wait_s, MAX_WAIT_S)))
+        result = await service.waiters.wait_for_result(number, request.queue_wait_s(timeout_s))
         if result is not None:
             state, detail = result.kind, result.detail
     if state not in ("passed", "open"):

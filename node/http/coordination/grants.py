@@ -38,7 +38,7 @@ from quorate.node.http.coordination.owners import no_session, parse_address, res
 from quorate.node.http.coordination.sessions import expires_in
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
-from quorate.node.http.serialization import format_hlc
+from quorate.node.http.serialization import copy_fields, format_hlc
 from quorate.node.http.service import HttpService
 
 MAX_LISTED_WAITERS: Final = 100
@@ -75,10 +75,8 @@ def _render_primitive(service: HttpService, address: Address, max_holders: int, 
         coordination.waiting_count(address),
         [_render_holder(coordination, ticket) for ticket in coordination.waiting(address, max_waiters)],
         limit if 0 < limit < UNLIMITED else None,
-        max(0, delay_until - service.peer.replica.cluster_time.elapsed()) / 1000,
-        None
-        if broken is None
-        else BreakInfo(format_hlc(broken.stamp), broken.principal, broken.reason, broken.owner, broken.fence),
+        service.seconds_until(delay_until),
+        None if broken is None else copy_fields(BreakInfo, broken, at=format_hlc(broken.stamp)),
     )
 
 
@@ -140,22 +138,20 @@ async def release(service: HttpService, request: HttpRequest, query: api.LockQue
     elif body.also:
         raise invalid_field(
             "also",
-            (
-                "`also` (further locks to release) cannot be combined with `fence`; release each lock "
-                "separately with its own fencing token"
-            ),
+            "`also` (further locks to release) cannot be combined with `fence`; release each lock "
+            "separately with its own fencing token",
         )
     else:
         command = Release(query.kind, namespace, name, owner.session, owner.name, body.fence, body.key or "")
-    outcome = await service.gateway.commit(command, request.timeout_s())
-    if isinstance(command, Withdraw) and not command.key and not outcome.value:
-        detail = (
-            f"there is nothing to release: this owner neither holds nor waits for {command.kind} {command.names[0]!r}"
-        )
+    value = await service.gateway.propose(command, request.timeout_s())
+    if isinstance(command, Withdraw) and not command.key and not value:
+        detail = f"there is nothing to release: this owner neither holds nor waits for {query.kind} {name!r}"
         raise ProblemError(409, "not_held", detail, field="owner")
     if owner.has_implicit_session and not service.peer.machine.coordination.ticket_count_of(owner.session):
         # Best effort: if this fails, the idle session expires.
-        service.gateway.propose_nowait(CloseClientSession(owner.session, only_idle=True), request.timeout_s())
+        close = CloseClientSession(owner.session, only_idle=True)
+        service.peer.propose(close, service.peer.now() + request.timeout_s(), lambda _outcome, _index: None)
+        service.gateway.wake()
 
 
 @route(api.PROCLAIM)
@@ -175,5 +171,5 @@ async def force_release(
 ) -> RevokedFencesInfo:
     _, namespace, name = parse_address(request, query.kind)
     command = ForceRelease(query.kind, namespace, name, body.fence or 0, body.reason, request.principal, body.immediate)
-    outcome = await service.gateway.commit(command, request.timeout_s())
-    return RevokedFencesInfo([int(fence) for fence in outcome.value])
+    value = await service.gateway.propose(command, request.timeout_s())
+    return RevokedFencesInfo([int(fence) for fence in value])

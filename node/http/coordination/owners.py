@@ -67,18 +67,17 @@ def parse_name(request: HttpRequest) -> str:
 
 async def resolve_owner(service: HttpService, request: HttpRequest, body: OwnerRequest) -> ResolvedOwner:
     if body.session is not None:
-        await authorize_session(service, request, body.session)
-        return ResolvedOwner(body.session, body.owner or "", False)
+        return ResolvedOwner(await authorize_session(service, request, body.session), body.owner or "", False)
     if body.owner is None:
         raise invalid_field(
             "owner",
-            ("the request does not identify the holder of the lock or other primitive; set `session` or `owner`"),
+            "the request does not identify the holder of the lock or other primitive; set `session` or `owner`",
         )
     return ResolvedOwner(await derive_session_id(service, request, "owner", body.owner), body.owner, True)
 
 
-async def authorize_session(service: HttpService, request: HttpRequest, session: str) -> None:
-    """Check that the caller opened the session, and raise `ProblemError` (404) if it does not exist.
+async def authorize_session(service: HttpService, request: HttpRequest, session: str) -> str:
+    """Return `session` if the caller opened it, and raise `ProblemError` (404) if it does not exist.
 
     An unknown ID must not pass, because another principal could open that session before the command is applied.
     """
@@ -88,6 +87,7 @@ async def authorize_session(service: HttpService, request: HttpRequest, session:
     if record is None:
         raise no_session(session)
     request.caller.check_session(record.principal)
+    return session
 
 
 def no_session(session: str) -> ProblemError:

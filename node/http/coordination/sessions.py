@@ -12,10 +12,11 @@ from quorate.api import sessions as api
 from quorate.api.sessions import AcquisitionInfo, SessionDetailInfo, SessionInfo, SessionRequest
 from quorate.consensus.fsm.records.coordination import ClientSession, LockTicket
 from quorate.consensus.protocol.commands import CloseClientSession, OpenClientSession, Unknown
-from quorate.node.admission.errors import ProblemError, problem_from_outcome
+from quorate.node.admission.errors import ProblemError, ignore_problem, problem_from_outcome
 from quorate.node.http.coordination.owners import authorize_session, derive_session_id, no_session
 from quorate.node.http.request import HttpRequest, make_idempotent
 from quorate.node.http.route import route
+from quorate.node.http.serialization import copy_fields
 from quorate.node.http.service import HttpService
 
 MAX_LISTED_ACQUISITIONS: Final = 1_000
@@ -58,20 +59,18 @@ async def _renew_after_open(service: HttpService, session: str, deadline: float)
 
 @route(api.GET)
 async def get_session(service: HttpService, request: HttpRequest) -> SessionDetailInfo:
-    session = await _session_from_path(service, request)
+    session = await authorize_session(service, request, request.path_param)
     info = _render_session(service, session)
     acquisitions = [
         AcquisitionInfo(ticket.kind, ticket.namespace, ticket.name, ticket.owner, ticket.fence or None, ticket.keys)
         for ticket in service.peer.machine.coordination.held_by(session, MAX_LISTED_ACQUISITIONS)
     ]
-    return SessionDetailInfo(
-        info.id, info.ttl, info.label, info.expires_in, info.acquisition_count, info.revoked, acquisitions
-    )
+    return copy_fields(SessionDetailInfo, info, acquisitions=acquisitions)
 
 
 @route(api.RENEW)
 async def renew_session(service: HttpService, request: HttpRequest) -> SessionInfo:
-    session = await _session_from_path(service, request)
+    session = await authorize_session(service, request, request.path_param)
     await service.gateway.renew_session(session, request.timeout_s())
     return _render_session(service, session)
 
@@ -79,18 +78,9 @@ async def renew_session(service: HttpService, request: HttpRequest) -> SessionIn
 @route(api.CLOSE)
 async def close_session(service: HttpService, request: HttpRequest) -> None:
     """Close a session and release everything that it holds. Closing an unknown session succeeds."""
-    try:
-        session = await _session_from_path(service, request)
-    except ProblemError as problem:
-        if problem.status != HTTPStatus.NOT_FOUND:
-            raise
-        return
-    await service.gateway.propose(CloseClientSession(session), request.timeout_s())
-
-
-async def _session_from_path(service: HttpService, request: HttpRequest) -> str:
-    await authorize_session(service, request, request.path_param)
-    return request.path_param
+    with ignore_problem("no_session"):
+        session = await authorize_session(service, request, request.path_param)
+        await service.gateway.propose(CloseClientSession(session), request.timeout_s())
 
 
 def _render_session(service: HttpService, session: str) -> SessionInfo:
@@ -107,6 +97,5 @@ def expires_in(service: HttpService, session: ClientSession, held: Sequence[Lock
     """Return the seconds until the session expires or, if sooner, a lock in `held` reaches its maximum hold time."""
     if any(ticket.is_revoked for ticket in held):
         return 0.0
-    replica = service.peer.replica
-    deadlines = [replica.renewals.expires_at(session), *[ticket.until for ticket in held if ticket.hold_ms]]
-    return max(0, min(deadlines) - replica.cluster_time.elapsed()) / 1000
+    holds = [ticket.until for ticket in held if ticket.hold_ms]
+    return service.seconds_until(min([service.peer.replica.renewals.expires_at(session), *holds]))

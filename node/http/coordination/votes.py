@@ -15,12 +15,13 @@ from quorate.api.parameters import PrefixQuery
 from quorate.consensus.fsm.records.coordination import OPEN, VoteRecord
 from quorate.consensus.protocol.commands import CastVote, CloseVote, Command, OpenVote
 from quorate.consensus.protocol.commands.coordination import Voter
-from quorate.node.admission.errors import ProblemError, invalid_field
+from quorate.node.admission.errors import invalid_field, not_found
 from quorate.node.admission.locks import encode_value
 from quorate.node.http.coordination.owners import parse_address
 from quorate.node.http.parameters import decode_name_cursor, encode_name_cursor
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
+from quorate.node.http.serialization import copy_fields
 from quorate.node.http.service import HttpService
 
 
@@ -36,7 +37,7 @@ async def propose(service: HttpService, request: HttpRequest, body: ProposalRequ
     if (body.quorum or 0) > total:
         raise invalid_field(
             "quorum",
-            (f"the quorum {body.quorum} can never be reached, because all voters together have only {total} votes"),
+            f"the quorum {body.quorum} can never be reached, because all voters together have only {total} votes",
         )
     voters = tuple([Voter(voter, weight, voter in body.veto) for voter, weight in sorted(body.voters.items())])
     value, timeout_ms, retention_ms = encode_value(body.value), round(body.timeout * 1000), round(body.retention * 1000)
@@ -49,9 +50,8 @@ async def propose(service: HttpService, request: HttpRequest, body: ProposalRequ
 @route(api.CAST_VOTE)
 async def cast(service: HttpService, request: HttpRequest, body: BallotRequest) -> VoteInfo:
     _, namespace, name = parse_address(request, "vote")
-    return await _apply_and_respond(
-        service, request, CastVote(namespace, name, body.voter, body.choice, request.principal)
-    )
+    command = CastVote(namespace, name, body.voter, body.choice, request.principal)
+    return await _apply_and_respond(service, request, command)
 
 
 @route(api.CLOSE_VOTE)
@@ -62,9 +62,9 @@ async def close(service: HttpService, request: HttpRequest) -> VoteInfo:
 
 async def _apply_and_respond(service: HttpService, request: HttpRequest, command: Command) -> VoteInfo:
     """Commit a change to a vote and respond with its state. With `Prefer: wait`, first wait until it is decided."""
-    outcome = await service.gateway.commit(command, request.timeout_s())
-    number, wait_s = int(outcome.value[0]), request.preferred_wait_s()
-    if wait_s and outcome.value[1] == OPEN:
+    value = await service.gateway.propose(command, request.timeout_s())
+    number, wait_s = int(value[0]), request.preferred_wait_s()
+    if wait_s and value[1] == OPEN:
         await service.waiters.wait_for_result(number, request.clamp_wait_s(wait_s))
     return _render_vote(service, service.peer.machine.coordination.votes.get(number))
 
@@ -95,24 +95,14 @@ async def list_votes(service: HttpService, _request: HttpRequest, query: PrefixQ
 
 def _render_vote(service: HttpService, vote: VoteRecord | None) -> VoteInfo:
     if vote is None:
-        raise ProblemError(
-            404,
-            "not_found",
-            "vote not found; the name is wrong, or the vote was deleted after its retention period",
-            field="name",
-        )
-    return VoteInfo(
-        vote.namespace,
-        vote.name,
-        vote.number,
-        vote.state,
-        vote.detail,
-        msgspec.Raw(vote.value),
-        vote.rule,
-        vote.quorum,
-        {voter.name: voter.weight for voter in vote.voters},
-        [voter.name for voter in vote.voters if voter.may_veto],
-        dict(vote.cast),
-        max(0, vote.until - service.peer.replica.cluster_time.elapsed()) / 1000,
-        vote.principal,
+        raise not_found("name", "vote not found; the name is wrong, or the vote was deleted after its retention period")
+    return copy_fields(
+        VoteInfo,
+        vote,
+        generation=vote.number,
+        value=msgspec.Raw(vote.value),
+        voters={voter.name: voter.weight for voter in vote.voters},
+        veto=[voter.name for voter in vote.voters if voter.may_veto],
+        ballots=dict(vote.cast),
+        ends_in=service.seconds_until(vote.until),
     )

@@ -6,10 +6,10 @@ are rejected before anything is proposed.
 
 from quorate.api import namespaces as api
 from quorate.api.namespaces import ConfigInfo, ConfigListInfo, ConfigRequest
-from quorate.consensus.protocol.commands import DeleteConfig, Done, PutConfig
-from quorate.node.admission.errors import ProblemError, problem_from_outcome
+from quorate.consensus.protocol.commands import DeleteConfig, PutConfig
+from quorate.node.admission.errors import not_found
 from quorate.node.http.request import HttpRequest
-from quorate.node.http.resources.kv import expected_version
+from quorate.node.http.resources.kv import expected_version, propose_conditional
 from quorate.node.http.route import route
 from quorate.node.http.serialization import format_hlc
 from quorate.node.http.service import HttpService
@@ -34,12 +34,7 @@ async def put_config(service: HttpService, request: HttpRequest, body: ConfigReq
     if body.strategy is not None:
         check_strategy(service, body.strategy)
     command = PutConfig(request.path_param, build_config(body), request.principal, expect)
-    outcome = await service.gateway.try_propose(command, request.timeout_s())
-    if not isinstance(outcome, Done):
-        problem = problem_from_outcome(outcome)
-        if problem.status == 412:
-            problem.field = "If-None-Match" if expect == 0 else "If-Match"
-        raise problem
+    await propose_conditional(service, request, command)
     return _render_current(service, request)
 
 
@@ -69,7 +64,7 @@ def render_config(record: TaskConfigRecord) -> ConfigInfo:
 def _render_current(service: HttpService, request: HttpRequest) -> ConfigInfo:
     found = service.peer.machine.configs.get(request.path_param)
     if found is None:
-        raise ProblemError(404, "not_found", f"task config {request.path_param!r} not found", field="name")
+        raise not_found("name", f"task config {request.path_param!r} not found")
     request.response_headers["ETag"] = f'"{found.version}"'
     return render_config(found)
 

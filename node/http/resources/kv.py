@@ -20,14 +20,14 @@ from quorate.api.kv import (
 )
 from quorate.api.parameters import NamespaceQuery, NamespaceReadQuery, PrefixQuery
 from quorate.consensus.fsm.records.kv import KvRecord
-from quorate.consensus.protocol.commands import ChangeValue, Done
+from quorate.consensus.protocol.commands import ChangeValue, Command
 from quorate.node.admission.decode import MAX_DEPTH, check_depth
-from quorate.node.admission.errors import ProblemError, invalid_field, problem_from_outcome, too_large
+from quorate.node.admission.errors import ProblemError, bad_request, invalid_field, not_found, too_large
 from quorate.node.http.coordination.owners import authorize_session
 from quorate.node.http.parameters import decode_name_cursor, encode_name_cursor, fit_page, invalid_cursor
 from quorate.node.http.request import HttpRequest, make_idempotent
 from quorate.node.http.route import route
-from quorate.node.http.serialization import encode, format_hlc
+from quorate.node.http.serialization import copy_fields, encode, format_hlc
 from quorate.node.http.service import HttpService
 from quorate.scheduling.model.effects import KEY_DESCRIPTION, KEY_PATTERN, DeleteValue, IncrementValue, PutValue
 from quorate.scheduling.model.types import MAX_TOKEN
@@ -41,7 +41,7 @@ async def get_value(service: HttpService, request: HttpRequest, query: Namespace
     namespace, key = query.namespace, request.path_param
     found = service.peer.machine.kv.value(namespace, key)
     if found is None:
-        raise ProblemError(404, "not_found", f"key {key!r} not found in namespace {namespace!r}", field="key")
+        raise not_found("key", f"key {key!r} not found in namespace {namespace!r}")
     request.response_headers["ETag"] = f'"{found.version}"'
     return _render_entry(found)
 
@@ -51,7 +51,9 @@ async def list_values(service: HttpService, _request: HttpRequest, query: Prefix
     namespace, prefix = query.namespace, query.prefix
     if not _PREFIX.fullmatch(prefix):
         raise invalid_field("prefix", f"invalid prefix {prefix[:100]!r}; a key consists of {KEY_DESCRIPTION}")
-    limit, after = query.limit, _decode_cursor(query.cursor)
+    limit, after = query.limit, decode_name_cursor(query.cursor)
+    if after and not KEY_PATTERN.fullmatch(after):
+        raise invalid_cursor()
     found = service.peer.machine.kv.values(namespace, prefix, after, limit + 1)
     page = fit_page(found[:limit], lambda entry: entry.size, service.settings.limits.page_bytes)
     cursor = encode_name_cursor(page[-1].key) if len(found) > len(page) else None
@@ -63,9 +65,7 @@ async def put_value(service: HttpService, request: HttpRequest, query: PutValueQ
     namespace, key, expect = query.namespace, request.path_param, expected_version(request)
     ttl_ms = round(query.ttl * 1_000)
     value = _normalize_value(await request.json_body(), service.peer.machine.limits.kv_value_bytes)
-    session = query.session or ""
-    if session:
-        await authorize_session(service, request, session)
+    session = await authorize_session(service, request, query.session) if query.session else ""
     change = PutValue(namespace, key, value, expect, ttl_ms, session)
     version = int((await _propose_change(service, request, change))[0])
     request.response_headers["ETag"] = f'"{version}"'
@@ -92,15 +92,17 @@ async def increment(
 async def _propose_change(
     service: HttpService, request: HttpRequest, change: PutValue | DeleteValue | IncrementValue
 ) -> list[str]:
-    outcome = await service.gateway.try_propose(
-        make_idempotent(request, ChangeValue(change, request.principal)), request.timeout_s()
-    )
-    if not isinstance(outcome, Done):
-        problem = problem_from_outcome(outcome)
-        if problem.status == 412 and not isinstance(change, IncrementValue):
-            problem.field = "If-None-Match" if change.expect == 0 else "If-Match"
-        raise problem
-    return outcome.value
+    return await propose_conditional(service, request, make_idempotent(request, ChangeValue(change, request.principal)))
+
+
+async def propose_conditional(service: HttpService, request: HttpRequest, command: Command) -> list[str]:
+    """Propose a command. If the condition that `expected_version` returned is false, the error names its header."""
+    try:
+        return await service.gateway.propose(command, request.timeout_s())
+    except ProblemError as problem:
+        if problem.status == 412:
+            problem.field = "If-None-Match" if "If-None-Match" in request.headers else "If-Match"
+        raise
 
 
 def expected_version(request: HttpRequest) -> int | None:
@@ -126,7 +128,7 @@ def _normalize_value(body: bytes, limit: int) -> bytes:
     try:
         value: Any = msgspec.json.decode(body)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise ProblemError(400, "bad_request", f"the body is not JSON: {error}", field="value") from None
+        raise bad_request(f"the body is not JSON: {error}", "value") from None
     check_depth(value, MAX_DEPTH, "value")
     encoded = encode(value)
     if len(encoded) > limit:
@@ -138,20 +140,6 @@ def _normalize_value(body: bytes, limit: int) -> bytes:
     return encoded
 
 
-def _render_entry(value: KvRecord) -> KeyValueInfo:
-    return KeyValueInfo(
-        value.namespace,
-        value.key,
-        msgspec.Raw(value.value),
-        value.version,
-        format_hlc(value.stamp),
-        value.task or None,
-        value.principal,
-    )
-
-
-def _decode_cursor(cursor: str | None) -> str:
-    key = decode_name_cursor(cursor)
-    if key and not KEY_PATTERN.fullmatch(key):
-        raise invalid_cursor()
-    return key
+def _render_entry(entry: KvRecord) -> KeyValueInfo:
+    value, at = msgspec.Raw(entry.value), format_hlc(entry.stamp)
+    return copy_fields(KeyValueInfo, entry, value=value, at=at, task=entry.task or None)

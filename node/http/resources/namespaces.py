@@ -15,12 +15,11 @@ from quorate.consensus.protocol.commands import SetNamespace
 from quorate.node.admission.errors import invalid_field
 from quorate.node.http.parameters import decode_address_cursor, encode_address_cursor
 from quorate.node.http.request import HttpRequest
-from quorate.node.http.resources.pauses import render_pause
 from quorate.node.http.route import route
-from quorate.node.http.serialization import format_hlc
+from quorate.node.http.serialization import copy_fields, format_hlc
 from quorate.node.http.service import HttpService
 from quorate.node.http.shards.listing import merge_shards
-from quorate.node.http.task_info import render_retry
+from quorate.node.http.task_info import render_pause, render_retry
 from quorate.scheduling.model.task import Retry, Task
 
 
@@ -37,8 +36,7 @@ async def list_namespaces(service: HttpService, request: HttpRequest, query: Pag
 
 @route(api.GET)
 async def get_namespace(service: HttpService, request: HttpRequest) -> NamespaceInfo:
-    name = _authorize_name(request)
-    return render_namespace(name, service.peer.machine)
+    return render_namespace(_authorize_name(request), service.peer.machine)
 
 
 @route(api.PUT)
@@ -77,25 +75,17 @@ def _authorize_name(request: HttpRequest) -> str:
 
 
 def render_namespace(name: str, machine: StateMachine) -> NamespaceInfo:
-    settings = machine.namespaces.get(name) or _DEFAULT_SETTINGS
-    return NamespaceInfo(
-        name,
-        settings.weight,
-        settings.live or None,
-        settings.running or None,
-        settings.rate or None,
-        settings.burst or None,
-        settings.blob_bytes or None,
-        settings.closed,
-        settings.queues,
-        render_retry(msgspec.msgpack.decode(settings.retry, type=Retry)) if settings.retry else None,
-        machine.live_in(name),
-        machine.running_in(name),
-        machine.blobs.size_in(name),
+    settings = machine.namespaces.get(name) or NamespaceRecord(name, 1, 0, 0, 0, 0, False, {}, b"")
+    quotas = {quota: getattr(settings, quota) or None for quota in ("live", "running", "rate", "burst", "blob_bytes")}
+    return copy_fields(
+        NamespaceInfo,
+        settings,
+        **quotas,
+        retry=render_retry(msgspec.msgpack.decode(settings.retry, type=Retry)) if settings.retry else None,
+        live_now=machine.live_in(name),
+        running_now=machine.running_in(name),
+        blob_bytes_now=machine.blobs.size_in(name),
     )
-
-
-_DEFAULT_SETTINGS = NamespaceRecord("", 1, 0, 0, 0, 0, False, {}, b"")
 
 
 @route(api.LIST_QUEUES, merge_shards("queues"))

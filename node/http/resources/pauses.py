@@ -4,8 +4,6 @@ A pause prevents new attempts and lets running ones continue. Ending a pause tha
 request can be retried.
 """
 
-from typing import Final
-
 import msgspec
 
 from quorate.api import pauses as api
@@ -24,17 +22,14 @@ from quorate.api.pauses import (
 )
 from quorate.api.types import HandlerName, Identifier
 from quorate.consensus.fsm import Breaker
-from quorate.consensus.fsm.records.resources import PauseRecord
-from quorate.consensus.protocol.commands import Done, Pause, ResetBreaker, Resume
-from quorate.node.admission.errors import invalid_field, problem_from_outcome
+from quorate.consensus.protocol.commands import Pause, ResetBreaker, Resume
+from quorate.node.admission.errors import ignore_problem, invalid_field
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
-from quorate.node.http.serialization import format_hlc
+from quorate.node.http.serialization import copy_fields, format_hlc
 from quorate.node.http.service import HttpService
+from quorate.node.http.task_info import render_pause
 from quorate.scheduling.model.breaker import window_totals
-
-_NAME_TYPES: Final = {"namespace": Identifier, "queue": Identifier, "handler": HandlerName}
-CLOSED = "closed"
 
 
 @route(api.LIST)
@@ -45,77 +40,54 @@ async def list_pauses(service: HttpService, _request: HttpRequest) -> PauseListI
 
 @route(api.PAUSE)
 async def post_pause(service: HttpService, request: HttpRequest, body: PauseRequest) -> PauseInfo:
-    return await _pause(
-        service, request, body.kind, _validate_target(service, request, body.kind, body.name), body.reason
-    )
+    return await _pause(service, request, body)
+
+
+async def _pause(service: HttpService, request: HttpRequest, body: PauseRequest) -> PauseInfo:
+    _check_target(service, request, body.kind, body.name)
+    await service.gateway.propose(Pause(body.kind, body.name, body.reason, request.principal), request.timeout_s())
+    pause = service.peer.machine.pauses.get((body.kind, body.name))
+    since = service.peer.machine.stamp if pause is None else pause.since_stamp
+    return PauseInfo(body.kind, body.name, body.reason, request.principal, format_hlc(since))
 
 
 @route(api.RESUME)
 async def delete_pause(service: HttpService, request: HttpRequest, query: ResumeQuery) -> None:
-    await _resume(service, request, query.kind, _validate_target(service, request, query.kind, query.name))
+    _check_target(service, request, query.kind, query.name)
+    with ignore_problem("not_paused"):
+        await service.gateway.propose(Resume(query.kind, query.name), request.timeout_s())
 
 
 @route(api.PAUSE_PEER)
 async def pause_peer(service: HttpService, request: HttpRequest, body: PeerPauseRequest) -> PauseInfo:
-    return await _pause(
-        service, request, "peer", _validate_target(service, request, "peer", request.path_param, "id"), body.reason
-    )
+    return await _pause(service, request, PauseRequest("peer", request.path_param, body.reason))
 
 
 @route(api.RESUME_PEER)
 async def resume_peer(service: HttpService, request: HttpRequest) -> None:
-    await _resume(service, request, "peer", _validate_target(service, request, "peer", request.path_param, "id"))
+    await delete_pause(service, request, ResumeQuery(kind="peer", name=request.path_param))
 
 
-def render_pause(pause: PauseRecord) -> PauseInfo:
-    return PauseInfo(pause.kind, pause.name, pause.reason, pause.principal, format_hlc(pause.since_stamp))
-
-
-async def _pause(service: HttpService, request: HttpRequest, kind: PauseScope, name: str, reason: str) -> PauseInfo:
-    await service.gateway.propose(Pause(kind, name, reason, request.principal), request.timeout_s())
-    pause = service.peer.machine.pauses.get((kind, name))
-    since = service.peer.machine.stamp if pause is None else pause.since_stamp
-    return PauseInfo(kind, name, reason, request.principal, format_hlc(since))
-
-
-async def _resume(service: HttpService, request: HttpRequest, kind: PauseScope, name: str) -> None:
-    outcome = await service.gateway.try_propose(Resume(kind, name), request.timeout_s())
-    if not isinstance(outcome, Done):
-        problem = problem_from_outcome(outcome)
-        if problem.kind != "not_paused":
-            raise problem
-
-
-def _validate_target(
-    service: HttpService, request: HttpRequest, kind: PauseScope, name: str, field: str = "name"
-) -> str:
-    """Validate the target of a pause, check the caller's access, and return the target's name."""
-    if kind == "cluster":
-        if name:
-            raise invalid_field(
-                field, f"pausing the cluster takes no name, but the request gives {name[:100]!r}; remove `name`"
-            )
-        request.authorize(None)
-        return ""
-    if kind == "peer":
-        request.authorize(None)
-        return service.require_member(name, field)
+def _check_target(service: HttpService, request: HttpRequest, kind: PauseScope, name: str) -> None:
+    """Validate the target of a pause, and check the caller's access."""
     namespace, slash, queue = name.partition("/") if kind == "queue" else (name, "", "")
+    if kind == "cluster" and name:
+        detail = f"pausing the cluster takes no name, but the request gives {name[:100]!r}; remove `name`"
+        raise invalid_field("name", detail)
     if kind == "queue" and not slash:
-        raise invalid_field(
-            field,
-            (
-                f"the queue name must include its namespace: got {name[:100]!r}, expected namespace/queue, e.g. "
-                f"default/{name[:40] or 'slow'}"
-            ),
-        )
-    for part in (namespace, queue) if slash else (namespace,):
-        try:
-            msgspec.convert(part, _NAME_TYPES[kind])
-        except msgspec.ValidationError:
-            raise invalid_field(field, f"{name[:100]!r} is not a valid {kind} name") from None
-    request.authorize(None if kind == "handler" else namespace, field)
-    return name
+        detail = f"the queue name must include its namespace: got {name[:100]!r}, expected namespace/queue"
+        raise invalid_field("name", f"{detail}, e.g. default/{name[:40] or 'slow'}")
+    if kind in ("cluster", "peer"):
+        request.authorize(None)
+        if kind == "peer":
+            service.require_member(name, "id" if request.path_param else "name")
+        return
+    try:
+        for part in (namespace, queue) if slash else (namespace,):
+            msgspec.convert(part, HandlerName if kind == "handler" else Identifier)
+    except msgspec.ValidationError:
+        raise invalid_field("name", f"{name[:100]!r} is not a valid {kind} name") from None
+    request.authorize(None if kind == "handler" else namespace, "name")
 
 
 @route(api.LIST_BREAKERS)
@@ -128,21 +100,19 @@ async def list_breakers(service: HttpService, _request: HttpRequest) -> BreakerL
 @route(api.RESET_BREAKER)
 async def reset_breaker(service: HttpService, request: HttpRequest, body: BreakerResetRequest) -> BreakerResetInfo:
     await service.gateway.propose(ResetBreaker(body.kind, body.name), request.timeout_s())
-    return BreakerResetInfo(body.kind, body.name, CLOSED)
+    return BreakerResetInfo(body.kind, body.name, "closed")
 
 
 def render_breaker(breaker: Breaker, elapsed: int) -> BreakerInfo:
     rule = breaker.rule
     totals = window_totals(breaker.slots, rule, elapsed)
-    return BreakerInfo(
-        kind=breaker.kind,
-        name=breaker.name,
-        state=breaker.state,
+    return copy_fields(
+        BreakerInfo,
+        breaker,
         since=format_hlc(breaker.since),
         succeeded=totals.succeeded,
         failed=totals.failed,
         probes=len(breaker.probe_fences),
-        opened=breaker.opened,
         half_open_in=max(0, breaker.due - elapsed) / 1000 if breaker.state == "open" else None,
         rule=BreakerRuleInfo(rule.failures, rule.percent, rule.window_ms / 1000, rule.open_ms / 1000, rule.probes),
     )

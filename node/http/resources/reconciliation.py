@@ -25,11 +25,11 @@ from quorate.consensus.fsm.reconciliation.conflicts import ReconciliationQueries
 from quorate.consensus.fsm.records.conflicts import ConflictRecord, ConflictSide, ReconciliationRecord
 from quorate.consensus.protocol.commands import ResolveConflict
 from quorate.consensus.protocol.rejections import expand_message
-from quorate.node.admission.errors import ProblemError
+from quorate.node.admission.errors import ProblemError, not_found
 from quorate.node.http.parameters import decode_number_cursor
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
-from quorate.node.http.serialization import format_hlc, format_optional_hlc, format_time, render_value
+from quorate.node.http.serialization import copy_fields, format_hlc, format_optional_hlc, format_time, render_value
 from quorate.node.http.service import HttpService
 from quorate.node.http.task_info import render_error
 from quorate.scheduling.model.hlc import wall_ms_of
@@ -66,35 +66,28 @@ def render_reconciliation(record: ReconciliationRecord) -> ReconciliationInfo:
 
 
 def _render_durations(record: ReconciliationRecord) -> ReconciliationDurationsInfo:
-    episode, settled = record.episode, record.settled_stamp
-    healed = episode.healed_ms
+    def seconds(first_ms: int, second_ms: int) -> float:
+        return max(0, second_ms - first_ms) / 1000  # The two times can come from different clocks.
+
+    healed = record.episode.healed_ms
+    began, uploaded, settled = map(wall_ms_of, (record.since, record.uploaded_stamp, record.settled_stamp))
     return ReconciliationDurationsInfo(
-        partition=_seconds_between(episode.started_ms, healed),
-        first_upload=_seconds_between(healed, wall_ms_of(record.since)),
-        upload=_seconds_between(wall_ms_of(record.since), wall_ms_of(record.uploaded_stamp))
-        if record.uploaded_stamp
-        else None,
-        resolution=_seconds_between(wall_ms_of(record.uploaded_stamp), wall_ms_of(settled)) if settled else None,
-        total=_seconds_between(healed, wall_ms_of(settled)) if settled else None,
+        partition=seconds(record.episode.started_ms, healed),
+        first_upload=seconds(healed, began),
+        upload=seconds(began, uploaded) if record.uploaded_stamp else None,
+        resolution=seconds(uploaded, settled) if record.settled_stamp else None,
+        total=seconds(healed, settled) if record.settled_stamp else None,
     )
-
-
-def _seconds_between(first_ms: int, second_ms: int) -> float:
-    """Return the interval in seconds, clamped at 0 because the two times can come from different clocks."""
-    return max(0, second_ms - first_ms) / 1000
 
 
 def render_conflict(conflict: ConflictRecord, records: ReconciliationQueries) -> ConflictInfo:
     episode = records.episode(conflict.episode)
-    return ConflictInfo(
+    return copy_fields(
+        ConflictInfo,
+        conflict,
         id=str(conflict.number),
         reconciliation=None if episode is None else str(episode.number),
-        task=conflict.task,
-        namespace=conflict.namespace,
-        handler=conflict.handler,
-        cause=conflict.cause,
         on_conflict=conflict.rule,
-        phase=conflict.phase,
         outcome=conflict.outcome or None,
         detail=expand_message(conflict.detail),
         resolver_task=conflict.awaits if conflict.phase in ("merging", "compensating") else None,
@@ -128,14 +121,9 @@ async def list_reconciliations(
         return peer in (None, record.episode.peer) and phase in (None, _current_phase(record))
 
     records = service.peer.machine.reconciliation
-    page, cursor = await _paginate(records.episodes(decode_number_cursor(query.cursor)), matches, query.limit)
-    pending_uploads, upload_error = (
-        service.peer.island.offline_log.pending_upload,
-        service.peer.uploader.last_rejection or None,
-    )
-    return ReconciliationListInfo(
-        [render_reconciliation(record) for record in page], cursor, pending_uploads, upload_error
-    )
+    page, cursor = await _paginate(service, records.episodes(decode_number_cursor(query.cursor)), matches, query.limit)
+    pending, error = service.peer.island.offline_log.pending_upload, service.peer.uploader.last_rejection or None
+    return ReconciliationListInfo([render_reconciliation(record) for record in page], cursor, pending, error)
 
 
 @route(api.GET)
@@ -164,21 +152,13 @@ async def list_conflicts(service: HttpService, _request: HttpRequest, query: Con
             and query.task in (None, conflict.task)
         )
 
-    max_bytes = service.settings.limits.page_bytes
-    page, cursor = await _paginate(
-        records.conflicts(decode_number_cursor(query.cursor)),
-        matches,
-        query.limit,
-        lambda conflict: conflict.size,
-        max_bytes,
-    )
+    page, cursor = await _paginate(service, records.conflicts(decode_number_cursor(query.cursor)), matches, query.limit)
     return ConflictListInfo([render_conflict(conflict, records) for conflict in page], cursor)
 
 
 @route(api.GET_CONFLICT)
 async def get_conflict(service: HttpService, request: HttpRequest) -> ConflictInfo:
-    number = int(request.path_param)
-    return _find_conflict(service, request, number)
+    return _find_conflict(service, request, int(request.path_param))
 
 
 @route(api.RESOLVE_CONFLICT)
@@ -211,11 +191,7 @@ def _find_conflict(service: HttpService, request: HttpRequest, number: int) -> C
 
 
 async def _paginate(
-    records: list[R],
-    matches: Callable[[R], bool],
-    limit: int,
-    size: Callable[[R], int] = lambda _: 0,
-    max_bytes: int = 0,
+    service: HttpService, records: list[R], matches: Callable[[R], bool], limit: int
 ) -> tuple[list[R], str | None]:
     """Return a page of matching records, limited by count and by bytes, and the cursor of the next page."""
     page: list[R] = []
@@ -224,17 +200,12 @@ async def _paginate(
         if seen % YIELD_EVERY == 0:
             await asyncio.sleep(0)
         if matches(record):
-            total_bytes += size(record)
-            if len(page) == limit or (page and total_bytes > max_bytes):
+            total_bytes += getattr(record, "size", 0)  # Only a conflict contains payloads.
+            if len(page) == limit or (page and total_bytes > service.settings.limits.page_bytes):
                 return page, str(page[-1].number)
             page.append(record)
     return page, None
 
 
 def _not_found(resource: str, number: int) -> ProblemError:
-    return ProblemError(
-        404,
-        "not_found",
-        f"{resource} {number} not found; the ID is wrong or the record has been purged",
-        field="number",
-    )
+    return not_found("number", f"{resource} {number} not found; the ID is wrong or the record has been purged")

@@ -9,7 +9,6 @@ from typing import Literal
 from quorate.api import rollouts as api
 from quorate.api.rollouts import (
     RollbackRuleInfo,
-    RollbackRuleRequest,
     RolloutChangeInfo,
     RolloutDecisionRequest,
     RolloutInfo,
@@ -20,29 +19,29 @@ from quorate.api.rollouts import (
 from quorate.consensus.fsm.records.resources import RolloutRecord, VariantStats
 from quorate.consensus.fsm.store.versions import missing_versions
 from quorate.consensus.protocol.commands import DeleteRollout, FinishRollout, SetRollout
-from quorate.node.admission.errors import ProblemError, invalid_field
+from quorate.node.admission.errors import invalid_field, not_found
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
-from quorate.node.http.serialization import format_hlc
+from quorate.node.http.serialization import copy_fields, format_hlc
 from quorate.node.http.service import HttpService
+from quorate.node.http.tasks.validation import list_strategies
 from quorate.scheduling.model.breaker import BreakerRule
 from quorate.scheduling.model.rollout import FIRST_VERSION, FULL_SHARE, OFF, ON
 
 
 @route(api.LIST)
 async def list_rollouts(service: HttpService, _request: HttpRequest) -> RolloutListInfo:
-    records = service.peer.machine.rollouts
-    return RolloutListInfo([_render_rollout(service, records[name]) for name in sorted(records)])
+    return RolloutListInfo([_render_rollout(service, name) for name in sorted(service.peer.machine.rollouts)])
 
 
 @route(api.GET)
 async def get_rollout(service: HttpService, request: HttpRequest) -> RolloutInfo:
-    return _render_rollout(service, _find(service, request))
+    return _render_rollout(service, request.path_param)
 
 
 @route(api.PUT)
 async def put_rollout(service: HttpService, request: HttpRequest, body: RolloutRequest) -> RolloutInfo:
-    name = request.path_param
+    name, rule = request.path_param, body.auto_rollback
     await service.gateway.read_index(request.timeout_s())  # The default for `old` depends on the current state.
     existing = service.peer.machine.rollouts.get(name)
     command = SetRollout(
@@ -52,11 +51,11 @@ async def put_rollout(service: HttpService, request: HttpRequest, body: RolloutR
         round(body.percent * FULL_SHARE / 100),
         body.namespaces,
         body.peers,
-        _build_rollback_rule(body.auto_rollback),
+        None if rule is None else BreakerRule(rule.failures, rule.percent, round(rule.window * 1000)),
         request.principal,
     )
     await service.gateway.propose(command, request.timeout_s())
-    return _render_rollout(service, _find(service, request))
+    return _render_rollout(service, request.path_param)
 
 
 @route(api.PROMOTE)
@@ -79,14 +78,7 @@ async def _finish(
 ) -> RolloutInfo:
     command = FinishRollout(request.path_param, state, body.reason, request.principal)
     await service.gateway.propose(command, request.timeout_s())
-    return _render_rollout(service, _find(service, request))
-
-
-def _find(service: HttpService, request: HttpRequest) -> RolloutRecord:
-    found = service.peer.machine.rollouts.get(request.path_param)
-    if found is None:
-        raise ProblemError(404, "not_found", f"rollout {request.path_param[:128]!r} not found", field="name")
-    return found
+    return _render_rollout(service, request.path_param)
 
 
 def _resolve_variants(service: HttpService, body: RolloutRequest, existing: RolloutRecord | None) -> tuple[str, str]:
@@ -102,8 +94,8 @@ def _resolve_variants(service: HttpService, body: RolloutRequest, existing: Roll
             "new",
             f"`new` is required; set it to the {'version' if body.kind == 'handler' else body.kind} to roll out",
         )
-    if body.kind == "strategy":
-        _check_strategy(service, body.new)
+    if body.kind == "strategy" and body.new not in (known := list_strategies(service)):
+        raise invalid_field("new", f"unknown placement strategy: got {body.new!r}, expected one of {', '.join(known)}")
     if body.old is not None:
         return body.old, body.new
     if existing is None:
@@ -112,32 +104,14 @@ def _resolve_variants(service: HttpService, body: RolloutRequest, existing: Roll
     return existing.new if replaces_promoted else existing.old, body.new
 
 
-def _check_strategy(service: HttpService, name: str) -> None:
-    known = set(service.settings.placement.names)
-    known.update(*[session.info.strategies for session in service.peer.machine.sessions.values()])
-    if name not in known:
-        raise invalid_field(
-            "new", f"unknown placement strategy: got {name!r}, expected one of {', '.join(sorted(known))}"
-        )
-
-
-def _build_rollback_rule(body: RollbackRuleRequest | None) -> BreakerRule | None:
-    if body is None:
-        return None
-    return BreakerRule(body.failures, body.percent, round(body.window * 1000))
-
-
-def _render_rollout(service: HttpService, rollout: RolloutRecord) -> RolloutInfo:
+def _render_rollout(service: HttpService, name: str) -> RolloutInfo:
+    if (rollout := service.peer.machine.rollouts.get(name)) is None:
+        raise not_found("name", f"rollout {name[:128]!r} not found")
     rule = rollout.rule
-    return RolloutInfo(
-        name=rollout.name,
-        kind=rollout.kind,
-        state=rollout.state,
-        old=rollout.old,
-        new=rollout.new,
+    return copy_fields(
+        RolloutInfo,
+        rollout,
         percent=rollout.share * 100 / FULL_SHARE,
-        namespaces=rollout.namespaces,
-        peers=rollout.peers,
         auto_rollback=None if rule is None else RollbackRuleInfo(rule.percent, rule.failures, rule.window_ms / 1000),
         variants=[_render_variant(rollout.old, rollout.old_stats), _render_variant(rollout.new, rollout.new_stats)],
         history=[
@@ -151,11 +125,6 @@ def _render_rollout(service: HttpService, rollout: RolloutRecord) -> RolloutInfo
 def _render_variant(value: str, stats: VariantStats) -> VariantInfo:
     unsuccessful = stats.failed + stats.lost
     total = stats.succeeded + unsuccessful
-    return VariantInfo(
-        value,
-        stats.succeeded,
-        stats.failed,
-        stats.lost,
-        round(100 * unsuccessful / total, 2) if total else None,
-        round(stats.run_ms / stats.succeeded / 1000, 3) if stats.succeeded else None,
-    )
+    failed_percent = round(100 * unsuccessful / total, 2) if total else None
+    mean_run = round(stats.run_ms / stats.succeeded / 1000, 3) if stats.succeeded else None
+    return copy_fields(VariantInfo, stats, value=value, failed_percent=failed_percent, mean_run=mean_run)

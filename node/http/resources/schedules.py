@@ -33,12 +33,19 @@ from quorate.consensus.protocol.commands import (
 )
 from quorate.node.admission.decode import decode
 from quorate.node.admission.defaults import apply_config, require_config
-from quorate.node.admission.errors import ProblemError, invalid_field
+from quorate.node.admission.errors import ProblemError, ignore_problem, invalid_field, not_found
 from quorate.node.admission.tasks import build_task
 from quorate.node.http.parameters import decode_address_cursor, encode_address_cursor
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
-from quorate.node.http.serialization import WireTime, format_hlc, format_optional_time, format_time, render_value
+from quorate.node.http.serialization import (
+    WireTime,
+    copy_fields,
+    format_hlc,
+    format_optional_time,
+    format_time,
+    render_value,
+)
 from quorate.node.http.service import HttpService
 from quorate.node.http.shards.listing import merge_shards
 from quorate.node.http.tasks.large_values import admit_task_blobs, read_large_body
@@ -59,43 +66,36 @@ The real deadline is computed each time the schedule creates a task.
 
 def render_schedule(schedule: ScheduleRecord, schedules: ScheduleQueries) -> ScheduleInfo:
     spec = schedule.spec
-    return ScheduleInfo(
-        schedule.namespace,
-        schedule.name,
-        spec.rule,
-        spec.zone,
-        spec.task.handler,
-        render_value(spec.task.args),
-        spec.task.queue,
-        spec.jitter_ms / 1000,
-        spec.overlap,
-        spec.catch_up,
-        None if spec.window_ms is None else spec.window_ms / 1000,
-        spec.deadline_after_ms / 1000,
-        schedule.paused,
-        format_optional_time(0 if schedule.paused else schedule.next_ms),
-        format_optional_time(schedule.last_ms),
-        schedule.last_task or None,
-        [str(task) for task in schedules.live(schedule)],
-        len(schedule.waiting),
-        schedule.fired,
-        schedule.skipped,
-        schedule.missed,
-        schedule.triggered,
-        schedules.problem_of(schedule) or None,
-        format_hlc(schedule.set_stamp),
-        [source.peer for source in schedule.sources],
+    return copy_fields(
+        ScheduleInfo,
+        schedule,
+        rule=spec.rule,
+        zone=spec.zone,
+        handler=spec.task.handler,
+        args=render_value(spec.task.args),
+        queue=spec.task.queue,
+        jitter=spec.jitter_ms / 1000,
+        overlap=spec.overlap,
+        catch_up=spec.catch_up,
+        catch_up_window=None if spec.window_ms is None else spec.window_ms / 1000,
+        deadline_after=spec.deadline_after_ms / 1000,
+        next=format_optional_time(0 if schedule.paused else schedule.next_ms),
+        last=format_optional_time(schedule.last_ms),
+        last_task=schedule.last_task or None,
+        live=[str(task) for task in schedules.live(schedule)],
+        waiting=len(schedule.waiting),
+        problem=schedules.problem_of(schedule) or None,
+        changed_at=format_hlc(schedule.set_stamp),
+        declared_by=[source.peer for source in schedule.sources],
+        occurrences=[],
     )
 
 
 def _render_occurrence(rule: ScheduleRule, zone: tzinfo, at_ms: int) -> OccurrenceInfo:
     anomaly = calendar.dst_anomaly(rule, zone, at_ms)
     note = None if anomaly is DstAnomaly.NONE else anomaly.value
-    return OccurrenceInfo(format_time(at_ms), _format_local_time(at_ms, zone), note)
-
-
-def _format_local_time(at_ms: int, zone: tzinfo) -> WireTime:
-    return datetime.fromtimestamp(at_ms // 1000, zone).isoformat()
+    local: WireTime = datetime.fromtimestamp(at_ms // 1000, zone).isoformat()
+    return OccurrenceInfo(format_time(at_ms), local, note)
 
 
 @route(api.LIST, merge_shards("schedules"))
@@ -114,7 +114,7 @@ async def get_schedule(service: HttpService, request: HttpRequest, query: Occurr
     info = _render_current(service, request, query.namespace)
     if query.n:
         schedule = _find(service, query.namespace, request.path_param)
-        rule, zone = _parse_rule(schedule.spec.rule), _load_zone(service, schedule.spec.zone)
+        rule, zone = _parse_rule(service, schedule.spec)
         after_ms = schedule.next_ms - 1 if schedule.next_ms and not schedule.paused else service.peer.scheduling_ms()
         upcoming = calendar.first_occurrences(rule, zone, after_ms, query.n)
         info.occurrences = [_render_occurrence(rule, zone, at_ms) for at_ms in upcoming]
@@ -125,20 +125,20 @@ async def get_schedule(service: HttpService, request: HttpRequest, query: Occurr
 async def put_schedule(service: HttpService, request: HttpRequest, query: NamespaceQuery) -> ScheduleInfo:
     namespace, name = query.namespace, request.path_param
     body = decode(await read_large_body(service, request, namespace), ScheduleRequest)
-    rule, zone = _parse_rule(body.rule), _load_zone(service, body.zone)
+    rule, zone = _parse_rule(service, body)
     window_ms = None if body.catch_up_window is None else round(body.catch_up_window * 1000)
     if body.catch_up == "all" and not fits_window(rule, window_ms):
         raise invalid_field(
             "catch_up_window",
-            (f"the schedule could have to catch up more than {MAX_CATCH_UP:,} missed runs; shorten `catch_up_window`"),
+            f"the schedule could have to catch up more than {MAX_CATCH_UP:,} missed runs; shorten `catch_up_window`",
         )
     config = body.task.config
     if config is not None:
-        await refresh_configs(service, (config,), request.timeout_s())
+        await refresh_configs(service, (body.task,), request.timeout_s())
         record = require_config(config, service.peer.machine.configs, "task.config")
         apply_config(body.task, record, service.defaults)  # This checks the config's mode.
     template = _build_template(service, request, body, namespace)
-    await check_handlers(service, (body.task,), ("task.",), request.timeout_s())
+    await check_handlers(service, (body.task,), "task.", request.timeout_s())
     await admit_task_blobs(service, request, (template,), "task.")
     first_ms = next_ms(rule, zone, service.peer.scheduling_ms())
     if first_ms is None:
@@ -168,12 +168,8 @@ async def put_schedule(service: HttpService, request: HttpRequest, query: Namesp
 @route(api.DELETE)
 async def delete_schedule(service: HttpService, request: HttpRequest, query: NamespaceQuery) -> None:
     """Delete a schedule. This also succeeds if it does not exist."""
-    namespace, name = query.namespace, request.path_param
-    try:
-        await service.gateway.propose(DeleteSchedule(namespace, name), request.timeout_s())
-    except ProblemError as problem:
-        if problem.kind != "not_found":
-            raise
+    with ignore_problem("not_found"):
+        await service.gateway.propose(DeleteSchedule(query.namespace, request.path_param), request.timeout_s())
 
 
 @route(api.PAUSE)
@@ -189,7 +185,7 @@ async def resume_schedule(service: HttpService, request: HttpRequest, query: Nam
     namespace, name = query.namespace, request.path_param
     await service.gateway.read_index(request.timeout_s())
     schedule = _find(service, namespace, name)
-    rule, zone = _parse_rule(schedule.spec.rule), _load_zone(service, schedule.spec.zone)
+    rule, zone = _parse_rule(service, schedule.spec)
     first_ms = next_ms(rule, zone, service.peer.scheduling_ms()) or 0
     command = ResumeSchedule(namespace, name, schedule.generation, first_ms, service.peer.scheduling_ms())
     await service.gateway.propose(command, request.timeout_s())
@@ -204,8 +200,8 @@ async def trigger_schedule(
     namespace, name = query.namespace, request.path_param
     key = request.idempotency_key()
     command = TriggerSchedule(namespace, name, service.peer.new_id(), body.force, key)
-    outcome = await service.gateway.commit(command, request.timeout_s())
-    return TriggerInfo(outcome.value[0] or None)
+    value = await service.gateway.propose(command, request.timeout_s())
+    return TriggerInfo(value[0] or None)
 
 
 def _build_template(service: HttpService, request: HttpRequest, body: ScheduleRequest, namespace: str) -> NewTask:
@@ -223,10 +219,8 @@ def _build_template(service: HttpService, request: HttpRequest, body: ScheduleRe
     if task.namespace not in ("default", namespace):
         raise invalid_field(
             "task.namespace",
-            (
-                f"the task template has the namespace {task.namespace!r}, but it must use the schedule's "
-                f"namespace {namespace!r}"
-            ),
+            f"the task template has the namespace {task.namespace!r}, but it must use the schedule's "
+            f"namespace {namespace!r}",
         )
     deadline = PLACEHOLDER_DEADLINE if body.deadline_after else None
     task = msgspec.structs.replace(task, namespace=namespace, deadline=deadline, config=None)
@@ -239,8 +233,7 @@ def _build_template(service: HttpService, request: HttpRequest, body: ScheduleRe
 
 
 def _render_current(service: HttpService, request: HttpRequest, namespace: str) -> ScheduleInfo:
-    name = request.path_param
-    schedule = _find(service, namespace, name)
+    schedule = _find(service, namespace, request.path_param)
     info = render_schedule(schedule, service.peer.machine.schedules)
     if not request.caller.allows("read", namespace) and schedule.spec.task.principal != request.principal:
         info.args = None
@@ -250,19 +243,15 @@ def _render_current(service: HttpService, request: HttpRequest, namespace: str) 
 def _find(service: HttpService, namespace: str, name: str) -> ScheduleRecord:
     found = service.peer.machine.schedules.get(namespace, name)
     if found is None:
-        raise ProblemError(404, "not_found", f"schedule {name!r} not found in namespace {namespace!r}", field="name")
+        raise not_found("name", f"schedule {name!r} not found in namespace {namespace!r}")
     return found
 
 
-def _parse_rule(text: str) -> ScheduleRule:
+def _parse_rule(service: HttpService, source: ScheduleRequest | ScheduleSpec) -> tuple[ScheduleRule, tzinfo]:
     try:
-        return parse_rule(text)
+        rule = parse_rule(source.rule)
     except ValueError as error:
         raise invalid_field("rule", str(error)) from None
-
-
-def _load_zone(service: HttpService, name: str) -> tzinfo:
-    zone = service.peer.ports.zones(name)
-    if zone is None:
-        raise invalid_field("zone", f"unknown time zone {name!r}; expected an IANA name such as Europe/Berlin")
-    return zone
+    if (zone := service.peer.ports.zones(source.zone)) is None:
+        raise invalid_field("zone", f"unknown time zone {source.zone!r}; expected an IANA name such as Europe/Berlin")
+    return rule, zone

@@ -145,7 +145,7 @@ class _PageMerger:
             truncated = sorted({name for counts in self._counts for name in counts.truncated})
             page["counts"] = TaskCountsInfo(totals, truncated)
         headers = {STALE_HEADER: f"{max(self._ages_s, default=0):.3f}"} if self._is_stale else None
-        return service.responses.json(encode(page), index=service.peer.raft.applied_index, headers=headers)
+        return service.responses.build(encode(page), index=service.peer.raft.applied_index, headers=headers or {})
 
     def _decode_cursor(self, text: str | None) -> _Cursor:
         if text is None:

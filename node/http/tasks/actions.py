@@ -1,5 +1,7 @@
 """HTTP handlers that cancel a task, retry it, let a held task start, or list and select its checkpoints."""
 
+from functools import partial
+
 from quorate.api import tasks as api
 from quorate.api.tasks import (
     CheckpointInfo,
@@ -33,7 +35,13 @@ async def propose_change(service: HttpService, request: HttpRequest, command: Co
     try:
         await service.gateway.propose(make_idempotent(request, command, key_scope), request.timeout_s())
     except ProblemError as rejection:
-        raise _refine_not_found(service, request, rejection) from rejection
+        # The state machine does not find a task that has finished, because it exists only in the task history.
+        task = service.peer.find(request.task_id) if rejection.kind == "not_found" else None
+        if task is None:
+            raise
+        if not (isinstance(command, Cancel) and task.state is State.CANCELLED):  # Cancelling twice succeeds.
+            detail = f"task {task.id} cannot be changed because it has ended; its state is {task.state}"
+            raise ProblemError(409, "already_ended", detail) from rejection
 
 
 @route(api.READY)
@@ -45,15 +53,7 @@ async def make_ready(service: HttpService, request: HttpRequest, body: ReadyRequ
 
 @route(api.CANCEL)
 async def cancel(service: HttpService, request: HttpRequest, body: TaskCancelRequest) -> TaskInfo:
-    await authorize_task(service, request)
-    command = Cancel(request.task_id, body.reason, body.if_unstarted, force=body.force)
-    try:
-        await service.gateway.propose(make_idempotent(request, command), request.timeout_s())
-    except ProblemError as rejection:
-        problem = _refine_not_found(service, request, rejection)
-        if problem is rejection or service.require_task(request).state is not State.CANCELLED:
-            raise problem from rejection
-        # The task is already cancelled, so the first response is repeated.
+    await propose_change(service, request, Cancel(request.task_id, body.reason, body.if_unstarted, force=body.force))
     await service.wait_for_stacks([request.task_id])
     return service.render_task(request)
 
@@ -61,18 +61,9 @@ async def cancel(service: HttpService, request: HttpRequest, body: TaskCancelReq
 @route(api.RETRY)
 async def retry(service: HttpService, request: HttpRequest) -> TaskInfo:
     await authorize_task(service, request)
-    await service.gateway.retry(request.task_id, request.timeout_s(), scoped_idempotency_key(request))
+    start = partial(service.peer.retry, request.task_id, key=scoped_idempotency_key(request))
+    await service.gateway.await_done(start, request.timeout_s())
     return service.render_task(request)
-
-
-def _refine_not_found(service: HttpService, request: HttpRequest, rejection: ProblemError) -> ProblemError:
-    """Turn a 404 into a 409 if the task has already finished and now exists only in the task history."""
-    task = service.peer.find(request.task_id) if rejection.kind == "not_found" else None
-    if task is None:
-        return rejection
-    return ProblemError(
-        409, "already_ended", f"task {task.id} cannot be changed because it has ended; its state is {task.state}"
-    )
 
 
 @route(api.CHECKPOINTS)

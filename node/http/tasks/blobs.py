@@ -14,11 +14,11 @@ from quorate.api import tasks as api
 from quorate.api.endpoint import BINARY, JSON
 from quorate.api.tasks import BlobInfo, UploadQuery
 from quorate.conversion.blobs import WHOLE_REFERENCE, find_blobs, namespace_of, size_of
-from quorate.node.admission.errors import ProblemError
+from quorate.node.admission.errors import ProblemError, not_found
 from quorate.node.http.blob_gateway import CHUNK_BYTES, check_size
 from quorate.node.http.request import HttpRequest
-from quorate.node.http.response import Headers
 from quorate.node.http.route import route
+from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
 from quorate.scheduling.model.task import Task
 
@@ -50,9 +50,9 @@ async def download(service: HttpService, request: HttpRequest) -> web.StreamResp
         if problem.kind != "unknown_blob":
             raise
         detail = "the value does not exist; it is deleted with the last task that refers to it"
-        raise ProblemError(404, "not_found", detail, field="id") from None
-    headers = {"Content-Type": BINARY, "Content-Disposition": "attachment", "Content-Length": str(size_of(blob))}
-    return await _stream(service, request, 200, headers, service.blobs.read(blob))
+        raise not_found("id", detail) from None
+    headers = {"Content-Disposition": "attachment", "Content-Length": str(size_of(blob))}
+    return await _send(request, service.responses.stream(BINARY, headers=headers), service.blobs.read(blob))
 
 
 async def fetch_result(service: HttpService, request: HttpRequest, task: Task) -> bool:
@@ -70,14 +70,13 @@ async def fetch_result(service: HttpService, request: HttpRequest, task: Task) -
     return True
 
 
-async def stream_task(
-    service: HttpService, request: HttpRequest, task: Task, index: int, status: int, headers: Headers
-) -> web.StreamResponse:
+async def stream_task(service: HttpService, request: HttpRequest, task: Task) -> web.StreamResponse:
     """Respond with a task and the whole of its result, after `fetch_result` has returned True."""
     # The null byte marks the place of the result, because it cannot occur in JSON.
-    before, after = service.encode_task(replace(task, result=b"\0"), request, has_args=status == 200).split(b"\0")
-    headers = {**headers, "Content-Type": JSON, "Quorate-Index": str(index)}
-    return await _stream(service, request, status, headers, _expand(service, before, task.result or b"", after))
+    info = service.render_task(request, replace(task, result=b"\0"), has_args=request.status == 200)
+    before, after = encode(info).split(b"\0")
+    response = service.responses.stream(JSON, request.index, request.response_headers, request.status)
+    return await _send(request, response, _expand(service, before, task.result or b"", after))
 
 
 async def _expand(service: HttpService, before: bytes, stored: bytes, after: bytes) -> AsyncIterator[bytes]:
@@ -96,10 +95,7 @@ async def _expand(service: HttpService, before: bytes, stored: bytes, after: byt
     yield stored[position:] + after
 
 
-async def _stream(
-    service: HttpService, request: HttpRequest, status: int, headers: Headers, chunks: AsyncIterator[bytes]
-) -> web.StreamResponse:
-    response = web.StreamResponse(status=status, headers={**service.responses.common_headers, **headers})
+async def _send(request: HttpRequest, response: web.StreamResponse, chunks: AsyncIterator[bytes]) -> web.StreamResponse:
     writer = await request.start_response(response)
     async for chunk in chunks:
         await writer.write(chunk)

@@ -9,7 +9,10 @@ Invariants:
 
 import asyncio
 import re
+from collections import Counter
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
 from typing import Final, Literal
 
 import msgspec
@@ -38,10 +41,10 @@ from quorate.consensus.protocol.commands import (
 from quorate.node.admission.errors import ProblemError, invalid_field, problem_from_outcome
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import prepare_read, route
-from quorate.node.http.serialization import encode
+from quorate.node.http.serialization import copy_fields, encode
 from quorate.node.http.service import HttpService
 from quorate.node.http.tasks.search import build_filter, find_ended_tasks, find_live_tasks, matches_filter
-from quorate.scheduling.model.task import TERMINAL_STATES, State, Task, TaskId
+from quorate.scheduling.model.task import TERMINAL_STATES, State, Task
 
 MAX_LOOKUPS: Final = 3
 """Maximum tries to purge a batch.
@@ -49,7 +52,6 @@ MAX_LOOKUPS: Final = 3
 The cluster rejects a purge if the task history changed after the batch was read.
 """
 STALE_LOOKUP: Final = "stale_lookup"
-ALL_STATES: Final = frozenset(State)
 
 ActionResult = ProblemError | None
 """The result for one task. None means success."""
@@ -76,80 +78,14 @@ class BulkScope(msgspec.Struct, frozen=True):
     states: frozenset[State]
     order: Literal["newest", "oldest"]
 
-    def narrow(self, task_filter: TaskFilter) -> TaskFilter:
-        if len(self.states) == 1 and task_filter.state is None:
-            return msgspec.structs.replace(task_filter, state=min(self.states))
-        return task_filter
-
 
 ACTIONS: Final[Mapping[str, BulkScope]] = {
-    "cancel": BulkScope(ALL_STATES - TERMINAL_STATES, "newest"),
+    "cancel": BulkScope(frozenset(State) - TERMINAL_STATES, "newest"),
     "retry": BulkScope(frozenset({State.FAILED}), "oldest"),
-    "priority": BulkScope(ALL_STATES - TERMINAL_STATES, "newest"),
+    "priority": BulkScope(frozenset(State) - TERMINAL_STATES, "newest"),
     "purge": BulkScope(frozenset(TERMINAL_STATES), "newest"),
     "ready": BulkScope(frozenset({State.HELD}), "newest"),
 }
-
-
-class BulkExecutor:
-    """Applies a bulk action to one batch of tasks at a time. `timeout_s` applies to each batch."""
-
-    def __init__(self, service: HttpService, body: BulkRequest, timeout_s: float) -> None:
-        self._service = service
-        self._body = body
-        self.timeout_s = timeout_s
-
-    async def apply(self, tasks: Sequence[Task], index: int) -> Sequence[ActionResult]:
-        """Apply the action and return one result per task.
-
-        `index` is the Raft log index at which the tasks were read.
-        """
-        if self._body.action == "purge":
-            return await self._purge(tasks, index)
-        return await asyncio.gather(*[self._apply_to(task.id) for task in tasks])
-
-    async def _apply_to(self, task: TaskId) -> ActionResult:
-        gateway = self._service.gateway
-        try:
-            match self._body.action:
-                case "retry":
-                    await gateway.retry(task, self.timeout_s)
-                case "cancel":
-                    await gateway.propose(Cancel(task, self._body.reason), self.timeout_s)
-                case "ready":
-                    await gateway.propose(MakeReady(task, None), self.timeout_s)
-                case "priority":
-                    await gateway.propose(SetPriority(task, self._body.priority or 0), self.timeout_s)
-        except ProblemError as problem:
-            return problem
-        return None
-
-    async def _purge(self, tasks: Sequence[Task], index: int) -> Sequence[ActionResult]:
-        for _ in range(MAX_LOOKUPS):
-            targets = tuple([(task.id, task.end_seq) for task in tasks])
-            outcome = await self._service.gateway.try_propose(PurgeTasks(targets, index), self.timeout_s)
-            if isinstance(outcome, Done):
-                return [_purge_problem(task, reason) for task, reason in zip(tasks, outcome.value, strict=True)]
-            if isinstance(outcome, Unknown) or outcome.reason != STALE_LOOKUP:
-                return [problem_from_outcome(outcome)] * len(tasks)
-            index = await self._service.gateway.read_index(self.timeout_s)
-            tasks = [self._service.peer.find(task.id) or task for task in tasks]
-        return [
-            problem_from_outcome(
-                Refused(STALE_LOOKUP, "the task history changed repeatedly during the purge; retry the request")
-            )
-        ] * len(tasks)
-
-
-def _purge_problem(task: Task, reason: str) -> ActionResult:
-    if not reason:
-        return None
-    return ProblemError(404 if reason == "not_found" else 409, reason, _PURGE_MESSAGES[reason].format(task.id))
-
-
-def _format_cursor(action: str, window: SeqRange) -> str:
-    """Encode the range of task sequence numbers that a bulk action has yet to process."""
-    return f"{action}.{window.above}.{window.below}"
 
 
 def _parse_cursor(body: BulkRequest, last_seq: int) -> SeqRange:
@@ -171,8 +107,7 @@ def _parse_cursor(body: BulkRequest, last_seq: int) -> SeqRange:
 
 @route(api.APPLY)
 async def post_bulk(service: HttpService, request: HttpRequest, body: BulkRequest) -> web.StreamResponse:
-    action = ACTIONS[body.action]
-    _validate_request(body, action)
+    _validate_request(body, ACTIONS[body.action])
     task_filter = build_filter(body.filter, request.caller)
     request.authorize(task_filter.namespace, "filter.namespace")
     if body.dry_run:
@@ -180,9 +115,10 @@ async def post_bulk(service: HttpService, request: HttpRequest, body: BulkReques
     with service.reserve_task_stream():
         index = await prepare_read(service, request)
         window = _parse_cursor(body, service.peer.machine.last_seq)
+        bulk = _BulkAction(service, body, task_filter, window, request.timeout_s())
         if body.dry_run:
-            return service.responses.json(encode(await _preview(service, body, task_filter, window)), index=index)
-        return await _BulkStream(service, request, body, task_filter, window).run(index)
+            return service.responses.build(encode(await bulk.preview()), index=index)
+        return await bulk.run(request, service.responses.stream(NDJSON, index))
 
 
 def _validate_request(body: BulkRequest, action: BulkScope) -> None:
@@ -200,114 +136,122 @@ def _validate_request(body: BulkRequest, action: BulkScope) -> None:
         states = ", ".join(sorted(action.states))
         raise invalid_field(
             "filter.state",
-            (
-                f"the filter selects {body.filter.state} tasks, but the action {body.action} applies only to "
-                f"tasks in these states: {states}"
-            ),
+            f"the filter selects {body.filter.state} tasks, but the action {body.action} applies only to "
+            f"tasks in these states: {states}",
         )
 
 
-async def _fetch_page(
-    service: HttpService, action: BulkScope, task_filter: TaskFilter, window: SeqRange, limit: int
-) -> list[Task]:
-    """Return the next tasks that the bulk action should process, within the sequence number range `window`."""
-    if task_filter.ids is not None:
-        found = [task for task_id in task_filter.ids if (task := service.peer.find(task_id)) is not None]
-        matching = [task for task in found if window.above < task.seq < window.below and task.state in action.states]
-        matching = [task for task in matching if matches_filter(service, task_filter, task)]
-        return sorted(matching, key=lambda task: task.seq, reverse=window.order == "newest")[:limit]
-    if action.states <= TERMINAL_STATES:
-        return await find_ended_tasks(service, action.narrow(task_filter), window, limit)
-    return await find_live_tasks(service, action.narrow(task_filter), window.below, limit)
+@dataclass
+class _BulkAction:
+    """Processes the matching tasks one batch at a time. `timeout_s` applies to each batch."""
 
+    service: HttpService
+    body: BulkRequest
+    filter: TaskFilter
+    window: SeqRange
+    """The sequence numbers of the tasks that have not been processed yet."""
+    timeout_s: float
 
-async def _preview(
-    service: HttpService, body: BulkRequest, task_filter: TaskFilter, window: SeqRange
-) -> BulkPreviewInfo:
-    action = ACTIONS[body.action]
-    matched = 0
-    sample: list[Task] = []
-    while matched <= body.limit:
-        found = await _fetch_page(service, action, task_filter, window, min(1_000, body.limit + 1 - matched))
-        if not found:
-            break
-        matched += len(found)
-        sample += found[: SAMPLE_SIZE - len(sample)]
-        window = window.after(found[-1].seq)
-        await service.admission.background.yield_to_others()
-    summaries = [TaskSummaryInfo(task.id, task.state, task.handler, task.namespace, task.queue) for task in sample]
-    return BulkPreviewInfo(body.action, min(matched, body.limit), matched > body.limit, summaries)
+    @property
+    def _cursor(self) -> str:
+        return f"{self.body.action}.{self.window.above}.{self.window.below}"
 
+    async def preview(self) -> BulkPreviewInfo:
+        limit, matched, sample = self.body.limit, 0, list[TaskSummaryInfo]()
+        while matched <= limit and (found := await self._fetch_page(min(1_000, limit + 1 - matched))):
+            matched += len(found)
+            sample += [copy_fields(TaskSummaryInfo, task) for task in found[: SAMPLE_SIZE - len(sample)]]
+            self.window = self.window.after(found[-1].seq)
+            await self.service.admission.background.yield_to_others()
+        return BulkPreviewInfo(self.body.action, min(matched, limit), matched > limit, sample)
 
-class _BulkStream:
-    def __init__(
-        self,
-        service: HttpService,
-        request: HttpRequest,
-        body: BulkRequest,
-        task_filter: TaskFilter,
-        window: SeqRange,
-    ) -> None:
-        self._service = service
-        self._request = request
-        self._body = body
-        self._filter = task_filter
-        self._window = window
-        self._executor = BulkExecutor(service, body, request.timeout_s())
-        self._counts = {"done": 0, "refused": 0, "unknown": 0}
-        self._has_more = True
-
-    async def run(self, index: int) -> web.StreamResponse:
-        headers = {**self._service.responses.stream_headers, "Content-Type": NDJSON, "Quorate-Index": str(index)}
-        response = web.StreamResponse(headers=headers)
-        stream = await self._request.start_response(response)
-        stopped = ""
-        while self._has_more and not stopped:
+    async def run(self, request: HttpRequest, response: web.StreamResponse) -> web.StreamResponse:
+        stream = await request.start_response(response)
+        counts, stopped = Counter(done=0, refused=0, unknown=0), ""
+        while not stopped:
             try:
-                lines = await self._run_batch()
+                lines = await self._run_batch(min(BATCH_SIZE, self.body.limit - counts.total()))
             except ProblemError as problem:
-                stopped = problem.kind
+                lines, stopped = [], problem.kind
+            if not lines:
                 break
-            if lines:
-                await stream.write(b"".join(encode(line) + b"\n" for line in lines))
-            stopped = self._stop_reason(lines)
-        cursor = _format_cursor(self._body.action, self._window) if self._has_more else None
-        info = BulkSummaryInfo(sum(self._counts.values()), **self._counts, cursor=cursor, stopped=stopped)
+            await stream.write(b"".join(encode(line) + b"\n" for line in lines))
+            counts.update(line.outcome for line in lines)
+            stopped = self._stop_reason(lines, counts.total())
+        info = BulkSummaryInfo(counts.total(), **counts, cursor=self._cursor if stopped else None, stopped=stopped)
         await stream.write(encode(BulkTrailerInfo(info)) + b"\n")
         await stream.write_eof()
         return response
 
-    async def _run_batch(self) -> Sequence[BulkResultInfo]:
-        """Process the next batch. If this raises `ProblemError`, no task in the batch was changed."""
-        service = self._service
-        remaining = self._body.limit - sum(self._counts.values())
-        index = await service.gateway.read_index(self._executor.timeout_s)
-        action = ACTIONS[self._body.action]
-        tasks = await _fetch_page(service, action, self._filter, self._window, min(BATCH_SIZE, remaining))
-        if not tasks:
-            self._has_more = False
-            return ()
-        async with service.admission.admit_work(len(tasks) * WORK_PER_TASK, self._executor.timeout_s / 2):
-            results = await self._executor.apply(tasks, index)
-        lines = []
-        for task, result in zip(tasks, results, strict=True):
-            self._window = self._window.after(task.seq)
-            outcome = "done" if result is None else result.to_info().outcome
-            self._counts[outcome] += 1
-            cursor = _format_cursor(self._body.action, self._window)
-            if result is None:
-                lines.append(BulkResultInfo(task.id, 200, outcome, cursor))
-            else:
-                lines.append(
-                    BulkResultInfo(task.id, result.status, outcome, cursor, result.to_info().kind, result.detail)
-                )
-        return lines
-
-    def _stop_reason(self, lines: Sequence[BulkResultInfo]) -> str:
-        if self._service.shutdown.is_set:
+    def _stop_reason(self, lines: Sequence[BulkResultInfo], processed: int) -> str:
+        if self.service.waiters.is_stopping:
             return "stopping"
-        if self._has_more and sum(self._counts.values()) >= self._body.limit:
+        if processed >= self.body.limit:
             return "limit"
-        if lines and all(line.status in (503, 504) for line in lines):
+        if all(line.status in (503, 504) for line in lines):
             return lines[-1].kind.rpartition(":")[2]  # The next batch would fail in the same way.
         return ""
+
+    async def _fetch_page(self, limit: int) -> list[Task]:
+        """Return the next tasks to process."""
+        service, task_filter, window, states = self.service, self.filter, self.window, ACTIONS[self.body.action].states
+        if task_filter.ids is not None:
+            found = filter(None, map(service.peer.find, task_filter.ids))
+            matching = [task for task in found if window.above < task.seq < window.below and task.state in states]
+            matching = [task for task in matching if matches_filter(service, task_filter, task)]
+            return sorted(matching, key=lambda task: task.seq, reverse=window.order == "newest")[:limit]
+        if len(states) == 1:
+            task_filter = msgspec.structs.replace(task_filter, state=min(states))
+        if states <= TERMINAL_STATES:
+            return await find_ended_tasks(service, task_filter, window, limit)
+        return await find_live_tasks(service, task_filter, window.below, limit)
+
+    async def _run_batch(self, limit: int) -> list[BulkResultInfo]:
+        """Process the next batch. If this raises `ProblemError`, no task in the batch was changed."""
+        index = await self.service.gateway.read_index(self.timeout_s)
+        if not (tasks := await self._fetch_page(limit)):
+            return []
+        async with self.service.admission.admit_work(len(tasks) * WORK_PER_TASK, self.timeout_s / 2):
+            is_purge = self.body.action == "purge"
+            results = await (self._purge(tasks, index) if is_purge else asyncio.gather(*map(self._change, tasks)))
+        lines = []
+        for task, problem in zip(tasks, results, strict=True):
+            self.window = self.window.after(task.seq)
+            if problem is None:
+                lines.append(BulkResultInfo(task.id, 200, "done", self._cursor))
+            else:
+                lines.append(copy_fields(BulkResultInfo, problem.to_info(), id=task.id, cursor=self._cursor))
+        return lines
+
+    async def _change(self, task: Task) -> ActionResult:
+        peer, body = self.service.peer, self.body
+        start = {
+            "retry": partial(peer.retry, task.id),
+            "cancel": partial(peer.propose, Cancel(task.id, body.reason)),
+            "ready": partial(peer.propose, MakeReady(task.id, None)),
+            "priority": partial(peer.propose, SetPriority(task.id, body.priority or 0)),
+        }[body.action]
+        try:
+            await self.service.gateway.await_done(start, self.timeout_s)
+        except ProblemError as problem:
+            return problem
+        return None
+
+    async def _purge(self, tasks: Sequence[Task], index: int) -> Sequence[ActionResult]:
+        """Purge tasks that were read at a log index."""
+        for _ in range(MAX_LOOKUPS):
+            targets = tuple([(task.id, task.end_seq) for task in tasks])
+            outcome = await self.service.gateway.try_propose(PurgeTasks(targets, index), self.timeout_s)
+            if isinstance(outcome, Done):
+                return [_purge_problem(task, reason) for task, reason in zip(tasks, outcome.value, strict=True)]
+            if isinstance(outcome, Unknown) or outcome.reason != STALE_LOOKUP:
+                return [problem_from_outcome(outcome)] * len(tasks)
+            index = await self.service.gateway.read_index(self.timeout_s)
+            tasks = [self.service.peer.find(task.id) or task for task in tasks]
+        outcome = Refused(STALE_LOOKUP, "the task history changed repeatedly during the purge; retry the request")
+        return [problem_from_outcome(outcome)] * len(tasks)
+
+
+def _purge_problem(task: Task, reason: str) -> ActionResult:
+    status = 404 if reason == "not_found" else 409
+    return ProblemError(status, reason, _PURGE_MESSAGES[reason].format(task.id)) if reason else None

@@ -14,26 +14,26 @@ from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import prepare_read, route
 from quorate.node.http.serialization import encode, format_time
 from quorate.node.http.service import HttpService
-from quorate.node.http.task_info import current_reason, has_ended, render_task, render_timeline
+from quorate.node.http.task_info import current_reason, has_ended, render_timeline
 from quorate.node.http.tasks.blobs import fetch_result, stream_task
 from quorate.node.http.tasks.explain import explain_task
 from quorate.scheduling.model.options import TaskOptions
 from quorate.scheduling.model.task import State, Task
 from quorate.scheduling.placement.constraints import dump_constraints
 from quorate.scheduling.placement.resources import to_units
-from quorate.scheduling.placement.score import Score
 
 LOCAL_WAIT_S: Final = 1.0
 """How long a read with `consistency=final` waits for the task before it checks that this peer still has a quorum."""
-SCORE_DIGITS = 4
+SCORE_DIGITS: Final = 4
+SCORE_COMPONENTS: Final = ("capability", "performance", "availability")
 
 
 @route(api.GET)
 async def get_task(service: HttpService, request: HttpRequest, query: TaskQuery) -> TaskInfo | web.StreamResponse:
     task = await _read_task(service, request, query)
     if not await fetch_result(service, request, task):
-        return render_task(task, service.peer.machine, request.caller)
-    return await stream_task(service, request, task, request.index or 0, 200, request.response_headers)
+        return service.render_task(request, task)
+    return await stream_task(service, request, task)
 
 
 async def _read_task(service: HttpService, request: HttpRequest, query: TaskQuery) -> Task:
@@ -98,17 +98,10 @@ async def get_why(service: HttpService, request: HttpRequest) -> ExplanationInfo
 
 @route(explain_api.PLACEMENT)
 async def get_placement(service: HttpService, request: HttpRequest) -> PlacementInfo:
-    task = service.require_task(request)
-    return render_placement(service, task)
-
-
-def render_placement(service: HttpService, task: Task) -> PlacementInfo:
-    machine, options = service.peer.machine, task.options or TaskOptions()
-    replica = service.peer.replica
+    task, machine, replica = service.require_task(request), service.peer.machine, service.peer.replica
+    options = task.options or TaskOptions()
     placement = explain_placement(machine, task, service.settings.placement, replica.peer_loads)
-    start = (
-        None if placement.starts_in_ms is None else format_time(replica.cluster_time.wall_ms() + placement.starts_in_ms)
-    )
+    delay_ms = placement.starts_in_ms
     return PlacementInfo(
         task.id,
         task.state,
@@ -120,22 +113,13 @@ def render_placement(service: HttpService, task: Task) -> PlacementInfo:
         dump_constraints(options.where),
         dump_constraints(options.prefer),
         placement.ahead,
-        start,
+        None if delay_ms is None else format_time(replica.cluster_time.wall_ms() + delay_ms),
         placement.run_ms / 1000 if placement.run_ms else None,
     )
 
 
-def _render_recommendation(candidate: RecommendedPeer) -> RecommendedPeerInfo:
-    return RecommendedPeerInfo(
-        candidate.eligibility.peer,
-        candidate.region,
-        round(candidate.score.total, SCORE_DIGITS),
-        _score_components(candidate.score),
-        candidate.free_slots,
-        candidate.eligibility.blocking_reason or None,
-        candidate.eligibility.missing,
-    )
-
-
-def _score_components(score: Score) -> dict[str, float]:
-    return {name: round(getattr(score, name), SCORE_DIGITS) for name in ("capability", "performance", "availability")}
+def _render_recommendation(peer: RecommendedPeer) -> RecommendedPeerInfo:
+    total, blocker = round(peer.score.total, SCORE_DIGITS), peer.eligibility.blocking_reason or None
+    parts = {name: round(getattr(peer.score, name), SCORE_DIGITS) for name in SCORE_COMPONENTS}
+    name, missing = peer.eligibility.peer, peer.eligibility.missing
+    return RecommendedPeerInfo(name, peer.region, total, parts, peer.free_slots, blocker, missing)

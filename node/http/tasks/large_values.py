@@ -30,7 +30,7 @@ async def read_large_body(
     """
     limits, allowed = service.settings.limits, request.caller.permissions.namespaces
     try:
-        body = await (request.optional_json_body() if is_optional else request.json_body())
+        body = await request.json_body(is_optional=is_optional)
     except ProblemError as problem:
         if problem.kind != "too_large":
             raise

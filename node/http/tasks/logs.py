@@ -16,7 +16,7 @@ from quorate.api.explain import (
 from quorate.consensus.protocol.messages import ProgressReply, ProgressRequest, TaskLogReply, TaskLogRequest
 from quorate.consensus.protocol.telemetry import MAX_PAGE_BYTES, MAX_PAGE_LINES, LogPage
 from quorate.conversion.text import strip_control_characters
-from quorate.node.admission.errors import ProblemError, invalid_field
+from quorate.node.admission.errors import invalid_field, not_found
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import format_time
@@ -49,7 +49,7 @@ async def get_logs(service: HttpService, request: HttpRequest, query: LogsQuery)
     if number is not None:
         if number > task.started_attempts:
             detail = f"attempt {number} not found; task {task.id} has started {task.started_attempts} so far"
-            raise ProblemError(404, "not_found", detail, field="attempt")
+            raise not_found("attempt", detail)
         records = {number: records.get(number, AttemptRecord("", wall_ms_of(task.submitted_stamp) * is_workflow))}
     # The task's record changes in place while the logs are fetched.
     ended, running = has_ended(task), task.attempt if task.state is State.RUNNING else 0
@@ -73,7 +73,22 @@ async def get_logs(service: HttpService, request: HttpRequest, query: LogsQuery)
 
 @route(api.PROGRESS)
 async def get_progress(service: HttpService, request: HttpRequest, query: ProgressQuery) -> ProgressInfo:
-    return await _fetch_progress(service, service.require_task(request), query.peer_timeout)
+    task = service.require_task(request)
+    workflow = service.peer.machine.workflows.get(task.id)
+    stored = None
+    if workflow is not None and workflow.progress is not None:
+        done, total, text = workflow.progress
+        stored = ProgressInfo(task.id, "reported", None, None, done, total, strip_control_characters(text))
+    if task.state is not State.RUNNING:
+        return stored or ProgressInfo(task.id, "not_running")
+    attempt, peer, question = task.attempt, task.peer, ProgressRequest(0, task.id, task.fence)
+    reply: ProgressReply | None = ProgressReply(0, None)
+    if service.telemetry is not None:
+        reply = await service.telemetry.fetch(peer, question, ProgressReply, query.peer_timeout)
+    if reply is None or (progress := reply.progress) is None:
+        return stored or ProgressInfo(task.id, "unreachable" if reply is None else "not_reported", attempt, peer)
+    message, at = strip_control_characters(progress.message), format_time(progress.at_ms)
+    return ProgressInfo(task.id, "reported", attempt, peer, progress.done, progress.total, message, at)
 
 
 def find_attempts(task: Task) -> dict[int, AttemptRecord]:
@@ -129,21 +144,3 @@ def _render_lines(page: LogPage) -> list[LogLineInfo]:
         )
         number, offset = line.number, end_offset(line)
     return rendered
-
-
-async def _fetch_progress(service: HttpService, task: Task, timeout_s: float) -> ProgressInfo:
-    workflow = service.peer.machine.workflows.get(task.id)
-    stored = None
-    if workflow is not None and workflow.progress is not None:
-        done, total, text = workflow.progress
-        stored = ProgressInfo(task.id, "reported", None, None, done, total, strip_control_characters(text))
-    if task.state is not State.RUNNING:
-        return stored or ProgressInfo(task.id, "not_running")
-    attempt, peer, request = task.attempt, task.peer, ProgressRequest(0, task.id, task.fence)
-    reply: ProgressReply | None = ProgressReply(0, None)
-    if service.telemetry is not None:
-        reply = await service.telemetry.fetch(peer, request, ProgressReply, timeout_s)
-    if reply is None or (progress := reply.progress) is None:
-        return stored or ProgressInfo(task.id, "unreachable" if reply is None else "not_reported", attempt, peer)
-    message, at = strip_control_characters(progress.message), format_time(progress.at_ms)
-    return ProgressInfo(task.id, "reported", attempt, peer, progress.done, progress.total, message, at)

@@ -12,15 +12,22 @@ from aiohttp import web
 from quorate.api import reconciliation as api
 from quorate.api.reconciliation import OfflineResultInfo, OutboxEntryInfo, OutboxInfo, OutboxQuery
 from quorate.consensus.islands.outbox import OutboxEntry, RemoteSubmission
-from quorate.consensus.protocol.commands import Done, OfflineResult, SetError, SetResult
-from quorate.node.admission.errors import ProblemError, problem_from_outcome
+from quorate.consensus.protocol.commands import OfflineResult, SetError, SetResult
+from quorate.node.admission.errors import ProblemError, not_found
 from quorate.node.http.parameters import decode_number_cursor
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
-from quorate.node.http.serialization import OMITTED, encode, format_time, render_value
+from quorate.node.http.serialization import (
+    OMITTED,
+    copy_fields,
+    encode,
+    format_hlc,
+    format_optional_time,
+    format_time,
+    render_value,
+)
 from quorate.node.http.service import HttpService
 from quorate.node.http.task_info import render_error
-from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import NewTask
 
 
@@ -33,12 +40,13 @@ async def submit_to_outbox(
     was_sent: bool = False,
 ) -> web.Response:
     """Store the tasks in the outbox and respond with 202."""
-    outcome, _ = await service.gateway.submit_to_outbox(tasks, request.timeout_s(), remote, was_sent=was_sent)
-    if not isinstance(outcome, Done):
-        raise problem_from_outcome(outcome)
-    entry = service.peer.outbox.entries[int(outcome.value[0])]
+    outbox = service.peer.outbox
+    (number, *_), _ = await service.gateway.await_done(
+        lambda _deadline, reply: outbox.accept(tasks, reply, remote, was_sent=was_sent), request.timeout_s()
+    )
+    entry = outbox.entries[int(number)]
     headers = {"Location": f"/v1/outbox/{entry.number}"}
-    return service.responses.json(encode(_render_entry(service, request, entry)), status=202, headers=headers)
+    return service.responses.build(encode(_render_entry(service, request, entry)), status=202, headers=headers)
 
 
 @route(api.LIST_OUTBOX)
@@ -70,10 +78,8 @@ async def delete_entry(service: HttpService, request: HttpRequest) -> None:
         raise ProblemError(
             409,
             "conflict",
-            (
-                "it is too late to withdraw this submission from the outbox: it may have reached the cluster, or its "
-                "tasks have started during a network partition; cancel the tasks once the entry is delivered"
-            ),
+            "it is too late to withdraw this submission from the outbox: it may have reached the cluster, or its "
+            "tasks have started during a network partition; cancel the tasks once the entry is delivered",
             field="number",
         )
     await service.gateway.flush(timeout_s)  # Otherwise a crash could bring the entry back.
@@ -96,18 +102,17 @@ def _require_entry(service: HttpService, request: HttpRequest) -> OutboxEntry:
         f"the outbox of peer {service.peer.id!r} has no entry {request.path_param[:40]!r}; query the peer "
         "that accepted the submission"
     )
-    raise ProblemError(404, "not_found", detail, field="number")
+    raise not_found("number", detail)
 
 
 def _render_entry(service: HttpService, request: HttpRequest, entry: OutboxEntry) -> OutboxEntryInfo:
     results = service.peer.island.offline_log.results if _may_read(request, entry) else {}
-    settled = format_time(entry.settled_ms) if entry.settled_ms else None
     return OutboxEntryInfo(
         entry.number,
         service.peer.id,
         entry.state,
         format_time(entry.accepted_ms),
-        settled,
+        format_optional_time(entry.settled_ms),
         list(entry.ids),
         list(entry.task_ids),
         entry.reason,
@@ -118,7 +123,5 @@ def _render_entry(service: HttpService, request: HttpRequest, entry: OutboxEntry
 def _render_offline_result(offline: OfflineResult) -> OfflineResultInfo:
     result = next((op.result for op in offline.ops if isinstance(op, SetResult)), b"null")
     error = next((op.error for op in offline.ops if isinstance(op, SetError)), None)
-    ended_at = format_time(wall_ms_of(offline.ended_stamp))
-    return OfflineResultInfo(
-        offline.task, offline.peer, offline.attempts, ended_at, render_value(result), render_error(error)
-    )
+    at = format_hlc(offline.ended_stamp)
+    return copy_fields(OfflineResultInfo, offline, ended_at=at, result=render_value(result), error=render_error(error))

@@ -4,6 +4,7 @@ Invariant: the forwarded attempt and the outbox derive the same idempotency keys
 whose outcome is unknown.
 """
 
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final
 
@@ -11,21 +12,18 @@ import msgspec
 from aiohttp import web
 
 from quorate.api.endpoint import Endpoint
-from quorate.api.tasks import TaskRequest
 from quorate.consensus.islands.outbox import RemoteSubmission
 from quorate.consensus.replica.lookup import check_dependency_shards
-from quorate.node.admission.decode import count_tasks, decode, is_batch
-from quorate.node.admission.errors import ProblemError, invalid_field, problem_from_outcome
-from quorate.node.admission.tasks import admit_batch, admit_task
+from quorate.node.admission.decode import count_tasks, is_batch
+from quorate.node.admission.errors import ProblemError, problem_from_outcome
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.service import HttpService
 from quorate.node.http.shards.forwarding import build_request, forward_blobs, relay
 from quorate.node.http.shards.outbox import SEED_HEADER, derive_ids
 from quorate.node.http.tasks.outbox import submit_to_outbox
-from quorate.node.http.tasks.submit import decode_batch, submission_context
-from quorate.node.http.tasks.validation import find_invalid_tasks
+from quorate.node.http.tasks.submit import Submission, submission_context
+from quorate.node.http.tasks.validation import require_valid_tasks
 from quorate.scheduling.model import ulid
-from quorate.scheduling.model.task import NewTask
 
 FORWARD_TIMEOUT_S: Final = 1.5
 """The time for the other shard to accept a submission before this peer stores it."""
@@ -59,47 +57,26 @@ async def forward_or_store(
             if not is_unavailable or request.raw.writer.output_size:
                 raise
             if problem.status == 504:
-                return await _store_after_unknown(service, request, shard, submission, problem)
+                with suppress(ProblemError):  # A rejection would wrongly imply that the tasks were not accepted.
+                    return await _store(service, request, shard, submission, was_sent=True)
+                raise
     return await _store(service, request, shard, submission)
 
 
-async def _store_after_unknown(
-    service: HttpService, request: HttpRequest, shard: str, submission: RemoteSubmission, unknown: ProblemError
-) -> web.StreamResponse:
-    try:
-        return await _store(service, request, shard, submission, was_sent=True)
-    except ProblemError:
-        raise unknown from None  # A rejection would wrongly imply that the other shard has not accepted the tasks.
-
-
 async def _store(
-    service: HttpService, request: HttpRequest, shard: str, submission: RemoteSubmission, *, was_sent: bool = False
+    service: HttpService, request: HttpRequest, shard: str, remote: RemoteSubmission, *, was_sent: bool = False
 ) -> web.StreamResponse:
-    body = submission.body
-    async with service.admission.admit_submission(count_tasks(body), len(body), request.timeout_s()):
-        tasks = await _validate(service, request, shard, submission)
-        return await submit_to_outbox(service, request, tasks, submission, was_sent=was_sent)
+    """Check what this shard can check, and store the submission together with its tasks, without their arguments.
 
-
-async def _validate(
-    service: HttpService, request: HttpRequest, shard: str, submission: RemoteSubmission
-) -> list[NewTask]:
-    """Check what this shard can check, and return the tasks without their arguments.
-
-    Task configs, and handlers that only the other shard provides, are checked on delivery.
+    Task configs, and handlers and strategies that only the other shard provides, are checked on delivery.
     """
-    shard_map, context = service.shards.map, submission_context(service, request)
-    new_id = derive_ids(submission.seed, shard_map.tag_of_shard(shard))
-    batch = is_batch(submission.body)
-    received = decode_batch(service, submission.body) if batch else [decode(submission.body, TaskRequest)]
-    requests = [msgspec.structs.replace(task, config=None, allow_unknown_handler=True) for task in received]
-    if batch:
-        tasks = await admit_batch(requests, submission.key, context, new_id)
-    else:
-        tasks = [admit_task(requests[0], submission.key, context, {}, new_id)]
-    for position, field, message in find_invalid_tasks(service, requests):
-        if field != "strategy":
-            raise invalid_field(f"tasks[{position}].{field}" if batch else field, message)
-    if (rejection := check_dependency_shards(shard_map, shard, tasks)) is not None:
-        raise problem_from_outcome(rejection)
-    return [msgspec.structs.replace(task, args=b"") for task in tasks]
+    body, shard_map, change = remote.body, service.shards.map, msgspec.structs.replace
+    async with service.admission.admit_submission(count_tasks(body), len(body), request.timeout_s()):
+        submission = Submission(body, is_batch(body), remote.key, submission_context(service, request))
+        requests = [change(task, config=None, allow_unknown_handler=True) for task in submission.decode(service)]
+        tasks = await submission.build(requests, derive_ids(remote.seed, shard_map.tag_of_shard(shard)))
+        require_valid_tasks(service, [change(task, strategy=None) for task in requests], submission.prefix)
+        if (rejection := check_dependency_shards(shard_map, shard, tasks)) is not None:
+            raise problem_from_outcome(rejection)
+        tasks = [change(task, args=b"") for task in tasks]
+        return await submit_to_outbox(service, request, tasks, remote, was_sent=was_sent)

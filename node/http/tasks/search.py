@@ -33,30 +33,18 @@ from quorate.node.http.route import route
 from quorate.node.http.serialization import OMITTED
 from quorate.node.http.service import HttpService
 from quorate.node.http.shards.listing import list_positions, merge_shards
-from quorate.node.http.task_info import current_reason, render_task
+from quorate.node.http.task_info import current_reason
 from quorate.node.security.authorization import Caller
 from quorate.scheduling.model.lifecycle import RETRYING, is_skipped
 from quorate.scheduling.model.task import TERMINAL_STATES, State, Task, TaskId
 
-_COPIED_FIELDS: Final = (
-    "namespace",
-    "queue",
-    "state",
-    "handler",
-    "schedule",
-    "parent",
-    "root",
-    "reason",
-    "error",
-    "search",
-)
 _TIME_FIELDS: Final = ("submitted_before", "submitted_after", "ended_before", "ended_after")
 
 
 def build_filter(source: TaskFilterRequest | TaskListQuery | EventQuery, caller: Caller) -> TaskFilter:
     """Build a filter from a query or from the body of a bulk request."""
     given, prefix = msgspec.structs.asdict(source), "filter." if isinstance(source, TaskFilterRequest) else ""
-    fields: dict[str, Any] = {name: given.get(name) for name in _COPIED_FIELDS}
+    fields: dict[str, Any] = {name: given[name] for name in TaskFilter.__struct_fields__ if name in given}
     fields |= {f"{name}_ms": to_epoch_ms(at, prefix + name) for name in _TIME_FIELDS if (at := given.get(name))}
     if isinstance(source, TaskFilterRequest):
         fields |= {"labels": tuple(sorted(source.labels.items())), "ids": source.ids and frozenset(source.ids)}
@@ -73,10 +61,8 @@ def parse_labels(text: str | None) -> tuple[tuple[str, str], ...]:
     if len(pairs) > MAX_FILTER_LABELS or not all(name and sign for name, sign, _ in pairs):
         raise invalid_field(
             "label",
-            (
-                f"invalid label filter: got {text[:100]!r}, expected up to {MAX_FILTER_LABELS} "
-                "comma-separated name=value pairs"
-            ),
+            f"invalid label filter: got {text[:100]!r}, expected up to {MAX_FILTER_LABELS} "
+            "comma-separated name=value pairs",
         )
     return tuple((name, value) for name, _, value in pairs)
 
@@ -95,18 +81,15 @@ async def list_tasks(service: HttpService, request: HttpRequest, query: TaskList
     if task_filter.state is None or task_filter.state in TERMINAL_STATES:
         service.require_history()
     page = fit_page(found[:limit], payload_bytes, service.settings.limits.page_bytes)
-    tasks = [render_task(task, service.peer.machine, request.caller) for task in page]
+    tasks = [service.render_task(request, task) for task in page]
     cursor = str(page[-1].seq) if len(found) > len(page) else None
     return TaskListInfo(tasks, cursor, counts, positions=list_positions(service, request, page) or OMITTED)
 
 
 async def find_tasks(service: HttpService, task_filter: TaskFilter, before_seq: int, limit: int) -> list[Task]:
     """Return matching live and finished tasks with a sequence number below `before_seq`, newest first."""
-    if (
-        task_filter.state in TERMINAL_STATES
-        or task_filter.ended_before_ms is not None
-        or task_filter.ended_after_ms is not None
-    ):
+    has_end_time = task_filter.ended_before_ms is not None or task_filter.ended_after_ms is not None
+    if task_filter.state in TERMINAL_STATES or has_end_time:
         return await find_ended_tasks(service, task_filter, SeqRange(below=before_seq), limit)
     if task_filter.state is not None:
         return await find_live_tasks(service, task_filter, before_seq, limit)
@@ -151,13 +134,18 @@ async def find_ended_tasks(service: HttpService, task_filter: TaskFilter, window
     """
     found: list[Task] = []
     while len(found) < limit and sum(map(payload_bytes, found)) <= 2 * service.settings.limits.page_bytes:
-        rows = await service.history(task_filter, window, limit, service.peer.replica.history_floor())
-        await service.admission.background.enter()  # The caller renders the rows on the event loop.
+        rows = await _read_history(service, task_filter, window, limit)
         found += [row for row in rows if row.id not in service.peer.machine.tasks]
         if len(rows) < limit and sum(map(payload_bytes, rows)) <= LIST_BYTES:
             break
         window = window.after(rows[-1].seq)
     return found[:limit]
+
+
+async def _read_history(service: HttpService, task_filter: TaskFilter, window: SeqRange, limit: int) -> Sequence[Task]:
+    rows = await service.history(task_filter, window, limit, service.peer.replica.history_floor())
+    await service.admission.background.enter()  # The caller processes the rows on the event loop.
+    return rows
 
 
 async def find_live_tasks(service: HttpService, task_filter: TaskFilter, before_seq: int, limit: int) -> list[Task]:
@@ -178,18 +166,12 @@ async def count_tasks(service: HttpService, task_filter: TaskFilter) -> api.Task
     task_filter = replace(task_filter, state=None, reason=None)
     counts, truncated = await _count_live_tasks(service, task_filter)
     for state in sorted(TERMINAL_STATES):
-        rows = await service.history(
-            replace(task_filter, state=state), SeqRange(), MAX_COUNTED, service.peer.replica.history_floor()
-        )
-        await service.admission.background.enter()
+        rows = await _read_history(service, replace(task_filter, state=state), SeqRange(), MAX_COUNTED)
         counts[state] = len(rows)
         if state is State.FAILED:
             counts["skipped"] = sum(is_skipped(state, row.reason) for row in rows)
-        if (
-            len(rows) == MAX_COUNTED
-            or sum(map(payload_bytes, rows)) > LIST_BYTES
-            or not service.peer.replica.history_complete
-        ):
+        is_cut_short = len(rows) == MAX_COUNTED or sum(map(payload_bytes, rows)) > LIST_BYTES
+        if is_cut_short or not service.peer.replica.history_complete:
             truncated += [state, "skipped"] if state is State.FAILED else [state]
     return api.TaskCountsInfo(+counts, truncated)
 

@@ -6,7 +6,7 @@ latest declaration. They are checked against the actual function again when an a
 """
 
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from quorate.api.tasks import TaskRequest
 from quorate.conversion.blobs import needs_blobs
@@ -22,43 +22,36 @@ TYPE_CHECK_STEPS: Final = 50_000
 """Limit for the type checks of one request, which run on the event loop. Workers check the remaining values."""
 
 
-class InvalidTask(NamedTuple):
-    """A validation error for the task at `position` in a request."""
-
-    position: int
-    field: str
-    message: str
-
-
-async def check_handlers(
-    service: HttpService, tasks: Sequence[TaskRequest], prefixes: Sequence[str], timeout_s: float
-) -> None:
+async def check_handlers(service: HttpService, tasks: Sequence[TaskRequest], prefix: str, timeout_s: float) -> None:
     """Check the handler name and arguments of each task, and raise `ProblemError` for the first invalid one.
 
     Before rejecting a task, catch up with the leader, in case the handler was registered only recently.
     """
-    if not find_invalid_tasks(service, tasks):
-        return
-    await service.gateway.read_index(timeout_s)
-    for position, field, message in find_invalid_tasks(service, tasks):
-        raise invalid_field(f"{prefixes[position]}{field}", message)
+    if find_invalid_tasks(service, tasks):
+        await service.gateway.read_index(timeout_s)
+        require_valid_tasks(service, tasks, prefix)
 
 
-def to_problem(invalid: InvalidTask) -> ProblemError:
-    return invalid_field(invalid.field, invalid.message)
+def require_valid_tasks(service: HttpService, tasks: Sequence[TaskRequest], prefix: str) -> None:
+    """Check tasks against the local replica. `prefix` is their field path, with `{}` for the position."""
+    for position, problem in find_invalid_tasks(service, tasks).items():
+        raise invalid_field(prefix.format(position) + problem.field, problem.detail)
 
 
-def find_invalid_tasks(service: HttpService, tasks: Sequence[TaskRequest]) -> list[InvalidTask]:
-    budget = Budget(TYPE_CHECK_STEPS)
-    return [
-        invalid for position, task in enumerate(tasks) for invalid in _validate_task(service, position, task, budget)
-    ]
+def find_invalid_tasks(service: HttpService, tasks: Sequence[TaskRequest]) -> dict[int, ProblemError]:
+    """Return the problem of each invalid task by its position."""
+    budget, problems = Budget(TYPE_CHECK_STEPS), {}
+    for position, task in enumerate(tasks):
+        try:
+            _check_task(service, task, budget)
+        except ProblemError as problem:
+            problems[position] = problem.with_traceback(None)
+    return problems
 
 
-def _validate_task(service: HttpService, position: int, task: TaskRequest, budget: Budget) -> Iterator[InvalidTask]:
-    if task.strategy is not None and not _has_strategy(service, task.strategy):
-        yield InvalidTask(position, "strategy", _unknown_strategy_message(service, task.strategy))
-        return
+def _check_task(service: HttpService, task: TaskRequest, budget: Budget) -> None:
+    if task.strategy is not None:
+        check_strategy(service, task.strategy)
     calls = [("", task.handler, task.args)]
     if task.on_failure is not None:
         calls.append(("on_failure.", task.on_failure.handler, task.on_failure.args))
@@ -66,19 +59,23 @@ def _validate_task(service: HttpService, position: int, task: TaskRequest, budge
     if undo is not None:
         calls.append(("partition.compensate.", undo.handler, task.args if undo.args is None else undo.args))
     for prefix, handler, args in calls:
-        if not task.allow_unknown_handler and _is_unknown(service, handler):
-            yield InvalidTask(position, f"{prefix}handler", unknown_handler_message(handler))
-            return
-        mismatch = check_signatures(handler, service.find_signatures(handler), args, budget)
-        if mismatch is not None:
-            yield InvalidTask(position, f"{prefix}args{mismatch[0]}", mismatch[1])
-            return
+        _check_handler(service, task, f"{prefix}handler", handler)
+        if (mismatch := check_signatures(handler, service.find_signatures(handler), args, budget)) is not None:
+            raise invalid_field(f"{prefix}args{mismatch[0]}", mismatch[1])
     for field, name in _list_members(task):
-        if not isinstance(name, str) or (not task.allow_unknown_handler and _is_unknown(service, name)):
-            yield InvalidTask(position, field, unknown_handler_message(str(name)[:200]))
-            return
-    if merge is not None and not task.allow_unknown_handler and _is_unknown(service, merge):
-        yield InvalidTask(position, "partition.merge", unknown_handler_message(merge))
+        _check_handler(service, task, field, name)
+    if merge is not None:
+        _check_handler(service, task, "partition.merge", merge)
+
+
+def _check_handler(service: HttpService, task: TaskRequest, field: str, name: object) -> None:
+    if not isinstance(name, str) or not (
+        task.allow_unknown_handler
+        or name in service.peer.machine.handlers
+        or name in service.settings.handlers
+        or name in BUILTIN_HANDLERS
+    ):
+        raise invalid_field(field, unknown_handler_message(str(name)[:200]))
 
 
 def _list_members(task: TaskRequest) -> Iterator[tuple[str, Any]]:
@@ -92,33 +89,19 @@ def _list_members(task: TaskRequest) -> Iterator[tuple[str, Any]]:
 
 def check_strategy(service: HttpService, strategy: str) -> None:
     """Raise `ProblemError` if no peer provides the placement strategy."""
-    if not _has_strategy(service, strategy):
-        raise invalid_field("strategy", _unknown_strategy_message(service, strategy))
+    if not service.settings.placement.has_strategy(strategy) and strategy not in (known := list_strategies(service)):
+        detail = f"no peer has the placement strategy {strategy!r}; available strategies: {', '.join(known)}"
+        raise invalid_field("strategy", detail)
 
 
-def _has_strategy(service: HttpService, strategy: str) -> bool:
-    """Return whether this peer or any live peer provides the placement strategy.
-
-    One peer is enough, because the others fall back to the default strategy.
-    """
-    if service.settings.placement.has_strategy(strategy):
-        return True
-    return any(strategy in session.info.strategies for session in service.peer.machine.sessions.values())
+def list_strategies(service: HttpService) -> list[str]:
+    """Return the strategies of this peer and all live ones. One peer is enough, because the others use the default."""
+    plugins = [session.info.strategies for session in service.peer.machine.sessions.values()]
+    return sorted(set(service.settings.placement.names).union(*plugins))
 
 
-def _unknown_strategy_message(service: HttpService, strategy: str) -> str:
-    plugins = {name for session in service.peer.machine.sessions.values() for name in session.info.strategies}
-    known = ", ".join(sorted(plugins | set(service.settings.placement.names)))
-    return f"no peer has the placement strategy {strategy!r}; available strategies: {known}"
-
-
-def _is_unknown(service: HttpService, handler: str) -> bool:
-    known = service.peer.machine.handlers
-    return not (handler in known or handler in service.settings.handlers or handler in BUILTIN_HANDLERS)
-
-
-async def refresh_configs(service: HttpService, names: Sequence[str | None], timeout_s: float) -> None:
-    """Catch up with the leader if a named task config is missing here, because it may have just been created."""
+async def refresh_configs(service: HttpService, tasks: Sequence[TaskRequest], timeout_s: float) -> None:
+    """Catch up with the leader if a task's config is missing here, because it may have just been created."""
     configs = service.peer.machine.configs
-    if any(name is not None and name not in configs for name in names):
+    if any(task.config is not None and task.config not in configs for task in tasks):
         await service.gateway.read_index(timeout_s)

@@ -8,6 +8,7 @@ Invariants:
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import aclosing
+from dataclasses import dataclass, field
 from functools import partial
 
 from aiohttp import web
@@ -15,8 +16,8 @@ from aiohttp import web
 from quorate.api import tasks as api
 from quorate.api.endpoint import NDJSON
 from quorate.api.tasks import MissingTaskInfo, WaitRequest
-from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import invalid_field, no_such_task, too_large
+from quorate.node.http.gateway import Wakeup
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import prepare_read, route
 from quorate.node.http.serialization import encode
@@ -31,17 +32,13 @@ BYTES_PER_BATCH = 256 * 1024
 
 
 @route(api.WAIT)
-async def post_wait(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    request.timeout_s()
-    body = decode(await request.json_body(), WaitRequest)
+async def post_wait(service: HttpService, request: HttpRequest, body: WaitRequest) -> web.StreamResponse:
     limit = service.settings.limits.request_tasks
     if len(body.ids) > limit:
         raise too_large(
             "ids",
-            (
-                f"the request waits for too many tasks: got {len(body.ids):,} IDs, expected at most "
-                f"{limit:,}; split them into several requests"
-            ),
+            f"the request waits for too many tasks: got {len(body.ids):,} IDs, expected at most "
+            f"{limit:,}; split them into several requests",
         )
     ids = [TaskId(task) for task in body.ids]
     if len(set(ids)) < len(ids):
@@ -53,37 +50,29 @@ async def post_wait(service: HttpService, request: HttpRequest) -> web.StreamRes
         ids = by_shard.pop(service.shards.local, [])
     index = await prepare_read(service, request)
     if request.caller.is_namespace_scoped:
-        for task in ids:
-            found = service.peer.find(task)
-            if found is not None:
-                request.authorize_object(found.namespace, "ids")
+        for found in filter(None, map(service.peer.find, ids)):
+            request.authorize_object(found.namespace, "ids")
     with service.waiters.reserve(len(ids)):
-        headers = {**service.responses.stream_headers, "Content-Type": NDJSON, "Quorate-Index": str(index)}
-        stream = TaskWaitStream(service, request, web.StreamResponse(headers=headers), has_args=True)
+        stream = TaskWaitStream(service, request, service.responses.stream(NDJSON, index), has_args=True)
         return await stream.run(ids, by_shard, request.clamp_wait_s(body.wait))
 
 
+@dataclass
 class TaskWaitStream:
     """Writes each task to a response as it finishes."""
 
-    def __init__(
-        self, service: HttpService, request: HttpRequest, response: web.StreamResponse, *, has_args: bool
-    ) -> None:
-        self._service = service
-        self._request = request
-        self._response = response
-        self._has_args = has_args
-        self._loop = asyncio.get_running_loop()
-        self._unsubscribers: list[Callable[[], None]] = []
-        self._ended: list[TaskId] = []
-        self._wakeup = asyncio.Event()
-        self._has_expired = False
+    service: HttpService
+    request: HttpRequest
+    response: web.StreamResponse
+    has_args: bool
+    _ended: list[TaskId] = field(default_factory=list)
+    _wakeup: Wakeup = field(default_factory=Wakeup)
 
     async def run(
         self, ids: Sequence[TaskId], remote: Mapping[str, Sequence[TaskId]], wait_s: float
     ) -> web.StreamResponse:
         """Respond with the tasks of this shard, and with those in `remote`, which is keyed by shard."""
-        await self._response.prepare(self._request.raw)
+        await self.response.prepare(self.request.raw)
         relays = [asyncio.create_task(self._relay(shard, tasks, wait_s)) for shard, tasks in remote.items()]
         try:
             await self._wait(ids, wait_s)
@@ -92,61 +81,41 @@ class TaskWaitStream:
         finally:
             for relay in relays:
                 relay.cancel()
-        await self._response.write_eof()
-        return self._response
+        await self.response.write_eof()
+        return self.response
 
     async def _relay(self, shard: str, ids: Sequence[TaskId], wait_s: float) -> None:
-        async with aclosing(forward_wait(self._service.shards.client, self._request, shard, ids, wait_s)) as parts:
+        async with aclosing(forward_wait(self.service.shards.client, self.request, shard, ids, wait_s)) as parts:
             async for lines in parts:
                 await self._write(lines)
 
     async def _wait(self, ids: Sequence[TaskId], wait_s: float) -> None:
-        remaining = dict.fromkeys(ids)
-        timer = self._loop.call_later(wait_s, self._expire)
-        self._has_expired = wait_s <= 0
-        try:
-            for start in range(0, len(ids), LINES_PER_BATCH):
-                if start:
-                    await self._service.admission.background.yield_to_others()
-                self._subscribe(ids[start : start + LINES_PER_BATCH])
-            with self._service.shutdown.subscribe(self._wakeup.set):
-                while remaining and not self._has_expired and not self._service.shutdown.is_set:
-                    await self._wakeup.wait()
-                    self._wakeup.clear()
-                    await self._write_ended(remaining)
-        finally:
-            timer.cancel()
-            for unsubscribe in self._unsubscribers:
-                unsubscribe()
+        peer, remaining = self.service.peer, dict.fromkeys(ids)
+        unsubscribers: list[Callable[[], None]] = []
+        with self.service.waiters.time_limit(wait_s, self._wakeup.expire):
+            try:
+                for count, task in enumerate(ids):
+                    if count and not count % LINES_PER_BATCH:
+                        await self.service.admission.background.yield_to_others()
+                    if task in peer.machine.tasks:
+                        unsubscribers.append(peer.wait(task, partial(self._on_task_ended, task)))
+                    else:  # The task has ended or does not exist.
+                        self._on_task_ended(task, None)
+                while remaining and wait_s > 0 and not self._wakeup.has_expired:
+                    await self._wakeup.consume()
+                    ended, self._ended = self._ended, []
+                    for task in ended:
+                        remaining.pop(task, None)
+                    await self.service.wait_for_stacks(ended)
+                    await self._write_tasks(ended)
+            finally:
+                for unsubscribe in unsubscribers:
+                    unsubscribe()
         await self._write_tasks(list(remaining))
-
-    def _expire(self) -> None:
-        """End the wait. The clock cannot decide this, because uvloop rounds timers and may fire them early."""
-        self._has_expired = True
-        self._wakeup.set()
-
-    def _subscribe(self, ids: Sequence[TaskId]) -> None:
-        """Subscribe to the completion of each unfinished task. The others have ended or do not exist."""
-        peer = self._service.peer
-        unfinished = peer.machine.tasks
-        for task in ids:
-            if task in unfinished:
-                self._unsubscribers.append(peer.wait(task, partial(self._on_task_ended, task)))
-            else:
-                self._ended.append(task)
-                self._wakeup.set()
 
     def _on_task_ended(self, task: TaskId, _record: Task | None) -> None:
         self._ended.append(task)
         self._wakeup.set()
-
-    async def _write_ended(self, remaining: dict[TaskId, None]) -> None:
-        while self._ended:
-            ended, self._ended = self._ended, []
-            for task in ended:
-                remaining.pop(task, None)
-            await self._service.wait_for_stacks(ended)
-            await self._write_tasks(ended)
 
     async def _write_tasks(self, ids: Sequence[TaskId]) -> None:
         lines: list[bytes] = []
@@ -158,20 +127,16 @@ class TaskWaitStream:
                 await self._write(lines)
                 lines, size = [], 0
                 if count < len(ids):
-                    await self._service.admission.background.yield_to_others()
+                    await self.service.admission.background.yield_to_others()
 
     def _encode_line(self, task: TaskId) -> bytes:
-        found = self._service.peer.find(task)
+        found = self.service.peer.find(task)
         # A task can appear after the request was authorized, for example when an outbox delivers it.
-        if found is None or not self._request.caller.allows("read", found.namespace):
-            return _encode_missing_task(task)
-        return self._service.encode_task(found, self._request, has_args=self._has_args)
+        if found is None or not self.request.caller.allows("read", found.namespace):
+            problem = no_such_task(task)
+            return encode(MissingTaskInfo(task, problem.status, problem.to_info()))
+        return encode(self.service.render_task(self.request, found, has_args=self.has_args))
 
     async def _write(self, lines: Sequence[bytes]) -> None:
         if lines:
-            await self._response.write(b"\n".join(lines) + b"\n")
-
-
-def _encode_missing_task(task: TaskId) -> bytes:
-    problem = no_such_task(task)
-    return encode(MissingTaskInfo(task, problem.status, problem.to_info()))
+            await self.response.write(b"\n".join(lines) + b"\n")

@@ -203,7 +203,6 @@ class FakeMembership:
         self.changes: list[ConfChange] = []
         self.listeners: list[Callable[[], object]] = []
 
-
     def change(self, change: ConfChange | RevocationChange, _deadline: float, reply: Reply) -> None:
         if isinstance(change, RevocationChange):
             revocations = with_change(self.config.revocations, change)
@@ -371,7 +370,6 @@ class FakePeer:
         self.propose(
             IdempotentCommand(key, msgspec.msgpack.encode(retry_command)) if key else retry_command, deadline, reply
         )
-
 
     def reject_if_unavailable(self, _reply: Reply, **_conditions: bool) -> bool:
         return False

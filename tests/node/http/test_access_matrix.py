@@ -17,9 +17,9 @@ from aiohttp import ClientResponse
 
 import quorate.api
 from quorate.api.endpoint import ANY_PERMISSION, Endpoint
-from quorate.node.http import HttpSettings, router
+from quorate.node.http import HttpSettings
 from quorate.node.http.request import HttpRequest
-from quorate.node.http.route import ROUTES
+from quorate.node.http.route import ROUTES, Router
 from quorate.node.security.authorization import PERMISSIONS, Permissions
 from quorate.node.security.tokens import hash_token
 from quorate.scheduling.model.task import TaskId
@@ -189,9 +189,9 @@ def test_read_permission_allows_no_changes() -> None:
 
 def test_endpoint_without_a_rule_cannot_be_routed(monkeypatch: pytest.MonkeyPatch) -> None:
     endpoint = dataclasses.replace(ENDPOINTS["get"], permission=None)
-    monkeypatch.setattr(router, "ROUTES", [ROUTES[0]._replace(endpoint=endpoint)])
+    monkeypatch.setattr("quorate.node.http.route.ROUTES", [ROUTES[0]._replace(endpoint=endpoint)])
     with pytest.raises(ValueError, match="must either declare a permission or be public"):
-        router.Router()
+        Router()
 
 
 def skip_object_check(patch: pytest.MonkeyPatch) -> None:

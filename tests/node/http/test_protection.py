@@ -330,7 +330,7 @@ async def test_error_after_response_has_started_closes_connection(
         raise error
 
     task = site.peer.put()
-    monkeypatch.setattr("quorate.node.http.tasks.bulk._BulkStream._stop_reason", broken)
+    monkeypatch.setattr("quorate.node.http.tasks.bulk._BulkAction._stop_reason", broken)
     body = b'{"action": "cancel", "all": true}'
     head = b"POST /v1/tasks/bulk HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n"
     reader, writer = await asyncio.open_connection("127.0.0.1", site.port)

@@ -4,7 +4,7 @@ import asyncio
 import time
 from collections.abc import AsyncIterator
 from datetime import UTC, datetime
-from typing import Any
+from typing import Any, cast
 
 import click.testing
 import msgspec
@@ -18,6 +18,7 @@ from quorate.client.blocking import Bulk
 from quorate.client.protocol.failover import Failover
 from quorate.client.protocol.filters import build_query
 from quorate.errors import RequestRejectedError
+from quorate.node.http.connection import HttpConnection
 from quorate.node.http.tasks import bulk
 from quorate.scheduling.model.task import State
 from tests.node.http.conftest import Site, open_site, site  # noqa: F401  # fixtures
@@ -59,7 +60,7 @@ async def test_preview_of_a_long_history_outlasts_the_timeout(site: Site, monkey
         return []
 
     monkeypatch.setattr(Failover, "on_progress", record_probe)
-    monkeypatch.setattr(bulk, "_fetch_page", fetch_slowly)
+    monkeypatch.setattr(bulk._BulkAction, "_fetch_page", fetch_slowly)
     async with AsyncClient(ADDRESS.format(site.port), timeout=2) as client:
         assert (await client.bulk.preview("purge", all=True)).matched == 0
 
@@ -102,17 +103,18 @@ async def test_interrupted_stream_resumes_without_skipping_or_repeating(
 ) -> None:
     monkeypatch.setattr(bulk, "BATCH_SIZE", 3)
     tasks = [site.peer.put() for _ in range(10)]
-    batch, batches = bulk._BulkStream._run_batch, 0
+    batch, batches = bulk._BulkAction._run_batch, 0
 
-    async def breaking(stream: Any) -> Any:
+    async def breaking(action: Any, limit: int) -> Any:
         nonlocal batches
         batches += 1
-        lines = await batch(stream)
+        lines = await batch(action, limit)
         if batches == 2:
-            stream._request.raw.transport.abort()
+            for connection in site.server._server.connections:
+                cast(HttpConnection, connection).abort()
         return lines
 
-    monkeypatch.setattr(bulk._BulkStream, "_run_batch", breaking)
+    monkeypatch.setattr(bulk._BulkAction, "_run_batch", breaking)
     report = await client.bulk.cancel(all=True)
     assert batches > 2
     assert not site.peer.machine.tasks

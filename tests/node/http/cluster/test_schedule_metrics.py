@@ -1,13 +1,14 @@
 """Tests of the metrics and events that report the runs of recurring schedules."""
 
 import msgspec
-from prometheus_client import CollectorRegistry
+import pytest
 
 from quorate.consensus.fsm import ApplyResult
 from quorate.consensus.protocol.events import OccurrenceEvent
 from quorate.consensus.replica.reactor import IndexedEvent
-from quorate.node.http.cluster.metrics import OccurrenceMetrics
+from quorate.node.http.cluster.metrics import TaskMetrics
 from quorate.node.http.event_info import encode_event
+from quorate.node.http.monitoring.statistics import TaskStatistics
 from tests.consensus.fsm.harness import START_MS
 from tests.consensus.fsm.tasks.test_schedules import EVERY_MS, ScheduleDriver
 
@@ -18,9 +19,8 @@ def stamped(changes: list[ApplyResult]) -> list[IndexedEvent]:
     ]
 
 
-def test_metric_counts_scheduled_runs_by_outcome() -> None:
-    metrics, registry = OccurrenceMetrics(), CollectorRegistry()
-    registry.register(metrics)
+@pytest.mark.parametrize("is_replay", [False, True])
+def test_metric_counts_scheduled_runs_by_outcome_unless_they_are_replayed(is_replay: bool) -> None:
     fires = ScheduleDriver("skip")
     fires.fire_next()
     fires.fire_next()
@@ -28,10 +28,12 @@ def test_metric_counts_scheduled_runs_by_outcome() -> None:
     fires.log.wall_ms = fires.schedule.next_ms + 10 * EVERY_MS
     next_ms = fires.log.wall_ms + EVERY_MS
     fires.log.done(msgspec.structs.replace(fires.fire(), fires_ms=0, next_ms=next_ms, missed=11))
+    statistics = TaskStatistics(lambda: fires.log.wall_ms, lambda: fires.log.machine)
+    metrics = TaskMetrics("a", statistics, lambda: fires.log.wall_ms + 1 if is_replay else 0)
     metrics.on_events(stamped(fires.log.changes))
-    (family,) = registry.collect()
-    counted = {s.labels["outcome"]: s.value for s in family.samples if s.name == "quorate_schedule_occurrences_total"}
-    assert counted == {"fired": 1, "triggered": 1, "skipped": 1, "missed": 11}
+    (family,) = [family for family in metrics.collect() if family.name == "quorate_schedule_occurrences"]
+    counted = {sample.labels["outcome"]: sample.value for sample in family.samples if sample.value}
+    assert counted == ({} if is_replay else {"fired": 1, "triggered": 1, "skipped": 1, "missed": 11})
 
 
 def test_event_for_missed_scheduled_runs_says_which_schedule_and_when_and_how_many() -> None:

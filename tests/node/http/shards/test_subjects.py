@@ -8,7 +8,6 @@ import pytest
 
 from quorate.api.endpoint import Endpoint
 from quorate.conversion.blobs import identify
-from quorate.node.http import router  # noqa: F401 - registers the routes
 from quorate.node.http.route import ROUTES
 from quorate.node.http.shards.subjects import Subjects, find_subjects, find_wait_s
 

@@ -4,15 +4,18 @@ import asyncio
 import json
 import socket
 from collections.abc import AsyncIterator, Callable
-from typing import Any
+from typing import Any, get_args
 
 import aiohttp
+import msgspec
 import pytest
 from aiohttp import web
 
 from quorate.api.tasks import SHORT_STREAM_BYTES
 from quorate.consensus.protocol.commands import PutConfig
+from quorate.consensus.protocol.events import Event
 from quorate.node.http import HttpLimits, HttpSettings
+from quorate.node.http.event_info import encode_event
 from quorate.scheduling.model.configs import TaskConfig
 from quorate.scheduling.model.task import Retry
 from tests.node.http.conftest import OpenSite, Site
@@ -391,3 +394,9 @@ async def test_wait_ends_when_its_timer_fires_early(site: Site) -> None:
     async with asyncio.timeout(5):
         status, line = await site.post("/v1/tasks/wait", {"ids": [task["id"]], "wait": 0.2})
     assert (status, line["state"]) == (200, "ready")
+
+
+@pytest.mark.parametrize("kind", get_args(Event))
+def test_every_event_has_the_fields_that_its_response_copies(kind: Any) -> None:
+    event = kind(*[field.type() if field.type in (int, bytes) else "" for field in msgspec.structs.fields(kind)])
+    assert json.loads(encode_event(event)[1])["at"] == "1970-01-01T00:00:00.000Z"

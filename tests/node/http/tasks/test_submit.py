@@ -157,6 +157,16 @@ async def test_batch_is_submitted_as_one_raft_proposal_with_task_references_reso
     assert [task.key for task in site.peer.submitted[0]] == ["k/1", "k/2"]
 
 
+async def test_batch_response_is_valid_json_if_a_whole_chunk_of_tasks_was_purged(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    find = site.peer.find
+    monkeypatch.setattr("quorate.node.http.tasks.submit.YIELD_EVERY", 1)
+    monkeypatch.setattr(site.peer, "find", lambda task: (found := find(task)) and (None if found.key == "b" else found))
+    status, data = await site.post("/v1/tasks", {"tasks": [{"handler": "shop.ship", "key": key} for key in "abc"]})
+    assert (status, [task["key"] for task in data["tasks"]]) == (201, ["a", "c"])
+
+
 async def test_idempotency_key_replays_response_and_rejects_different_body(site: Site) -> None:
     first = await site.post("/v1/tasks", {"handler": "shop.ship", "args": {"b": 1, "a": 2}}, Idempotency_Key="k-1")
     for again in (
