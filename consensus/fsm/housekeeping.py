@@ -5,7 +5,7 @@ computed from the replicated state, so the next log entry continues with whateve
 expires use the same budget. Only an expired peer session can exceed it, because its attempts are requeued together.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from itertools import compress
 from operator import attrgetter
 from typing import Any, NamedTuple
@@ -68,22 +68,25 @@ class Housekeeper:
             while left and queue and (due := job.due(store, queue[0])) is not None and due <= now:
                 left -= job.step(store, queue[0]) is not False
         if not is_quiet:
-            first = self._earliest((job.due, queue) for job, queue in self._jobs if job.is_tracked)
-            timers.quiet_until = FOREVER if first is None else first
+            timers.quiet_until = self._first_tracked()
 
     def next_due(self) -> tuple[int | None, int | None]:
         """Return when housekeeping is next due. See `StateMachine.next_due`."""
-        busy = list(compress(self._jobs, self._queues))
-        by_elapsed = self._earliest([(job.idle_due or job.due, queue) for job, queue in busy if not job.by_wall])
-        return by_elapsed, self._earliest([(job.due, queue) for job, queue in busy if job.by_wall])
+        times: dict[bool, int] = {}
+        for job, queue in compress(self._jobs, self._queues):
+            if (time := (job.idle_due or job.due)(self._store, queue[0])) is not None:
+                times[job.by_wall] = min(time, times.get(job.by_wall, time))
+        return times.get(False), times.get(True)
+
+    def _first_tracked(self) -> int:
+        """Return when the first item of the tracked queues is due."""
+        busy = compress(self._jobs, self._queues)
+        times = [job.due(self._store, queue[0]) for job, queue in busy if job.is_tracked]
+        return min([time for time in times if time is not None], default=FOREVER)
 
     def has_timeouts(self) -> bool:
         """Return whether a timeout or delay is running on cluster monotonic time. Retention periods do not count."""
         return any(queue for job, queue in self._jobs if not (job.is_cleanup or job.by_wall))
-
-    def _earliest(self, jobs: Iterable[tuple[Due, Any]]) -> int | None:
-        times = [time for due, queue in jobs if queue and (time := due(self._store, queue[0])) is not None]
-        return min(times, default=None)
 
 
 def _now(_store: Store, _item: object) -> int:

@@ -50,7 +50,7 @@ def arrive(store: Store, command: Arrive) -> Done:
     if known is not None and known.generation == current.number:
         _rejoin(store, current, known, command)
     else:
-        _add_arrival(store, current, known, command, command)
+        _add_arrival(store, current, known, command.key, command)
     return result_of(current)
 
 
@@ -116,16 +116,12 @@ def _move_to_lease(store: Store, arrival: BarrierArrival, lease: str) -> None:
 
 
 def _add_arrival(
-    store: Store,
-    generation: BarrierGeneration,
-    known: BarrierArrival | None,
-    command: Arrive | Depart,
-    party: Arrive | BarrierArrival,
+    store: Store, generation: BarrierGeneration, known: BarrierArrival | None, key: str, party: Arrive | BarrierArrival
 ) -> None:
     """Add a participant to a barrier's generation (round), replacing its arrival from an earlier round."""
-    keys = [command.key]
+    keys = [key]
     if known is not None:
-        keys = [*known.keys, command.key][-MAX_RECENT_KEYS:]
+        keys = [*known.keys, key][-MAX_RECENT_KEYS:]
         _drop_arrival(store, known)
     number, now = store.next_ticket(), store.now.stamp
     store.arrivals.put(
@@ -157,7 +153,7 @@ def depart(store: Store, command: Depart) -> Done:
         if leaving is not None and leaving.entry_generation:
             if leaving.state == "open" and known.generation != leaving.number:
                 _shorten_timeout(store, leaving, command.timeout_ms)
-                _add_arrival(store, leaving, known, command, known)
+                _add_arrival(store, leaving, known, command.key, known)
             return result_of(leaving)
     raise Rejection("not_inside", field="party", party=command.party, name=command.name)
 

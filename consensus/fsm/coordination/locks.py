@@ -54,9 +54,9 @@ def acquire(store: Store, command: Acquire) -> Done:
     if (known := _find_ticket(store, command, name)) is not None:
         return _reacquire(store, command, known)
     # The priority is inherited before validation, so that deadlock detection sees the actual queue position.
-    if command.kind != RING:
-        inherited = inherited_priority(store, (command.lease, command.owner))
-        command = replace(command, priority=max(command.priority, inherited))
+    inherited = inherited_priority(store, (command.lease, command.owner))
+    if inherited > command.priority and command.kind != RING:
+        command = replace(command, priority=inherited)
     _validate(store, command)
     open_primitive(store, (command.kind, command.namespace, name), command.limit)
     number, until = store.next_ticket(), now.elapsed + command.wait_ms if command.wait_ms else 0

@@ -376,9 +376,11 @@ class Store(Tables):
 
     def is_orphaned(self, lease: str) -> bool:
         """Return whether a lease has lost what it holds. A stopping attempt keeps it, but cannot acquire more."""
+        if self.is_alive(lease):
+            return False
         task_id, _, fence = lease.partition(".")
         attempt = self.stopping.records.get(TaskId(task_id))
-        return not self.is_alive(lease) and (attempt is None or str(attempt.fence) != fence)
+        return attempt is None or str(attempt.fence) != fence
 
     def lease_in_use(self, lease: str) -> bool:
         """Return whether a lease owns any locks, barrier arrivals or key-value entries."""

@@ -8,6 +8,7 @@ Invariants:
 
 from collections.abc import Callable, Hashable, Iterator
 from contextlib import contextmanager
+from functools import cache
 from itertools import compress
 from operator import attrgetter
 from typing import Any, Generic, TypeVar
@@ -42,7 +43,12 @@ encode = levels.canonical
 
 def record_from(source: msgspec.Struct, kind: type[R], **fields: object) -> R:
     """Build a record from `fields`, and take its other fields from those of `source` that have the same name."""
-    return kind(**{name: getattr(source, name) for name in kind.__struct_fields__ if hasattr(source, name)} | fields)
+    return kind(**{name: getattr(source, name) for name in _shared_fields(type(source), kind)} | fields)
+
+
+@cache
+def _shared_fields(first: type[msgspec.Struct], second: type[msgspec.Struct]) -> list[str]:
+    return [name for name in first.__struct_fields__ if name in second.__struct_fields__]
 
 
 class StateTable(Generic[K, R]):

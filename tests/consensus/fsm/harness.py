@@ -311,10 +311,7 @@ def check_invariants(machine: StateMachine) -> None:
     }
     for timers in ("attempts", "delays", "starts", "deadlines", "totals"):
         assert list(getattr(restored.timers, timers)) == list(getattr(store.timers, timers)), timers
-    first = machine._housekeeper._earliest(
-        (job.due, queue) for job, queue in machine._housekeeper._jobs if job.is_tracked
-    )
-    assert first is None or store.timers.quiet_until <= first, "a timer is due before quiet_until"
+    assert store.timers.quiet_until <= machine._housekeeper._first_tracked(), "a timer is due before quiet_until"
     handlers = sorted({task.current_handler for task in machine.tasks.values()})
     heads = [ready_head(item, handlers, 1 << 20) for item in (machine, rebuilt)]
     assert [task.id for task in heads[0]] == [task.id for task in heads[1]]

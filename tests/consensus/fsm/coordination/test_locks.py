@@ -1,5 +1,6 @@
 """Tests for locks, semaphores and elections."""
 
+from itertools import product
 from typing import Any
 
 import pytest
@@ -8,9 +9,11 @@ from msgspec.msgpack import encode
 from quorate.consensus.fsm.coordination import wait_queues
 from quorate.consensus.fsm.records.coordination import attempt_lease
 from quorate.consensus.protocol.commands import (
+    Acquire,
     Claim,
     Finish,
     ForceRelease,
+    OpenClientSession,
     Proclaim,
     Release,
     Requeue,
@@ -410,3 +413,19 @@ def test_locks_and_task_attempts_draw_fencing_tokens_from_one_counter(log: LogHa
     (granted,) = log.done(Claim("a", 1, ((id_of(1), 0),)), "a")
     assert int(granted) > fence
     assert holders(log, "door")[0].share == 0 < UNLIMITED
+
+
+def test_listing_matches_a_filter_over_all_addresses() -> None:
+    log = LogHarness()
+    log.done(OpenClientSession("lister", 60_000))
+    held = list(product(("n", "n1", "o"), ("a", "ab", "abc", "b", "c")))
+    for space, name in held:
+        log.done(Acquire("lock", space, (name,), "lister", "", "key"))
+        log.done(Acquire("election", space, ("other",), "lister", "", "key"))
+    for namespace, prefix, after in product((None, "n1", "z"), ("", "ab", "b", "d"), [("", ""), *held]):
+        start = after if namespace is None else (namespace, after[1])
+        expected = [
+            each for each in held if namespace in (None, each[0]) and each[1].startswith(prefix) and each > start
+        ]
+        found = log.machine.coordination.addresses("lock", namespace, prefix, after)
+        assert [address[1:] for address in found] == expected
