@@ -71,14 +71,17 @@ async def test_close_drains_queued_frames(ports: dict[str, int]) -> None:
 
 
 @pytest.mark.parametrize("closes", [False, True])
-async def test_frames_that_wait_for_a_full_socket_arrive_in_order(ports: dict[str, int], closes: bool) -> None:
+async def test_frames_that_wait_for_a_full_socket_arrive_in_order(
+    ports: dict[str, int], closes: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("quorate.node.transport.network.DRAIN_TIMEOUT_S", 30.0)
     a, b = TransportHarness("a", ports), TransportHarness("b", ports)
     sent = [bytes([n]) * 100_000 for n in range(200)]
     async with running(b, a):
         await wait_until(lambda: a.sends_to("b"))
         assert all(a.transport.send("b", frame) for frame in sent)
         if closes:
-            await a.transport._links["b"].stop(30.0)
+            await a.transport.close()
         await wait_until(lambda: len(b.frames) == len(sent))
         assert b.frames == [("a", frame) for frame in sent]
 
