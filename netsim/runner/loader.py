@@ -71,7 +71,7 @@ def _convert(document: Any) -> Scenario:
     try:
         return msgspec.convert(document, Scenario)
     except msgspec.ValidationError as error:
-        message, _, location = str(error).partition(" - at ")
+        message, _, location = str(error).partition(" - at `")
     path = location.partition("$")[2].strip(".`")
     if unknown := _UNKNOWN.match(message):
         (struct,) = _locate(document, path)[1]
