@@ -392,7 +392,8 @@ class Raft(RaftCore):
         """Return the time at which `step()` must run if no input arrives."""
         if not self.can_send_hello:
             return inf
-        if self.gate.ready_to_flush or (self.applied_index < self.commit_index and self.can_apply()):
+        can_flush = not self.gate.flushing and (self.log.wal.pending or self.gate.extra_ops)
+        if can_flush or (self.applied_index < self.commit_index and self.can_apply()):
             return self.clock.monotonic()
         replication = self.replication
         wake = min(replication.heartbeat_at, replication.hedge_at) if self.leading else self.elections.wake_at()

@@ -99,7 +99,7 @@ class Replica:
             can_apply=can_apply,
             begin_snapshot=self._begin_snapshot,
             snapshot_sink=SnapshotSink(SnapshotRestore, self._verify_restore, self._install, self.reject_frame),
-            state_hash=lambda: self.divergence.latest,
+            state_hash=partial(getattr, self.divergence, "latest"),
             on_hashes=self.divergence.compare,
             force_bootstrap=bootstrap,
             failpoints=ports.failpoints,

@@ -36,6 +36,7 @@ from quorate.consensus.storage.wal_format import (
 PREFIX = "wal-"
 
 
+@functools.lru_cache(maxsize=4)
 def segment_name(number: int) -> str:
     return f"{PREFIX}{number:016x}"
 

@@ -109,12 +109,10 @@ class RaftCore(RaftState):
         self.gate.when_durable(done)
 
     def accepts(self, sender: PeerId, message: Message) -> bool:
-        """Return whether a message may be handled. Count it if it comes from a removed, revoked or unknown peer."""
-        contacts = self.contacts
-        if sender in contacts.trusted or contacts.accepts(sender, message):
-            return True
-        self.counters.unknown_senders += 1
-        return False
+        """Return whether to handle a message from a peer that is not in `contacts.trusted`, and count it if not."""
+        is_accepted = self.contacts.accepts(sender, message)
+        self.counters.unknown_senders += not is_accepted
+        return is_accepted
 
     # --- queries
 

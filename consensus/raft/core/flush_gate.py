@@ -52,7 +52,8 @@ class FlushGate:
         self._wal = log.wal
         self._log = log
         self._wire = wire
-        self._extra_ops = write_identity(voters.identity)  # A WAL without an identity file prevents startup.
+        self.extra_ops = write_identity(voters.identity)  # A WAL without an identity file prevents startup.
+        """The operations of the next batch that precede the buffered records of the write-ahead log."""
         self._record_flush = voters.record_flush
         self._ticket = 0
         """The number of the last batch that was submitted. New writes are added to the next one."""
@@ -65,19 +66,14 @@ class FlushGate:
     def flushed_position(self) -> Position:
         return self._wal.mark
 
-    @property
-    def ready_to_flush(self) -> bool:
-        """Whether there are pending writes and no flush is in progress."""
-        return not self.flushing and (self._wal.pending or bool(self._extra_ops))
-
     def write(self, ops: Sequence[DiskOp]) -> None:
         """Queue disk operations after all earlier writes."""
-        self._extra_ops.extend(self._wal.take_now())
-        self._extra_ops.extend(ops)
+        self.extra_ops.extend(self._wal.take_now())
+        self.extra_ops.extend(ops)
 
     def when_durable(self, callback: Callback) -> None:
         """Invoke `callback` once all earlier writes are durable, which may be immediately."""
-        if self._wal.pending or self._extra_ops:
+        if self._wal.pending or self.extra_ops:
             self._waiting.append((self._ticket + 1, callback))
         elif self.flushing:
             self._waiting.append((self._ticket, callback))
@@ -92,18 +88,18 @@ class FlushGate:
         """Submit the pending writes as one batch, unless a flush is in progress."""
         if self.flushing:
             return
-        if not (self._wal.pending or self._extra_ops):
+        if not (self._wal.pending or self.extra_ops):
             if self._preallocated:
                 return
             self._preallocated = True
-            self._extra_ops.extend(self._wal.preallocate())
-            if not self._extra_ops:
+            self.extra_ops.extend(self._wal.preallocate())
+            if not self.extra_ops:
                 return
         self._log.save_commit()
-        ops = [*self._extra_ops, *self._wal.take()]
+        ops = [*self.extra_ops, *self._wal.take()]
         if proof := self._record_flush(self._wal.taken):
             ops += [*(Sync(name) for name in _wal_files(ops)), *proof]
-        self._extra_ops = []
+        self.extra_ops = []
         self._preallocated = False
         self._ticket += 1
         self.flushing = True

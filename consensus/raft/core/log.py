@@ -254,8 +254,8 @@ class RaftLog:
     def getRaftCommitIndex(self) -> int:  # noqa: N802 - name required by PySyncObj
         return self.base_index
 
-    def setRaftCommitIndex(self, index: int) -> None:  # noqa: N802 - name required by PySyncObj
-        """Do nothing. `FlushGate` decides when the commit index is saved."""
+    setRaftCommitIndex = staticmethod(id)  # noqa: N815 - name required by PySyncObj
+    """Does nothing, at the cost of no Python call. `FlushGate` decides when the commit index is saved."""
 
     def onOneSecondTimer(self) -> None:  # noqa: N802 - name required by PySyncObj
         """Ignore PySyncObj's periodic timer, because `FlushGate` schedules all disk writes."""
