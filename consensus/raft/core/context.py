@@ -160,7 +160,7 @@ class RaftCore(RaftState):
 
     def is_voter(self, peer: PeerId) -> bool:
         """Return whether a peer is a voter and still has the data directory with which it became one."""
-        return self.roster.is_voter if peer == self.me else peer in self.eligibility.eligible
+        return self.eligibility.voter if peer == self.me else peer in self.eligibility.eligible
 
 
 class RaftComponent:

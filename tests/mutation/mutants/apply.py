@@ -144,7 +144,7 @@ def report_hash_for_unapplied_index(patch: Patcher) -> None:
 
 def skip_proposal_dedup(patch: Patcher) -> None:
     """Apply a proposal again each time it is resent."""
-    patch.setattr(ProposalDedup, "apply_once", lambda _self, op, apply_command: apply_command(op))
+    patch.setattr(ProposalDedup, "apply_once", lambda self, op, apply_op: apply_op(self._store, op))
 
 
 def ignore_live_idempotency_keys(patch: Patcher) -> None:

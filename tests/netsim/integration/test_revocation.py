@@ -80,7 +80,7 @@ def test_no_kind_of_message_from_a_removed_peer_reaches_a_handler(kind: type, mo
     (removed,) = set(world.ids) - victim.raft.config.members.keys()
     message = kind(*[victim.raft.term + 1] * len(kind.__struct_fields__))  # type: ignore[attr-defined]  # A struct.
     monkeypatch.setattr(codec, "decode_message", lambda _frame: message)
-    monkeypatch.setattr(victim, "_handlers", {kind: lambda *_: pytest.fail("the message was handled")})
+    monkeypatch.setattr(victim.replica, "handlers", {kind: lambda *_: pytest.fail("the message was handled")})
     victim.on_frame(removed, b"")
     assert victim.raft.counters.unknown_senders
 
