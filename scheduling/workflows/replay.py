@@ -382,7 +382,8 @@ class Replay:
         """
         dropped = {record.call for record in self.outbox if isinstance(record, Called)}
         kept = [record for record in self.outbox if getattr(record, "call", None) not in dropped]
-        self.outbox = deque(kept)
+        self.outbox.clear()  # Callers may hold the queue, so it is not replaced.
+        self.outbox.extend(kept)
         made = [call for call in self.calls.values() if self.is_recorded(call) or call.record.kind == "detached"]
         last = max([call.number for call in made], default=0)
         failed = [self.calls[TaskId(cause)] for cause in causes if cause in self.calls]
