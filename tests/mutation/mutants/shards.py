@@ -86,7 +86,7 @@ def accept_stale_owner_record(patch: Patcher) -> None:
         for record in command.owners:
             store.owners.put(record)
 
-    patch.setattr(shards, "record_owners", mutated)
+    patch.setitem(dispatch.APPLY, RecordOwners, mutated)
 
 
 def _ignore_inherited(patch: Patcher, counter: str) -> None:
@@ -97,7 +97,7 @@ def _ignore_inherited(patch: Patcher, counter: str) -> None:
         record_owners(store, command)
         setattr(store.now, counter, before)
 
-    patch.setattr(shards, "record_owners", mutated)
+    patch.setitem(dispatch.APPLY, RecordOwners, mutated)
 
 
 def ignore_inherited_fencing_token(patch: Patcher) -> None:
@@ -141,4 +141,4 @@ def accept_unrelated_group(patch: Patcher) -> None:
             command = replace(command, groups=command.groups[-1:])
         record_owners(store, command)
 
-    patch.setattr(shards, "record_owners", mutated)
+    patch.setitem(dispatch.APPLY, RecordOwners, mutated)
