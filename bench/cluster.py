@@ -116,7 +116,8 @@ class BenchCluster:
 
     def start(self, name: str) -> None:
         command = [sys.executable, "-m", *self._module, str(self.directory / f"{name}.yaml"), name]
-        process = self.processes.start(name, command, interactive=self._module is INSTRUMENTED)
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE} if self._module is INSTRUMENTED else {}
+        process = self.processes.start(name, command, **pipes)
         if self._module is INSTRUMENTED:
             self._instrumented[name] = process
 

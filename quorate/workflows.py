@@ -6,7 +6,7 @@ import re
 import sys
 from collections.abc import Callable, Generator, Iterator
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, Protocol, Self, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, Protocol, Self, TypeVar, Unpack, cast, overload
 
 import msgspec
 
@@ -88,12 +88,9 @@ class Step(Generic[P, R]):
         self._task = ConfiguredTask[P, R](handler, {})
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        handler = self.step_handler
         if (body := find_workflow()) is None:
-            result: R = handler.function(*args, **kwargs)
-        else:
-            result = body.call(handler, self._task.request(*args, **kwargs), is_step=True)
-        return result
+            return cast(R, self.step_handler.function(*args, **kwargs))
+        return cast(R, body.call(self.step_handler, self._task.request(*args, **kwargs), is_step=True))
 
 
 class StepDecorator(Protocol):
@@ -221,8 +218,7 @@ class Signal(Generic[T]):
         """Return the value of this JSON text, or raise `ConversionError`. `load` reads its large parts."""
         parse = decode_exact if self._converter.codecs.needs_exact_numbers else msgspec.json.decode
         self._converter.decode_arguments(values := [load(data, parse) if load else parse(data)])
-        value: T = values[0]
-        return value
+        return cast(T, values[0])
 
     def get(self, timeout: Duration | None = None) -> T:
         """Wait for the next value.
@@ -234,8 +230,7 @@ class Signal(Generic[T]):
             TimeoutError: No value was sent in time. A later value remains for the next call.
             Cancelled: The workflow was asked to cancel.
         """
-        value: T = self._workflow.get_signal(self, timeout)
-        return value
+        return cast(T, self._workflow.get_signal(self, timeout))
 
     def __await__(self) -> Generator[Any, None, T]:
         return self._workflow.await_signal(self).__await__()

@@ -9,41 +9,34 @@ Invariants:
 """
 
 from collections.abc import Callable, Mapping
+from typing import get_args
 
 import msgspec
 
 from quorate.api.tasks import TaskRequest
 from quorate.node.admission.errors import invalid_field
-from quorate.scheduling.model.configs import MODE_BY_HANDLER, TaskConfigRecord
+from quorate.scheduling.model.configs import MODE_BY_HANDLER, ConfigOverride, TaskConfigRecord
 from quorate.scheduling.model.declaration import ClusterDefaults, Declaration
 from quorate.scheduling.model.task import Retry
 
 
-def require_config(name: str, configs: Mapping[str, TaskConfigRecord], field: str = "config") -> TaskConfigRecord:
-    """Return the named task config. Raise `ProblemError` if it is missing or inactive."""
-    record = configs.get(name)
-    if record is None:
-        raise invalid_field(
-            field, f"task config {name!r} does not exist; list the available configs with GET /v1/configs"
-        )
+def require_config(
+    request: TaskRequest, configs: Mapping[str, TaskConfigRecord], field: str = "config"
+) -> TaskConfigRecord:
+    """Return the request's task config. Raise `ProblemError` if it is missing, inactive or for another mode."""
+    subject = f"task config {request.config!r}"
+    if (record := configs.get(request.config or "")) is None:
+        raise invalid_field(field, f"{subject} does not exist; list the available configs with GET /v1/configs")
     if not record.config.active:
-        raise invalid_field(field, f"task config {name!r} is not active; activate it or use another one")
+        raise invalid_field(field, f"{subject} is not active; activate it or use another one")
+    if (mode := record.config.mode) not in (None, MODE_BY_HANDLER.get(request.handler, mode)):
+        raise invalid_field("config", f"{subject} is for mode {mode}, not {request.handler}")
     return record
 
 
-def apply_config(request: TaskRequest, record: TaskConfigRecord, defaults: "TaskDefaults") -> TaskRequest:
-    """Return the request with its omitted options taken from a task config."""
-    config = record.config
-    if config.mode not in (None, MODE_BY_HANDLER.get(request.handler, config.mode)):
-        raise invalid_field("config", f"task config {record.name!r} is for mode {config.mode}, not {request.handler}")
-    changes: dict[str, object] = {"config": None}
-    if request.timeout is None and config.timeout_ms:
-        changes["timeout"] = config.timeout_ms / 1000
-    if request.retry is None and config.retries is not None and not defaults.is_workflow(request.handler):
-        changes["retry"] = Retry(max=config.retries)
-    if request.strategy is None and config.strategy:
-        changes["strategy"] = config.strategy
-    return msgspec.structs.replace(request, **changes)
+def list_overrides(request: TaskRequest) -> tuple[ConfigOverride, ...]:
+    """Return the options in which a request overrides its task config."""
+    return tuple([option for option in get_args(ConfigOverride) if getattr(request, option) is not None])
 
 
 class TaskDefaults(msgspec.Struct, frozen=True):

@@ -47,8 +47,8 @@ def check_signatures(
         if signature is None or (found := find_mismatch(signature, args, budget)) is None:
             return None
         rejected.append(signature)
-        separator = "" if found.argument[:1] in ("", "[") else "."
-        first = first or (separator + found.argument, f"{handler}: {found.problem}")
+        separator = "" if found.path[:1] in ("", "[") else "."
+        first = first or (separator + found.path, f"{handler}: {found.problem}")
     return first
 
 

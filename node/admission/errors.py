@@ -56,9 +56,7 @@ TITLES: Final = {
     "bad_field": "Invalid field",
     "too_large": "Request too large",
     "too_many": "Too many requests",
-    "not_found": "Not found",
     "unknown": "The outcome is unknown",
-    "no_quorum": "No quorum",
     "internal": "Internal server error",
 }
 

@@ -37,13 +37,13 @@ from quorate.conversion.untyped import TAG_BYTES, check_tags
 from quorate.node.admission.decode import MAX_DEPTH, check_depth
 from quorate.node.admission.defaults import (
     TaskDefaults,
-    apply_config,
+    list_overrides,
     require_config,
 )
 from quorate.node.admission.errors import ProblemError, forbidden, invalid_field, too_large
 from quorate.node.security.authorization import AccessDeniedError, Caller
 from quorate.scheduling.model import hlc
-from quorate.scheduling.model.configs import TaskConfigRecord, attach_config
+from quorate.scheduling.model.configs import TaskConfigRecord, apply_config
 from quorate.scheduling.model.declaration import Declaration, apply_declaration
 from quorate.scheduling.model.islands import (
     EMPTY_PARTITION_RULE,
@@ -169,10 +169,7 @@ def build_task(
 ) -> NewTask:
     """Check the caller's permission and build the task with the given ID and idempotency key."""
     _check_workflow_options(request, context.defaults)
-    given, config = request, None
-    if request.config is not None:
-        config = require_config(request.config, context.configs)
-        request = apply_config(request, config, context.defaults)
+    config = None if request.config is None else require_config(request, context.configs)
     has_existing, has_key = not refs.keys() >= set(request.after), request.unique_key is not None
     try:
         context.caller.check_submission(request.namespace, existing_dependencies=has_existing, unique_key=has_key)
@@ -201,8 +198,7 @@ def build_task(
         queue=queue,
         priority=(declared.priority or 0) if request.priority is UNSET else request.priority,
         key=key,
-        # Without the config's defaults, a repeated request still matches after the config has changed.
-        digest=context.caller.bind_digest(_compute_digest(given, not_before_ms, deadline_ms)) if key else b"",
+        digest=context.caller.bind_digest(_compute_digest(request, not_before_ms, deadline_ms)) if key else b"",
         held=request.held,
         not_before_ms=not_before_ms,
         deadline_ms=deadline_ms,
@@ -213,13 +209,14 @@ def build_task(
         labels=request.labels or None,
         principal=context.caller.principal,
         trace=request.traceparent or context.trace,
-        options=_build_options(request, context, partition, declared.options),
+        options=_build_options(request, context, partition, declared.options, config),
         deadline_in_ms=round(request.deadline * 1000) if isinstance(request.deadline, int | float) else 0,
         delay_ms=round(request.delay * 1000),
         dependency_scope=context.caller.dependency_scope if after else None,
     )
-    new_task = new_task if context.is_template else apply_declaration(new_task, declared)
-    return new_task if config is None else attach_config(new_task, config)
+    if config is not None:
+        new_task = apply_config(new_task, config, list_overrides(request))
+    return new_task if context.is_template else apply_declaration(new_task, declared)
 
 
 def _check_workflow_options(request: TaskRequest, defaults: TaskDefaults) -> None:
@@ -260,7 +257,11 @@ def _build_partition_options(
 
 
 def _build_options(
-    request: TaskRequest, context: SubmissionContext, partition: PartitionOptions | None, declared: TaskOptions | None
+    request: TaskRequest,
+    context: SubmissionContext,
+    partition: PartitionOptions | None,
+    declared: TaskOptions | None,
+    config: TaskConfigRecord | None,
 ) -> TaskOptions | None:
     """Build the task's rarely used options. Return None if the request sets none of them, to save memory."""
     try:
@@ -270,7 +271,7 @@ def _build_options(
     if declared is not None and declared.throttle and fields.get("throttle") not in (None, declared.throttle):
         detail = f"handler {request.handler!r} declares a throttle, which a task cannot replace; remove `throttle`"
         raise invalid_field("throttle", detail)
-    if (request.strategy or (declared is not None and declared.strategy)) == GEOGRAPHIC:
+    if (request.strategy or (config and config.config.strategy) or (declared and declared.strategy)) == GEOGRAPHIC:
         fields["origin"] = context.region
     if isinstance(request.expires, datetime):
         fields["expires_at_ms"] = to_epoch_ms(request.expires, "expires")

@@ -5,14 +5,15 @@ Invariant: they have external effects only where the cluster file allows it. `bu
 """
 
 import builtins
-import math
 import os
 import signal
 import subprocess
 import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from typing import Any
+from typing import Annotated, Any
+
+from msgspec import Meta
 
 from quorate.node.handlers.builtin_http import HttpCaller
 from quorate.node.handlers.builtin_workflows import ready_made_workflows
@@ -53,19 +54,15 @@ def noop(*_args: Any, **_kwargs: Any) -> None:
     """Accept any arguments and do nothing."""
 
 
-def sleep(seconds: object) -> None:
-    """Sleep for `seconds`, or until the attempt is cancelled. Raises ValueError for an invalid duration."""
-    if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not math.isfinite(seconds) or seconds < 0:
-        raise ValueError(f"seconds: got {seconds!r}, expected a non-negative number")
+def sleep(seconds: Annotated[float, Meta(ge=0)]) -> None:
+    """Sleep for `seconds`, or until the attempt is cancelled."""
     if not current().sleep(seconds):
         raise InterruptedError(f"interrupted: {current().stop_reason}")
 
 
-def fail(message: str = "failed on request", type: str = "Failure", times: object = None) -> dict[str, int]:  # noqa: A002 - public argument name
+def fail(message: str = "failed on request", type: str = "Failure", times: int | None = None) -> dict[str, int]:  # noqa: A002 - public argument name
     """Fail the first `times` attempts (all attempts by default) with the given error type and message."""
     attempt = current().attempt
-    if times is not None and (isinstance(times, bool) or not isinstance(times, int)):
-        raise ValueError(f"times: got {times!r}, expected a whole number")
     if times is not None and attempt > times:
         return {"attempt": attempt}
     if not type.isidentifier():

@@ -101,13 +101,11 @@ async def map_reduce(
 
 def _configure(job: Job, items: Sequence[Any], settings: Settings) -> Job:
     given: dict[str, Any] = {**settings.get("config", {}), **settings}
-    return replace(
-        job,
-        max_parallel=given.get("max_parallel", job.max_parallel),
-        allowed_failures=int(len(items) * given.get("failure_tolerance", 0) / 100),
-        fail_fast=given.get("fail_fast", False),
-        defaults=given.get("defaults", {}),
-    )
+    job.max_parallel = given.get("max_parallel", job.max_parallel)
+    job.allowed_failures = int(len(items) * given.get("failure_tolerance", 0) / 100)
+    job.fail_fast = given.get("fail_fast", False)
+    job.defaults = given.get("defaults", {})
+    return job
 
 
 async def _run(job: Job, items: list[Any], share: float = 100) -> Outcome:

@@ -19,7 +19,7 @@ from contextvars import ContextVar
 from datetime import UTC, datetime
 from numbers import Real
 from random import Random, SystemRandom
-from typing import TYPE_CHECKING, Any, NamedTuple, ParamSpec, Protocol, Unpack, overload
+from typing import TYPE_CHECKING, Any, NamedTuple, ParamSpec, Unpack, overload
 from uuid import UUID
 
 import msgspec
@@ -28,7 +28,7 @@ from quorate.consensus.protocol.commands import RejectCheckpoint, SaveCheckpoint
 from quorate.consensus.protocol.handler_rpc import GetValue, ValueReply
 from quorate.consensus.protocol.ports import Clock
 from quorate.consensus.protocol.rejections import expand_message
-from quorate.consensus.protocol.telemetry import MAX_PROGRESS, MAX_PROGRESS_MESSAGE_CHARS, LineLevel, Progress
+from quorate.consensus.protocol.telemetry import MAX_PROGRESS, MAX_PROGRESS_MESSAGE_CHARS, Progress
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.conversion.untyped import decode_untyped
 from quorate.errors import QuorateError
@@ -65,6 +65,7 @@ from quorate.scheduling.model.types import TRACEPARENT_PATTERN, trace_log_fields
 if TYPE_CHECKING:
     import structlog
 
+    from quorate.node.workers.runner import AttemptChannel
     from quorate.node.workers.workflows.body import Body
 
 
@@ -88,19 +89,6 @@ class VersionedValue(NamedTuple):
 
     value: Any
     version: int
-
-
-class Recorder(Protocol):
-    """Keeps the log and the progress of one attempt."""
-
-    def is_attributable(self) -> bool:
-        """Return whether the calling thread or asyncio task certainly works for the attempt's namespace."""
-
-    def record_text(self, at_ms: int, level: LineLevel, source: str, text: str) -> None:
-        """Append one or more lines to the log."""
-
-    def record_progress(self, progress: Progress) -> None:
-        """Replace the latest progress."""
 
 
 class TimelineEntry(NamedTuple):
@@ -161,7 +149,7 @@ class Context:
     """Internal RPC channel to the peer, set by the worker pool."""
     blob_files: ValueFiles = NO_FILES
     """Internal access to the peer's blobs, set by the worker pool."""
-    recorder: Recorder | None = None
+    recorder: "AttemptChannel | None" = None
     """Internal destination of log lines and progress, set by the worker pool."""
     definition: Handler | None = None
     """The handler's `@quorate.task` definition, set just before the handler is called."""

@@ -7,7 +7,7 @@ Invariants:
 """
 
 import contextlib
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any, Protocol
 
@@ -42,22 +42,19 @@ class ValueFiles(Protocol):
     def write(self, namespace: str, data: bytes) -> BlobId: ...
 
 
-class DetachedFiles:
+class DetachedFiles(dict[BlobId, bytes]):
     """Stands in for the files of a peer in a context that has none. It discards what is written."""
 
-    def __init__(self, contents: Mapping[BlobId, bytes]) -> None:
-        self._contents = contents
-
     def read(self, blob: BlobId, offset: int = 0, size: int = -1) -> bytes:  # noqa: ARG002
-        if blob not in self._contents:
+        if blob not in self:
             raise ValueLostError(f"cannot read the large value {blob}: the context is not attached to a peer")
-        return self._contents[blob]
+        return self[blob]
 
     def write(self, namespace: str, data: bytes) -> BlobId:
         return blobs.identify(namespace, data)
 
 
-NO_FILES = DetachedFiles({})
+NO_FILES = DetachedFiles()
 
 
 @dataclass(eq=False)

@@ -48,10 +48,8 @@ def prepare_arguments(handler: Handler, context: Context) -> TaskError | None:
         context.args = _decode_arguments(context.assignment, handler, context.open_values(), context.find_handler)
     except ValueLostError:
         raise
-    except MissingResult as error:
-        return _make_error("MissingResult", str(error))
-    except (BadArguments, NestingTooDeepError, msgspec.DecodeError, RecursionError) as error:
-        return _make_error("BadArguments", str(error))
+    except (BadArguments, MissingResult, NestingTooDeepError, msgspec.DecodeError, RecursionError) as error:
+        return _make_error("MissingResult" if isinstance(error, MissingResult) else "BadArguments", str(error))
     except ConversionError as error:
         return _make_error("BadArguments", f"{handler.name}: argument {error}")
     # Conversion runs user code, such as the `__hash__` method of a key.

@@ -27,9 +27,9 @@ log = logging.getLogger("quorate.worker")
 class AttemptExecutor(ThreadPoolExecutor):
     """The executor behind `asyncio.to_thread`, which records the attempt that made each unfinished call."""
 
-    def __init__(self, threads: int, calls: dict[Future[Any], Context]) -> None:
+    def __init__(self, threads: int) -> None:
         super().__init__(threads, "quorate-async")
-        self._calls = calls
+        self._calls: dict[Future[Any], Context] = {}
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         if (context := current_or_none()) is None:
@@ -39,29 +39,12 @@ class AttemptExecutor(ThreadPoolExecutor):
         future.add_done_callback(self._calls.pop)
         return future
 
-
-class HandlerLoop:
-    """An event loop that starts on first use. Any thread except the loop's own may call these methods."""
-
-    def __init__(self, executor_threads: int) -> None:
-        self._executor_threads = max(MIN_EXECUTOR_THREADS, executor_threads)
-        self._lock = threading.Lock()
-        self._started: tuple[asyncio.AbstractEventLoop, threading.Thread] | None = None
-        self._closing = False
-        self._tasks: set[asyncio.Task[None]] = set()
-        """Strong references to the running tasks, which asyncio itself references only weakly."""
-        self._calls: dict[Future[Any], Context] = {}
-
-    @property
-    def thread(self) -> int | None:
-        return None if self._started is None else self._started[1].ident
-
     def has_leaked_threads(self, running: Iterable[Context]) -> bool:
         """Return whether half of the executor's threads run calls of attempts that are no longer `running`.
 
         Cancelling `asyncio.to_thread` does not stop its thread, so calls that hang would use up the executor.
         """
-        limit = self._executor_threads // 2
+        limit = self._max_workers // 2
         if len(self._calls) < limit:
             return False
         contexts = set(running)
@@ -70,6 +53,22 @@ class HandlerLoop:
     def has_calls(self, context: Context) -> bool:
         """Return whether a call of `asyncio.to_thread` by an attempt is still running."""
         return context in self._calls.copy().values()
+
+
+class HandlerLoop:
+    """An event loop that starts on first use. Any thread except the loop's own may call these methods."""
+
+    def __init__(self, executor_threads: int) -> None:
+        self.executor = AttemptExecutor(max(MIN_EXECUTOR_THREADS, executor_threads))
+        self._lock = threading.Lock()
+        self._started: tuple[asyncio.AbstractEventLoop, threading.Thread] | None = None
+        self._closing = False
+        self._tasks: set[asyncio.Task[None]] = set()
+        """Strong references to the running tasks, which asyncio itself references only weakly."""
+
+    @property
+    def thread(self) -> int | None:
+        return None if self._started is None else self._started[1].ident
 
     def call_soon(self, callback: Callable[[], object]) -> None:
         self._ensure_started().call_soon_threadsafe(callback)
@@ -107,7 +106,7 @@ class HandlerLoop:
         with self._lock:
             if self._started is None:
                 loop = asyncio.new_event_loop()
-                loop.set_default_executor(AttemptExecutor(self._executor_threads, self._calls))
+                loop.set_default_executor(self.executor)
                 thread = threading.Thread(target=self._serve, args=(loop,), name="quorate-loop", daemon=True)
                 thread.start()
                 self._started = loop, thread

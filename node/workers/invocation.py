@@ -105,13 +105,9 @@ async def invoke_async_handler(handler: Handler, context: Context) -> AttemptOut
 def copy_variables(source: contextvars.Context | None = None) -> contextvars.Context:
     """Copy the context variables of `source`, or by default those of the caller, so that an attempt has its own."""
     variables = contextvars.copy_context() if source is None else source.copy()
-    variables.run(_copy_decimal_context)
-    return variables
-
-
-def _copy_decimal_context() -> None:
     # Programs modify this object instead of setting the variable, so copies must not share it.
-    decimal.setcontext(decimal.getcontext().copy())
+    variables.run(decimal.setcontext, variables.run(decimal.getcontext).copy())
+    return variables
 
 
 async def capture_variables(awaitable: Awaitable[object]) -> contextvars.Context:

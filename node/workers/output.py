@@ -45,10 +45,8 @@ class TaskRecordFactory:
     def __call__(self, *args: Any, **kwargs: Any) -> logging.LogRecord:
         record = self._create(*args, **kwargs)
         context = current_or_none()
-        record.quorate_task = "" if context is None else context.task
-        record.quorate_handler = "" if context is None else context.handler
-        record.quorate_attempt = 0 if context is None else context.attempt
-        trace = "" if context is None else context.trace
+        fields = ("", "", 0, "") if context is None else (context.task, context.handler, context.attempt, context.trace)
+        record.quorate_task, record.quorate_handler, record.quorate_attempt, trace = fields
         record.quorate_trace_id, record.quorate_span_id = trace_id_of(trace), span_id_of(trace)
         return record
 

@@ -109,20 +109,6 @@ class HandlerEstimate:
         return int(SHORT_WORK_MS / max(self.ran_ms, SHORT_WORK_MS / MAX_SHORT_TASKS))
 
 
-def prefetch_count(threads: int, mean_ms: float | None, stalled_ms: float) -> int:
-    """Return how many attempts to prefetch, or 0 if tasks are slow or their duration is unknown.
-
-    Args:
-        threads: Number of available threads.
-        mean_ms: Moving average of handler durations.
-        stalled_ms: Time that all threads have been busy without progress. It reveals slow tasks before the average.
-    """
-    if mean_ms is None:
-        return 0
-    pace_ms = max(mean_ms, stalled_ms, PREFETCH_MS / MAX_PREFETCH)
-    return min(MAX_PREFETCH, threads * int(PREFETCH_MS / pace_ms))
-
-
 BUSY_CHECK_S = 0.05
 RECOVERY_CHECK_S = 0.25
 """Intervals between checks while there are attempts, and while a worker is starting, stopping or silent."""
@@ -147,10 +133,6 @@ RpcListener = Callable[[RpcRequest, Callable[[RpcResponse], None]], None]
 log = structlog.get_logger("quorate.workers")
 
 
-def _reject_request(_request: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
-    reply(Unknown("the worker pool is not attached to a peer"))
-
-
 @dataclass(eq=False)
 class WorkerPool:
     """The pool of one peer. It must be created on the event-loop thread."""
@@ -168,7 +150,7 @@ class WorkerPool:
         self.is_stopping = False
         self.max_jobs = self.settings.max_threads + self.settings.max_async + 2 * MAX_PREFETCH
         """Hard limit on queued and running attempts. Further attempts are returned to the cluster."""
-        self.request_listener: RpcListener = _reject_request
+        self.request_listener: RpcListener = lambda _request, reply: reply(Unknown("the pool has no peer"))
         """Handles the RPC requests of running handlers."""
         self.manifest_listener: Callable[[], None] = lambda: None
         """Called when the first worker has started, and when a later one has different handlers."""
@@ -291,9 +273,14 @@ class WorkerPool:
         return len(self._jobs) - self._async_jobs
 
     def _prefetch(self, estimate: HandlerEstimate) -> int:
+        """Return how many attempts to prefetch, or 0 if tasks are slow or their duration is unknown."""
+        if estimate.ran_ms is None:
+            return 0
         threads = self.settings.max_threads
+        # Time without progress on any thread reveals slow tasks before the average does.
         stalled_ms = (time.monotonic() - self._progress_at) * 1000 if self._thread_jobs >= threads else 0.0
-        return prefetch_count(threads, estimate.ran_ms, stalled_ms)
+        pace_ms = max(estimate.ran_ms, stalled_ms, PREFETCH_MS / MAX_PREFETCH)
+        return min(MAX_PREFETCH, threads * int(PREFETCH_MS / pace_ms))
 
     def _unavailable_reason(self) -> str:
         if self.is_stopping:
@@ -368,8 +355,7 @@ class WorkerPool:
 
     def _take_back(self, job: WorkerJob) -> bool:
         """Move an attempt that has not started from its worker to the queue. Return False if it has started."""
-        worker = job.worker
-        if worker is not None:
+        if (worker := job.worker) is not None:
             if not worker.state.revoke(job.slot):
                 return False
             worker.detach(job)
@@ -481,10 +467,8 @@ class WorkerPool:
             worker.detach(job)
             if job.cancelled == "timeout" and (job.isolated or not job.attempt.fence):
                 self._report(job, self._time_out(job))
-            elif job.stop_reason and job.cancelled != "timeout":
-                self._report(job, Returned(job.stop_reason))
-            elif self.is_stopping:
-                self._report(job, Returned("draining"))
+            elif (is_stopped := job.stop_reason not in ("", "timeout")) or self.is_stopping:
+                self._report(job, Returned(job.stop_reason if is_stopped else "draining"))
             elif job.isolated:
                 self._report(job, self._fail(job.attempt, TaskError("ProcessDied", reason), ran_ms))
             elif job.attempt.fence:

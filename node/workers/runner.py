@@ -18,6 +18,7 @@ import contextvars
 import inspect
 import itertools
 import logging
+import math
 import os
 import queue
 import sys
@@ -110,20 +111,20 @@ Send = Callable[[FromWorker, bool], None]
 
 log = logging.getLogger("quorate.worker")
 
+_request_numbers = itertools.count()
 _namespaces: set[str] = set()
 """Up to two of the namespaces whose attempts this process has received. Embedded peers in one process share them."""
 
 
 class ActiveAttempt(NamedTuple):
     slot: int
-    attempt: Attempt
     handler: Handler
     context: Context
     channel: "AttemptChannel"
 
 
 class AttemptChannel:
-    """The `RpcChannel` and the `Recorder` of one attempt."""
+    """Connects one attempt with its peer: it sends the handler's requests, and keeps its log and progress."""
 
     thread: int | None = None
     """The thread that runs the handler, if it is synchronous."""
@@ -143,15 +144,26 @@ class AttemptChannel:
         self._attempt = attempt
 
     def call(self, request: RpcRequest) -> RpcResponse:
-        response = self._runner.call_peer(self._attempt, request)
-        self.interrupt_on_return()
-        return response
+        """Send a handler's request to the peer and wait for the response."""
+        runner, number, response = self._runner, next(_request_numbers), Future[RpcResponse]()
+        if runner.is_forked:
+            return Refused("forked", "the context cannot reach the cluster from a forked process; use it in the parent")
+        runner.requests[number] = response
+        runner.send(HandlerRequest(number, self._attempt.task, self._attempt.fence, request), False)
+        try:
+            return response.result(RPC_TIMEOUT_S + RPC_GRACE_S)
+        except TimeoutError:
+            runner.requests.pop(number, None)
+            return Unknown("the peer did not respond in time to the handler's request, which may still be applied")
+        finally:
+            self.interrupt_on_return()
 
     def interrupt_on_return(self) -> None:
         if self.interruption is not None and not self._runner.is_forked:
             self.interruption.raise_on_return()
 
     def is_attributable(self) -> bool:
+        """Return whether the calling thread or asyncio task certainly works for the attempt's namespace."""
         if len(_namespaces) < 2 or threading.get_ident() == self.thread:
             return True
         try:
@@ -226,8 +238,8 @@ class AttemptRunner:
         self._is_idle = False
         """Whether no attempt has arrived since the previous heartbeat."""
         self._monitor_is_idle = False
-        self._loop_beat_at = 0.0
-        """When the pending heartbeat was passed to the event loop."""
+        self._loop_beat_at = math.inf
+        """When the pending heartbeat was passed to the event loop, or infinity if none is pending."""
         monkey = sys.modules.get("gevent.monkey")
         self._gevent = sys.modules["gevent"] if monkey is not None and monkey.is_module_patched("threading") else None
         self._pid = os.getpid()
@@ -235,9 +247,7 @@ class AttemptRunner:
         self._loop = HandlerLoop(settings.max_threads)
         self._active: dict[int, ActiveAttempt] = {}
         self._async_slots: set[int] = set()
-        self._beat_pending = False
-        self._requests: dict[int, Future[RpcResponse]] = {}
-        self._request_numbers = itertools.count()
+        self.requests: dict[int, Future[RpcResponse]] = {}
         self.unsent_progress: dict[tuple[TaskId, int], Progress] = {}
         """The values for the next heartbeat, which limits the rate of messages however often a handler reports."""
         self._variables = contextvars.Context()
@@ -294,7 +304,7 @@ class AttemptRunner:
         if self.startup_threads is None or threading.current_thread() in self.startup_threads:
             return ""
         # A greenlet, or a thread that outlived its attempt, may work for any running task. Each identifies the cluster.
-        return next((active.attempt.task for active in list(self._active.values())), "")
+        return next((active.context.task for active in list(self._active.values())), "")
 
     # --- Messages from the peer ---
 
@@ -310,7 +320,7 @@ class AttemptRunner:
                     active.context.lost.set("lost")
                 if cancelled:
                     self._stop(active, cancelled)
-            case HandlerResponse(number, response) if future := self._requests.pop(number, None):
+            case HandlerResponse(number, response) if future := self.requests.pop(number, None):
                 future.set_result(response)
             case LogFailure(task, handler, number, error, trace):
                 attempt = Attempt(task, handler, b"", number, 0, 0, 0, {}, "", "", "", {}, trace)
@@ -342,7 +352,7 @@ class AttemptRunner:
         context.find_handler = self.registry.get
         if attempt.fence:  # An attempt without a fencing token started without a lease.
             context.lost = LeaseSignal(context.notifier, self.state.lease_remaining_s)
-        active = self._active[slot] = ActiveAttempt(slot, attempt, handler, context, channel)
+        active = self._active[slot] = ActiveAttempt(slot, handler, context, channel)
         self._is_idle = False
         if self._monitor_is_idle:
             self._wake_monitor.set()
@@ -355,7 +365,7 @@ class AttemptRunner:
     # --- Attempts ---
 
     def _run(self, active: ActiveAttempt) -> None:
-        slot, _, handler, context, channel = active
+        slot, handler, context, channel = active
         if not self._begin(active):
             return
         channel.thread = threading.get_ident()
@@ -369,14 +379,14 @@ class AttemptRunner:
         self._finish(AttemptFinished(slot, outcome, ran_ms, cpu_ms, self._is_signalled()), self._threads.has_queued)
 
     async def _run_async(self, active: ActiveAttempt) -> None:
-        slot, attempt, handler, context, channel = active
+        slot, handler, context, channel = active
         if self._begin(active):
             channel.task = asyncio.current_task()
-            if REFERENCE_MARKER in attempt.args or attempt.results:
-                await _prefetch(attempt, context)
+            if REFERENCE_MARKER in context.assignment.args or context.assignment.results:
+                await _prefetch(context.assignment, context)
             outcome = await invoke_async_handler(handler, context)
             # Cancelling `asyncio.to_thread` does not stop its thread, which is still a part of the attempt.
-            while context.cancelled.reason and self._loop.has_calls(context):
+            while context.cancelled.reason and self._loop.executor.has_calls(context):
                 context.notifier.is_interrupted &= channel.is_announced
                 with contextlib.suppress(asyncio.CancelledError):
                     await asyncio.sleep(STOP_POLL_S)
@@ -407,24 +417,11 @@ class AttemptRunner:
             problem = TaskError("ResultNotSerializable", f"cannot send the attempt's outcome: {type(error).__name__}")
             self.send(AttemptFinished(message.slot, Failed(problem, retry_override="fail")), batch)
 
-    def call_peer(self, attempt: Attempt, request: RpcRequest) -> RpcResponse:
-        """Send a handler's request to the peer and wait for the response."""
-        if self.is_forked:
-            return Refused("forked", "the context cannot reach the cluster from a forked process; use it in the parent")
-        number, response = next(self._request_numbers), Future[RpcResponse]()
-        self._requests[number] = response
-        self.send(HandlerRequest(number, attempt.task, attempt.fence, request), False)
-        try:
-            return response.result(RPC_TIMEOUT_S + RPC_GRACE_S)
-        except TimeoutError:
-            self._requests.pop(number, None)
-            return Unknown("the peer did not respond in time to the handler's request, which may still be applied")
-
     # --- Stopping ---
 
     def _stop(self, active: ActiveAttempt, reason: str) -> None:
         """Report where a handler is, signal it, and let the monitor interrupt it later."""
-        slot, _, handler, context, channel = active
+        slot, handler, context, channel = active
         if channel.stopped_at:
             return
         channel.stopped_at = time.monotonic()
@@ -444,7 +441,7 @@ class AttemptRunner:
 
     @property
     def _is_loop_blocked(self) -> bool:
-        return self._beat_pending and time.monotonic() - self._loop_beat_at > BLOCKED_LOOP_S
+        return time.monotonic() - self._loop_beat_at > BLOCKED_LOOP_S
 
     def _interrupt_overdue(self) -> None:
         now = time.monotonic()
@@ -497,16 +494,16 @@ class AttemptRunner:
             else:
                 is_overdue = self.isolated or time.monotonic() - valid_at >= LOST_GRACE_S
                 for active in list(self._active.values()):
-                    if active.attempt.fence:
+                    if active.context.fence:
                         active.context.lost.set("lost")
-                        if is_overdue and active.attempt.on_partition == "stop":
+                        if is_overdue and active.context.assignment.on_partition == "stop":
                             self._stop(active, "lost")
             self._interrupt_overdue()
             self.state.beat_from_thread()
             if not self._async_slots:
                 self.state.beat()
-            elif not self._beat_pending:
-                self._beat_pending, self._loop_beat_at = True, time.monotonic()
+            elif self._loop_beat_at == math.inf:
+                self._loop_beat_at = time.monotonic()
                 self._loop.call_soon(self._beat_on_loop)
             wait_s = self._next_heartbeat_s()
             if not self._stopped.is_set():
@@ -522,10 +519,10 @@ class AttemptRunner:
     def _find_retire_reason(self) -> str:
         if self._is_signalled():
             return "it received a signal to stop"
-        if self._loop.has_leaked_threads(active.context for active in list(self._active.values())):
+        if self._loop.executor.has_leaked_threads(active.context for active in list(self._active.values())):
             return "many calls of asyncio.to_thread have outlived their attempts"
         return ""
 
     def _beat_on_loop(self) -> None:
-        self._beat_pending = False
+        self._loop_beat_at = math.inf
         self.state.beat()

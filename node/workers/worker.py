@@ -162,7 +162,8 @@ class Worker(ABC):
         self._supervisor = supervisor
         self._loop = asyncio.get_running_loop()
         self._free_slots: list[int] = []
-        self._next_slot = 0
+        self._used_slots = 0
+        """The number of slots that the worker has not reported on. With the free ones, they form a range from 0."""
         self._outbox: list[ToWorker] = []
         self._sent_limit = 1
         self._heartbeats = 0.0
@@ -174,7 +175,7 @@ class Worker(ABC):
 
     @property
     def has_room(self) -> bool:
-        return bool(self._free_slots) or self._next_slot < SLOTS
+        return self._used_slots < SLOTS
 
     @property
     def running_jobs(self) -> list[WorkerJob]:
@@ -192,10 +193,8 @@ class Worker(ABC):
     def assign(self, job: WorkerJob) -> None:
         self.namespace = job.attempt.namespace if self.namespace in ("", job.attempt.namespace) else None
         self.is_reserved = self.namespace is not None and (self.is_reserved or job.is_async)
-        if not self._free_slots:
-            self._free_slots.append(self._next_slot)
-            self._next_slot += 1
-        job.worker, job.slot = self, self._free_slots.pop()
+        job.worker, job.slot = self, self._free_slots.pop() if self._free_slots else self._used_slots
+        self._used_slots += 1
         self.state.reset(job.slot)
         self.jobs[job.slot] = job
         self.assigned_count += 1
@@ -215,8 +214,8 @@ class Worker(ABC):
     def release_slot(self, slot: int) -> WorkerJob | None:
         """Free a slot that the worker has reported on. Return its attempt, unless that was taken back."""
         self._free_slots.append(slot)
-        job = self.jobs.get(slot)
-        if job is not None:
+        self._used_slots -= 1
+        if (job := self.jobs.get(slot)) is not None:
             self.detach(job)
         return job or self.stopping.pop(slot, None)
 

@@ -1,5 +1,6 @@
 """Codecs for collections, mappings, unions and records."""
 
+import contextlib
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
@@ -120,10 +121,9 @@ class MappingCodec(Codec):
             return data
         name = encode_json(data).decode()
         if self._decode_key(name) != key:
-            raise ConversionError(
-                f"a key of type {type(key).__name__} would become a string; annotate the keys with one type, as in "
-                f"dict[{type(key).__name__}, ...]"
-            )
+            kind = type(key).__name__
+            advice = f"annotate the keys with one type, as in dict[{kind}, ...]"
+            raise ConversionError(f"a key of type {kind} would become a string; {advice}")
         return name
 
     def decode(self, data: Any) -> Any:
@@ -144,10 +144,8 @@ class MappingCodec(Codec):
         return decoded if self._build is dict else self._build(decoded)
 
     def _decode_key(self, name: str) -> Any:
-        try:
+        with contextlib.suppress(ConversionError):
             return self._key.decode(name)
-        except ConversionError:
-            pass
         try:
             key = self._key.decode(msgspec.json.decode(name))
             hash(key)

@@ -1,5 +1,6 @@
 """Convert the arguments and the result of one handler."""
 
+import contextlib
 import copy
 import functools
 import inspect
@@ -59,11 +60,9 @@ class Converter:
         self._globals: dict[str, Any] = getattr(target, "__globals__", vars(module) if module else {})
         self._locals = {**local_names, **{item.__name__: item for item in getattr(target, "__type_params__", ())}}
         self._codecs: Codecs | None = None
-        try:
+        with contextlib.suppress(UnresolvedNameError):
             self._codecs = self._compile(is_final=False)
             self._locals = {}
-        except UnresolvedNameError:
-            pass
 
     @property
     def codecs(self) -> Codecs:

@@ -125,9 +125,6 @@ class FormatCodec(Codec):
 class DatetimeCodec(FormatCodec):
     """Converts datetimes. It keeps the name of a `ZoneInfo`, on which arithmetic across a clock change depends."""
 
-    def __init__(self) -> None:
-        super().__init__("datetime")
-
     def _format(self, value: Any) -> str:
         text = super()._format(value)
         zone = value.tzinfo

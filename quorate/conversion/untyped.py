@@ -30,7 +30,7 @@ from quorate.conversion.scalars import DatetimeCodec, FormatCodec
 
 TAG_BYTES: Final = b'"$quorate"'
 COLLECTIONS: Final[dict[str, type]] = {"tuple": tuple, "set": set, "frozenset": frozenset}
-FORMAT_CODECS: Final = {kind: DatetimeCodec() if kind == "datetime" else FormatCodec(kind) for kind in FORMATS}
+FORMAT_CODECS: Final = {kind: (DatetimeCodec if kind == "datetime" else FormatCodec)(kind) for kind in FORMATS}
 _KINDS: Final = (*FORMATS, *COLLECTIONS, "dict")
 
 

@@ -13,7 +13,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from itertools import chain
 from pathlib import Path
 from typing import Any, Self
@@ -69,41 +69,20 @@ class ProcessLauncher(dict[str, subprocess.Popen[bytes]]):
     def __exit__(self, *_error: object) -> None:
         self.close()
 
-    def start(
-        self,
-        name: str,
-        command: Sequence[str],
-        *,
-        env: Mapping[str, str] | None = None,
-        cwd: Path | None = None,
-        interactive: bool = False,
-        pass_fds: Sequence[int] = (),
-    ) -> subprocess.Popen[bytes]:
+    def start(self, name: str, command: Sequence[str], **options: Any) -> subprocess.Popen[bytes]:
         """Start a child process in its own Unix session, so that Ctrl-C in the terminal does not reach it.
 
         Args:
             name: Name of the process. It can be reused after the process has exited.
             command: The program and its arguments.
-            env: The complete environment. Defaults to the parent's.
-            cwd: Working directory. Defaults to the parent's.
-            interactive: Connect pipes to standard input and output, and log only standard error.
-            pass_fds: File descriptors that the child inherits.
+            **options: Arguments for `subprocess.Popen`, such as `env`, `cwd` or another `stdout`.
         """
+        streams: dict[str, Any] = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
         with contextlib.ExitStack() as stack:
-            stdout, stderr = subprocess.PIPE, subprocess.STDOUT
             if self._log_dir is not None:
                 self._log_dir.mkdir(parents=True, exist_ok=True)
-                stdout = stderr = stack.enter_context(self.log_path(name).open("ab")).fileno()
-            child = subprocess.Popen(
-                command,
-                stdin=subprocess.PIPE if interactive else subprocess.DEVNULL,
-                stdout=subprocess.PIPE if interactive else stdout,
-                stderr=stderr,
-                cwd=cwd,
-                env=env,
-                pass_fds=pass_fds,
-                start_new_session=True,
-            )
+                streams["stdout"] = streams["stderr"] = stack.enter_context(self.log_path(name).open("ab")).fileno()
+            child: subprocess.Popen[bytes] = subprocess.Popen(command, start_new_session=True, **(streams | options))
         if name in self:
             self.exit_code(name)  # Unregisters the previous process if it has exited.
         self[name] = child

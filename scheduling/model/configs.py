@@ -62,16 +62,6 @@ class TaskConfigRecord(msgspec.Struct, array_like=True):
         return f"{self.name}@{self.version}"
 
 
-def attach_config(task: NewTask, record: TaskConfigRecord) -> NewTask:
-    """Return a copy of the task with the config's `name@version`, concurrency limit and checkpoint interval set."""
-    config, options = record.config, task.options or TaskOptions()
-    if options.throttle is None and config.max_parallel and task.handler not in MODE_BY_HANDLER:
-        options = replace(options, throttle=Throttle(f"config:{record.name}", config.max_parallel))
-    options = replace(options, config=record.reference, checkpoint_interval_ms=config.checkpoint_interval_ms)
-    args = _add_settings(task.args, config) if task.handler in MODE_BY_HANDLER else task.args
-    return replace(task, args=args, options=options)
-
-
 def _add_settings(args: bytes, config: TaskConfig) -> bytes:
     """Add the config to the JSON arguments of a ready-made workflow, which applies it to its tasks."""
     retry = None if config.retries is None else {"max": config.retries}
@@ -87,11 +77,14 @@ def _add_settings(args: bytes, config: TaskConfig) -> bytes:
 
 def apply_config(task: NewTask, record: TaskConfigRecord, overrides: Collection[ConfigOverride]) -> NewTask:
     """Return the task with the config applied to every option that is not listed in `overrides`."""
-    config, options = record.config, task.options or TaskOptions()
+    config, options, is_ready_made = record.config, task.options or TaskOptions(), task.handler in MODE_BY_HANDLER
+    options = replace(options, config=record.reference, checkpoint_interval_ms=config.checkpoint_interval_ms)
     if config.strategy and "strategy" not in overrides:
         options = replace(options, strategy=config.strategy)
-    timeout_ms = config.timeout_ms if config.timeout_ms and "timeout" not in overrides else task.timeout_ms
-    retry = task.retry
-    if config.retries is not None and "retry" not in overrides and task.handler not in MODE_BY_HANDLER:
-        retry = Retry(config.retries) if config.retries else None
-    return attach_config(replace(task, timeout_ms=timeout_ms, retry=retry, options=options), record)
+    if config.max_parallel and options.throttle is None and not is_ready_made:
+        options = replace(options, throttle=Throttle(f"config:{record.name}", config.max_parallel))
+    if config.timeout_ms and "timeout" not in overrides:
+        task = replace(task, timeout_ms=config.timeout_ms)
+    if config.retries is not None and "retry" not in overrides and not is_ready_made:
+        task = replace(task, retry=Retry(config.retries) if config.retries else None)
+    return replace(task, args=_add_settings(task.args, config) if is_ready_made else task.args, options=options)

@@ -165,17 +165,6 @@ def _convert_signature(handler: Handler) -> Signature | None:
     )
 
 
-class ArgumentMismatch(msgspec.Struct, frozen=True):
-    """A mismatch between a task's arguments and its handler's signature.
-
-    `argument` names the offending argument or a part of it, such as `order.lines[2]`. It is empty if the
-    problem is too many positional arguments.
-    """
-
-    argument: str
-    problem: str
-
-
 def accepts_arguments(declaration: Declaration, args: bytes) -> bool:
     """Return whether a handler with this declaration may accept a task's JSON arguments.
 
@@ -184,7 +173,7 @@ def accepts_arguments(declaration: Declaration, args: bytes) -> bool:
     return find_json_mismatch(declaration, args) is None
 
 
-def find_json_mismatch(declaration: Declaration, args: bytes) -> ArgumentMismatch | None:
+def find_json_mismatch(declaration: Declaration, args: bytes) -> ConversionError | None:
     """Return why a handler with this declaration would reject a task's JSON arguments, or None."""
     if declaration.signature is None:
         return None
@@ -193,14 +182,17 @@ def find_json_mismatch(declaration: Declaration, args: bytes) -> ArgumentMismatc
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         decoded = None
     if not isinstance(decoded, dict | list):
-        return ArgumentMismatch("", "expected a JSON array or object")
+        return ConversionError("expected a JSON array or object")
     return find_mismatch(declaration.signature, decoded)
 
 
 def find_mismatch(
     signature: Signature, args: Sequence[Any] | Mapping[str, Any], budget: Budget | None = None
-) -> ArgumentMismatch | None:
+) -> ConversionError | None:
     """Return the first mismatch between decoded JSON arguments and the signature, or None if none was found.
+
+    The error's `path` names the argument or a part of it, such as `order.lines[2]`. It is empty if there are too many
+    positional arguments.
 
     `budget` limits the work of checking types, and can be shared by the tasks of one request.
     """
@@ -226,23 +218,23 @@ def find_mismatch(
             check_value(signature.schema, index, value, budget)
         except ConversionError as error:
             argument = name[:NAME_MAX] + error.path
-            return ArgumentMismatch(argument, f"argument {argument}: {error.problem}")
+            return ConversionError(f"argument {argument}: {error.problem}", argument)
     return None
 
 
-def _find_binding_mismatch(signature: Signature, given: int, keywords: Mapping[str, Any]) -> ArgumentMismatch | None:
+def _find_binding_mismatch(signature: Signature, given: int, keywords: Mapping[str, Any]) -> ConversionError | None:
     if given > len(signature.positional) and not signature.var_positional:
-        return ArgumentMismatch("", f"got {given} positional arguments, expected at most {len(signature.positional)}")
+        return ConversionError(f"got {given} positional arguments, expected at most {len(signature.positional)}")
     filled = signature.positional[:given]
     named = [name for name in signature.named if name in keywords]
     if repeated := [name for name in filled if name in named]:
-        return ArgumentMismatch(repeated[0], f"got {repeated[0]!r} both by position and by keyword")
+        return ConversionError(f"got {repeated[0]!r} both by position and by keyword", repeated[0])
     if missing := [name for name in signature.required if name not in named and name not in filled]:
         listed = ", ".join(map(repr, missing[:8]))
-        return ArgumentMismatch(missing[0], f"missing {listed}; expected {_describe_parameters(signature)}")
+        return ConversionError(f"missing {listed}; expected {_describe_parameters(signature)}", missing[0])
     unknown = [name for name in keywords if name not in signature.named]
     if unknown and not signature.var_keyword:
-        return ArgumentMismatch(unknown[0], f"no parameter {unknown[0]!r}; expected {_describe_parameters(signature)}")
+        return ConversionError(f"no parameter {unknown[0]!r}; expected {_describe_parameters(signature)}", unknown[0])
     return None
 
 

@@ -91,8 +91,6 @@ class Handler:
         if not NAME_PATTERN.fullmatch(self.name):
             raise ValueError(f"handler name {self.name!r}: expected {NAME_DESCRIPTION}")
         self._require("version", self.version, VERSION_PATTERN.fullmatch(self.version), VERSION_DESCRIPTION)
-        if not callable(self.function):
-            raise ValueError(f"handler {self.name!r}: expected a function, got {type(self.function).__name__}")
         if inspect.isgeneratorfunction(self.function) or inspect.isasyncgenfunction(self.function):
             raise ValueError(f"handler {self.name!r} is a generator, which is not supported; return a list instead")
         interval_s = self.checkpoint_interval_s

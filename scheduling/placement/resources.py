@@ -34,8 +34,6 @@ def parse_amount(name: str, amount: object) -> int:
     Raises:
         InvalidOptionError: The amount is malformed or too large.
     """
-    if isinstance(amount, bool) or not isinstance(amount, int | float | str):
-        raise InvalidOptionError(f"requires.{name}", f"expected {AMOUNT_DESCRIPTION}")
     text = repr(float(amount)).removesuffix(".0") if isinstance(amount, float) else str(amount)
     match = _SIZE.fullmatch(text)
     if match is None or (match["unit"] and name != MEMORY):

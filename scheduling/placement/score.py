@@ -133,15 +133,11 @@ def preferences_met(request: PlacementRequest, candidate: Candidate) -> int:
 
 def _capability(request: PlacementRequest, candidate: Candidate) -> float:
     share = preferences_met(request, candidate) / len(request.prefer) if request.prefer else 1.0
-    return PREFERENCE_WEIGHT * share + (1.0 - PREFERENCE_WEIGHT) / (1 + _count_unused_features(request, candidate))
-
-
-def _count_unused_features(request: PlacementRequest, candidate: Candidate) -> int:
-    """Count the peer's capabilities and uncommon resources that the task does not request."""
-    constraints = (*request.where, *request.prefer)
+    constraints = request.where + request.prefer
     requested = {value for each in constraints if each.attribute == CAPABILITY for value in each.values}
     rare = {name for name, amount in candidate.resources.items() if amount and name not in COMMON_RESOURCES}
-    return len(set(candidate.capabilities) - requested) + len(rare - request.requires.keys())
+    unused = len(set(candidate.capabilities) - requested) + len(rare - request.requires.keys())
+    return PREFERENCE_WEIGHT * share + (1.0 - PREFERENCE_WEIGHT) / (1 + unused)
 
 
 def _performance(candidate: Candidate, fastest_ms: int) -> float:

@@ -6,7 +6,7 @@ Invariant: the receiving peer validates the rule and the time zone before anythi
 from bisect import bisect_right
 from datetime import UTC, datetime, tzinfo
 from operator import attrgetter
-from typing import Final, get_args
+from typing import Final
 
 import msgspec
 
@@ -32,7 +32,7 @@ from quorate.consensus.protocol.commands import (
     TriggerSchedule,
 )
 from quorate.node.admission.decode import decode
-from quorate.node.admission.defaults import apply_config, require_config
+from quorate.node.admission.defaults import list_overrides, require_config
 from quorate.node.admission.errors import ProblemError, ignore_problem, invalid_field, not_found
 from quorate.node.admission.tasks import build_task
 from quorate.node.http.parameters import decode_address_cursor, encode_address_cursor
@@ -54,7 +54,6 @@ from quorate.node.http.tasks.validation import check_handlers, refresh_configs
 from quorate.scheduling.cron import calendar
 from quorate.scheduling.cron.calendar import DstAnomaly, ScheduleRule, next_ms, parse_rule
 from quorate.scheduling.cron.schedule import MAX_CATCH_UP, ScheduleSpec, fits_window
-from quorate.scheduling.model.configs import ConfigOverride
 from quorate.scheduling.model.task import NewTask, TaskId
 
 PLACEHOLDER_DEADLINE: Final = datetime(2000, 1, 1, tzinfo=UTC)
@@ -135,8 +134,7 @@ async def put_schedule(service: HttpService, request: HttpRequest, query: Namesp
     config = body.task.config
     if config is not None:
         await refresh_configs(service, (body.task,), request.timeout_s())
-        record = require_config(config, service.peer.machine.configs, "task.config")
-        apply_config(body.task, record, service.defaults)  # This checks the config's mode.
+        require_config(body.task, service.peer.machine.configs, "task.config")
     template = _build_template(service, request, body, namespace)
     await check_handlers(service, (body.task,), "task.", request.timeout_s())
     await admit_task_blobs(service, request, (template,), "task.")
@@ -153,9 +151,7 @@ async def put_schedule(service: HttpService, request: HttpRequest, query: Namesp
         window_ms,
         round(body.deadline_after * 1000),
         config=config or "",
-        overrides=tuple(
-            [field for field in get_args(ConfigOverride) if config and getattr(body.task, field) is not None]
-        ),
+        overrides=list_overrides(body.task) if config else (),
     )
     is_new = service.peer.machine.schedules.get(namespace, name) is None
     await service.gateway.propose(

@@ -21,6 +21,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any
 
 import msgspec
+from msgspec.structs import asdict
 
 from quorate.conversion.blobs import find_blobs
 from quorate.conversion.durations import Duration, to_seconds
@@ -39,7 +40,7 @@ from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.journal import CallKind, Released, Suspend
 from quorate.scheduling.model.outcomes import Cancelled, RestartRequested
 from quorate.scheduling.model.task import NO_ROOM, Failed
-from quorate.scheduling.model.types import TaskError, TaskId
+from quorate.scheduling.model.types import TaskId
 from quorate.scheduling.workflows.replay import Call, DivergenceError, Replay, Trigger, describe_call
 
 if TYPE_CHECKING:
@@ -87,7 +88,8 @@ class ChildHandle(HasOutput[Any]):
         outcome = self._call.outcome
         assert outcome is not None
         if outcome.error is not None:
-            return make_task_error(self.id, _to_fields(outcome.error))
+            members = [asdict(member) for member in outcome.error.members]
+            return make_task_error(self.id, asdict(outcome.error) | {"members": members})
         return TaskCancelledError(self.id, "") if outcome.result is None else None
 
     def result(self, timeout: Duration | None = None) -> Any:
@@ -106,20 +108,15 @@ class ChildHandle(HasOutput[Any]):
         return self.result()
 
     def add_done_callback(self, callback: Callable[["ChildHandle"], object]) -> None:
-        self._call.on_fire(_Notification(asyncio.get_running_loop(), callback, self))
+        self._call.on_fire(functools.partial(self._notify, callback))
 
     def remove_done_callback(self, callback: Callable[["ChildHandle"], object]) -> None:
-        self._call.callbacks = [each for each in self._call.callbacks if getattr(each, "callback", None) != callback]
+        self._call.callbacks = [each for each in self._call.callbacks if getattr(each, "args", None) != (callback,)]
 
-
-class _Notification(msgspec.Struct):
-    loop: asyncio.AbstractEventLoop
-    callback: Callable[[ChildHandle], object]
-    handle: ChildHandle
-
-    def __call__(self) -> None:
-        self.handle.done()
-        self.loop.call_soon(self.callback, self.handle)
+    def _notify(self, callback: Callable[["ChildHandle"], object]) -> None:
+        assert self._workflow.loop is not None
+        self.done()
+        self._workflow.loop.call_soon(callback, self)
 
 
 class AsyncChildHandle(HasOutput[Any]):
@@ -510,10 +507,6 @@ def _to_seconds(duration: Duration) -> float:
     if not isinstance(seconds, int | float) or math.isnan(seconds):
         raise TypeError(f"got {duration!r:.80}, expected seconds or a timedelta")
     return seconds
-
-
-def _to_fields(error: TaskError) -> dict[str, Any]:
-    return {**msgspec.structs.asdict(error), "members": [msgspec.structs.asdict(each) for each in error.members]}
 
 
 def find_restart(error: BaseException) -> RestartRequested | None:

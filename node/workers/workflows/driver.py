@@ -371,7 +371,6 @@ class Driver:
         await asyncio.wait(self._running.values(), timeout=timeout_s, return_when=until)
 
     def _record_step(self, call: Call, outcome: AttemptOutcome) -> None:
-        ended = Ended(call.id)
         if isinstance(outcome, Succeeded) and (outcome.staged or outcome.effects or find_blobs(outcome.result)):
             rejection = self._append([Ended(call.id, outcome.result)], outcome.staged, outcome.effects)
             if rejection is None:
@@ -386,7 +385,7 @@ class Driver:
         if isinstance(outcome, Succeeded):
             ended = Ended(call.id, outcome.result)
         elif call.is_cancelled:
-            pass
+            ended = Ended(call.id)
         elif isinstance(outcome, Snoozed):
             ended = Ended(call.id, retry_ms=outcome.delay_ms)
         elif isinstance(outcome, Failed):

@@ -74,8 +74,8 @@ def test_builtin_fail_handler_fails_every_attempt_by_default() -> None:
 )
 def test_invalid_argument_is_named_in_error(name: str, args: dict[str, Any], field: str) -> None:
     outcome = run(builtin_registry(), name, args)
-    assert error_type(outcome) == "ValueError"
-    assert message_of(outcome).startswith(f"{field}:")
+    assert error_type(outcome) == ("ValueError" if field == "type" else "BadArguments")
+    assert f"{field}:" in message_of(outcome)
 
 
 async def test_sleep_wakes_on_cancellation() -> None:

@@ -117,7 +117,7 @@ def test_pydantic_argument_keeps_its_unset_fields() -> None:
 
 
 def test_peer_knows_that_a_model_forbids_unknown_fields() -> None:
-    assert check_on_peer(make_identity(Patch), b'{"value": {"email": ""}}').argument == "value.email"
+    assert check_on_peer(make_identity(Patch), b'{"value": {"email": ""}}').path == "value.email"
     assert check_on_peer(make_identity(Address), b'{"value": {"email": ""}}') is None
 
 

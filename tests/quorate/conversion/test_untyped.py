@@ -145,7 +145,7 @@ def test_annotated_parameter_accepts_a_call_by_name(annotation: Any, value: Any,
 @pytest.mark.parametrize(("annotation", "value"), [(UUID, date.min), (str, b"a"), (int, Decimal(1)), (dict, m.ID)])
 def test_tagged_value_of_another_type_is_rejected(annotation: Any, value: Any) -> None:
     task, args = make_identity(annotation), call_by_name(value)
-    assert check_on_peer(task, args).argument == "value"
+    assert check_on_peer(task, args).path == "value"
     assert "got a tagged" in receive(task, args).message
 
 

@@ -179,7 +179,7 @@ def test_value_that_would_change_is_rejected(annotation: Any, value: Any, messag
 )
 def test_peer_and_worker_name_the_invalid_part_of_json(annotation: Any, data: bytes, argument: str) -> None:
     task, args = make_identity(annotation), b'{"value":%s}' % data
-    assert check_on_peer(task, args).argument == argument
+    assert check_on_peer(task, args).path == argument
     error = receive(task, args)
     assert error.type == "BadArguments"
     assert f"argument {argument}: " in error.message
@@ -220,8 +220,8 @@ def test_variadic_annotations_apply_to_each_argument() -> None:
     assert send(add, date.min, Decimal(1)) == [date.min, Decimal(1)]
     assert send(tag, self=m.ID, handler=m.ID) == {"self": m.ID, "handler": m.ID}
     assert send(bill, total=Decimal(1)) == {"total": Decimal(1)}
-    assert check_on_peer(add, b'["2030-01-01","1",[]]').argument == "[2]"
-    assert check_on_peer(tag, b'{"a":1}').argument == "a"
+    assert check_on_peer(add, b'["2030-01-01","1",[]]').path == "[2]"
+    assert check_on_peer(tag, b'{"a":1}').path == "a"
 
 
 def test_none_default_makes_a_parameter_optional() -> None:
