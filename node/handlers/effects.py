@@ -128,7 +128,7 @@ class TaskRequestBuilder(Protocol[P]):
     def request(self, /, *args: P.args, **kwargs: P.kwargs) -> dict[str, Any]: ...
 
 
-@dataclass(eq=False)
+@dataclass(eq=False, repr=False)
 class EffectBuffer:
     """Buffers the side effects of one attempt, such as new tasks and key-value writes, until its result is committed.
 

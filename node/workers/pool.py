@@ -133,7 +133,7 @@ RpcListener = Callable[[RpcRequest, Callable[[RpcResponse], None]], None]
 log = structlog.get_logger("quorate.workers")
 
 
-@dataclass(eq=False)
+@dataclass(eq=False, repr=False)
 class WorkerPool:
     """The pool of one peer. It must be created on the event-loop thread."""
 

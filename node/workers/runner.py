@@ -215,7 +215,7 @@ async def _prefetch(attempt: Attempt, context: Context) -> None:
             await asyncio.to_thread(context.open_values().prefetch, values)
 
 
-@dataclass(eq=False)
+@dataclass(eq=False, repr=False)
 class AttemptRunner:
     """Runs the attempts of one worker."""
 

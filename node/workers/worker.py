@@ -72,7 +72,7 @@ RegistryLoader = Callable[[Callable[[str], None]], HandlerRegistry]
 """Imports the handlers of an in-process worker. It passes a description of each step to its argument."""
 
 
-@dataclass(eq=False, slots=True)
+@dataclass(eq=False, repr=False, slots=True)
 class WorkerJob:
     """An attempt, from the time the pool receives it until its outcome is reported."""
 

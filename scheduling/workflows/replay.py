@@ -76,7 +76,7 @@ class Trigger:
             callback()
 
 
-@dataclass(eq=False, slots=True)
+@dataclass(eq=False, repr=False, slots=True)
 class Call(Trigger):
     """A call that the code has requested. It fires when it ends."""
 
