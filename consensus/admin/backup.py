@@ -1,9 +1,12 @@
 """Create and verify backups. A backup consists of a fresh snapshot, the task history and the blobs.
 
-Invariant: a backup contains everything that this peer had applied when the backup was requested.
+Invariants:
+
+- A backup contains everything that this peer had applied when the backup was requested.
+- A backup fails if it cannot read a blob that the state in its snapshot uses, unless the cluster has lost that blob.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 
 import msgspec
@@ -15,7 +18,7 @@ from quorate.consensus.replica.ticker import Wait, WaitList
 from quorate.consensus.storage import backup_format
 from quorate.consensus.storage.backup_format import VERSION, BackupHeader, InvalidBackupError
 from quorate.consensus.storage.snapshot import InvalidSnapshotError, SnapshotHeader, SnapshotParser, snapshot_name
-from quorate.conversion.blobs import size_of
+from quorate.conversion.blobs import BlobId, size_of
 from quorate.scheduling.model.task import Task
 
 
@@ -70,13 +73,14 @@ SLICE_BYTES = 256 * 1024
 class BackupStream:
     """A backup that is ready to stream. Read it once and then close it."""
 
-    def __init__(self, replica: Replica) -> None:
+    def __init__(self, replica: Replica, needed_blobs: Mapping[int, set[BlobId]]) -> None:
         self._replica = replica
         raft, version, wall_ms = replica.raft, replica.settings.version, replica.ports.clock.wall_ms()
         index, _, size = raft.compaction.newest
         self.header = BackupHeader(VERSION, version, raft.cluster, raft.me, wall_ms, index, size, raft.lineage)
         self._release = raft.compaction.hold(index)
-        self._blobs = sorted(replica.blobs.local | replica.machine.blobs.records.keys())
+        self._needed = needed_blobs[index]
+        self._blobs = sorted(self._needed | replica.blobs.local | replica.machine.blobs.records.keys())
         self.next_blob = ""
         """The blob that the reader must fetch and verify when `chunks` has yielded an empty chunk."""
 
@@ -101,7 +105,8 @@ class BackupStream:
             yield BlobChunk(blob, 0, b"")
             record, members = replica.machine.blobs.records.get(blob), replica.raft.config.members
             # The backup omits only the blobs that are lost or unused. Reading any other one raises an error.
-            is_needed = record and blob in replica.machine.blobs.references and members.keys() & record.holders
+            is_used = blob in self._needed or (record is not None and blob in replica.machine.blobs.references)
+            is_needed = is_used and (record is None or not members.keys().isdisjoint(record.holders))
             for offset in range(0, size_of(blob) if is_needed or blob in replica.blobs.local else 0, SLICE_BYTES):
                 yield BlobChunk(blob, offset, replica.ports.blobs.files.read(blob, offset, SLICE_BYTES))
 
@@ -125,6 +130,8 @@ class BackupService(WaitList):
     def __init__(self, replica: Replica) -> None:
         super().__init__(replica.ticker)
         self._replica = replica
+        self._needed: dict[int, set[BlobId]] = {}
+        """The blobs in use at each log index whose snapshot a waiting request may get."""
 
     def request(self, deadline: float, reply: BackupCallback) -> None:
         """Request a backup. `reply` receives None if too many backups are open or the deadline passes."""
@@ -138,12 +145,23 @@ class BackupService(WaitList):
             reply(None)
             return
         replica.blobs.backups += 1
-        self.add(Wait(partial(self._has_snapshot, index), deadline, lambda: reply(BackupStream(replica)), time_out))
+        is_ready = partial(self._has_snapshot, index)
+        self.add(Wait(is_ready, deadline, lambda: reply(BackupStream(replica, self._needed)), time_out))
+        self.record_needed_blobs()  # A snapshot of the current state may exist already.
+
+    def record_needed_blobs(self) -> None:
+        """Remember the blobs in use, because the registry can delete them before a backup has fetched them."""
+        if self.waits:
+            raft, used = self._replica.raft, self._replica.machine.blobs.in_use()
+            self._needed[raft.applied_index] = {blob.id for blob in used if raft.config.members.keys() & blob.holders}
 
     def _has_snapshot(self, index: int) -> bool:
-        return self._replica.raft.compaction.newest[0] >= index
+        newest = self._replica.raft.compaction.newest[0]
+        return newest >= index and newest in self._needed
 
     def step(self, now: float) -> None:
         super().step(now)
-        if self.waits and self._replica.raft.compaction.in_progress is None:
+        if not self.waits:
+            self._needed.clear()
+        elif self._replica.raft.compaction.in_progress is None:
             self._replica.raft.compaction.request_snapshot()

@@ -57,6 +57,8 @@ class Replica:
     """The handler of each message type. Set by `Peer`."""
     on_snapshot_installed: Callable[[StateMachine], None]
     """Called after the leader's snapshot has replaced the state machine. Set by `Peer`."""
+    on_snapshot_state: Callable[[], None]
+    """Called while the state equals a snapshot that was just begun or installed. Set by `Peer`."""
 
     def __init__(
         self, settings: PeerSettings, ports: Ports, apply: Apply, can_apply: Callable[[], bool], *, bootstrap: bool
@@ -259,6 +261,7 @@ class Replica:
 
     def _begin_snapshot(self) -> HistoryGatedSnapshot:
         self._record_snapshot_size()
+        self.on_snapshot_state()
         return HistoryGatedSnapshot(self.machine, self.ports.history)
 
     def _record_snapshot_size(self) -> None:
@@ -298,6 +301,7 @@ class Replica:
         unfinished = [task for task in self.reactor.awaited_tasks() if task in self.machine.tasks]
         self.machine = machine
         self._record_snapshot_size()
+        self.on_snapshot_state()
         self.reactor.restart(index)
         proposer = self.proposer
         for number in list(proposer.pending):

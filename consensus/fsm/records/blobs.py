@@ -56,6 +56,11 @@ class BlobIndex:
     def size_in(self, namespace: str) -> int:
         return self._namespace_bytes.get(namespace, 0)
 
+    def in_use(self) -> list[BlobRecord]:
+        """Return the blobs to which anything other than the history refers."""
+        history = self._history_references
+        return [record for blob, record in self.records.items() if self.references.get(blob, 0) > history.get(blob, 0)]
+
     def adjust(self, record: BlobRecord, change: int) -> None:
         self.size_bytes += change * size_of(record.id)
         self._namespace_bytes.adjust(namespace_of(record.id), change * size_of(record.id))

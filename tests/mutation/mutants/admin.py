@@ -69,8 +69,13 @@ def delete_snapshot_during_backup(patch: Patcher) -> None:
 
 def back_up_outdated_snapshot(patch: Patcher) -> None:
     """Use the latest existing snapshot as the backup, even if it is older than the backup request."""
-    has_snapshot = BackupService._has_snapshot
-    patch.setattr(BackupService, "_has_snapshot", lambda self, _index: has_snapshot(self, 1))
+
+    def has_snapshot(service: BackupService, _index: int) -> bool:
+        newest = service._replica.raft.compaction.newest[0]
+        service._needed.setdefault(newest, set())
+        return newest > 0
+
+    patch.setattr(BackupService, "_has_snapshot", has_snapshot)
 
 
 def _nothing() -> None: ...

@@ -2,10 +2,12 @@
 
 import pytest
 
+from quorate.consensus.admin.backup import BackupStream
 from quorate.consensus.protocol.commands import Cancel, Command, Done, PurgeTasks, Refused, SetNamespace
 from quorate.consensus.protocol.members import ConfChange
 from quorate.consensus.protocol.messages import BlobChunk
 from quorate.consensus.replica.blob_transfers import BlobTransfers
+from quorate.consensus.replica.history import HistoryGatedSnapshot
 from quorate.consensus.replica.proposer import Reply
 from quorate.netsim.scenario.scenario import Conditions
 from quorate.netsim.world.blobs import attach_blob
@@ -376,3 +378,29 @@ def test_offline_result_above_the_quota_fails_instead_of_holding_up_the_upload()
     with world.fault("partition", "a"):
         task = run_offline(world, "argument")
     assert wait_for_upload(world, task) == ["failed"]
+
+
+@pytest.mark.parametrize("is_snapshot_pending", [False, True])
+def test_backup_fails_if_a_value_of_its_snapshot_is_deleted_before_it_is_fetched(
+    monkeypatch: pytest.MonkeyPatch, is_snapshot_pending: bool
+) -> None:
+    world = cluster()
+    drop_chunks_for(monkeypatch, world, {"c"})
+    restart(world, "c")
+    blob, _ = submit_large(world, "a")
+    peer = running(world, "c")
+    assert world.run_until(lambda: bool(peer.machine.tasks), 5.0)
+    (task,) = peer.machine.tasks
+    backups: list[BackupStream | None] = []
+    with monkeypatch.context() as patch:
+        if is_snapshot_pending:
+            patch.setattr(HistoryGatedSnapshot, "chunk", lambda _snapshot, _size: b"")
+        peer.backups.request(peer.now() + 60.0, backups.append)
+        world.wake("c")
+        assert world.run_until(lambda: bool(backups), 2.0) != is_snapshot_pending
+        purge_only_task(world, task)
+        assert world.run_until(lambda: blob not in peer.machine.blobs.records, 5.0)
+    assert world.run_until(lambda: bool(backups), 5.0)
+    assert backups[0] is not None
+    with pytest.raises(FileNotFoundError):
+        b"".join(backups[0].chunks())
