@@ -132,6 +132,7 @@ async def drill(
             schedule = plan(settings.seed, sorted(local), settings.seconds, settings.families)
             faults = harness.inject_faults(schedule, partial(_inject, harness, local))
             await harness.run_load(settings.seconds, clients, faults)
+            await harness.wait_for_last_request()
             evidence = await harness.collect_evidence(clients.requests)
     mechanisms = f"signals to {', '.join(local)}" if local else "load only: no peer of this cluster runs on this host"
     return LiveRunResult(harness, mechanisms, evidence, run_checks(evidence))

@@ -73,6 +73,7 @@ class LiveFaultInjector:
             if peer in self._down or self._report_unexpected_exit(peer):
                 self._start(peer)
         await self.wait_for_recovery(self._peers)
+        await self._harness.wait_for_last_request()
 
     async def wait_for_recovery(self, peers: Sequence[str]) -> None:
         """Wait until the peers are ready, and record an incident for each that exits or takes too long."""

@@ -229,6 +229,11 @@ class LiveHarness:
 
     # --- Evidence
 
+    async def wait_for_last_request(self) -> None:
+        """Record that all faults have ended, and wait until the last request can no longer take effect."""
+        self.record("heal")
+        await asyncio.sleep(DEADLINE_S)
+
     async def is_idle(self) -> bool:
         """Return whether every peer reports that it has no unfinished task of this run."""
         with contextlib.suppress(EvidenceUnavailableError):
@@ -238,8 +243,6 @@ class LiveHarness:
 
     async def collect_evidence(self, requests: list[RecordedRequest]) -> Evidence:
         """Wait for the submitted tasks to finish, up to a timeout, and collect the data that the checks examine."""
-        self.record("heal")
-        await asyncio.sleep(DEADLINE_S)  # The last request can still take effect until its deadline.
         await poll(self.is_idle, RECOVERY_TIMEOUT_S)
         tasks = {}
         for peer in self.http.peers:

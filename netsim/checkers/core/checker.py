@@ -60,7 +60,7 @@ class EventChecker(EntryChecker):
             self.on_event(event)
 
     def on_event(self, event: Event) -> None:
-        raise NotImplementedError
+        """Check an event of the log entry at `index`."""
 
 
 class TaskEventChecker(EntryChecker):
@@ -74,7 +74,7 @@ class TaskEventChecker(EntryChecker):
             self.on_task_event(event)
 
     def on_task_event(self, event: TaskEvent) -> None:
-        raise NotImplementedError
+        """Check a task event of the log entry at `index`."""
 
 
 class LedgerChecker(EntryChecker):
@@ -85,7 +85,7 @@ class LedgerChecker(EntryChecker):
             self.on_task_event(entry, event)
 
     def on_task_event(self, entry: LedgerEntry, event: TaskEvent) -> None:
-        raise NotImplementedError
+        """Check a task event of the log entry at `index`."""
 
 
 class MessageChecker(Checker):
@@ -93,4 +93,3 @@ class MessageChecker(Checker):
 
     def on_message(self, raft: Raft, target: str, message: Message) -> None:
         """Check a message that the Raft node `raft` sends to the peer `target`."""
-        raise NotImplementedError

@@ -34,8 +34,8 @@ PEERS = {"default": ("a1", "b1", "c1"), "north": ("a2", "b2", "c2")}
 """The peers of each shard. A shard owns the namespace that has its name."""
 OUTAGE_S = 7.0
 """Duration of a shard outage. It exceeds both the request deadline and the session TTL."""
-WARM_UP_S = 1.5
-"""Seconds of load before an outage, so that the outage interrupts running tasks and forwarded requests."""
+WARM_UP_REQUESTS = 30
+"""Requests before an outage, so that the outage interrupts running tasks and forwarded requests."""
 
 
 class ShardOutage(msgspec.Struct, frozen=True):
@@ -157,10 +157,15 @@ def _generate_task(namespace: str, rng: random.Random, key: str) -> dict[str, An
 async def _take_down(kind: str, lost: str, shards: Mapping[str, _Shard]) -> ShardOutage:
     """Kill or freeze one whole shard under load, and wait until it has recovered."""
     workloads, everyone = [shard.clients for shard in shards.values()], shards[lost].clients.entry_peers
+    sent_before = sum(len(workload.requests) for workload in workloads)
+
+    async def is_warm() -> bool:
+        return sum(len(workload.requests) for workload in workloads) >= sent_before + WARM_UP_REQUESTS
+
     async with asyncio.TaskGroup() as group:
         for workload in workloads:
             group.create_task(workload.run())
-        await asyncio.sleep(WARM_UP_S)
+        await poll(is_warm, RECOVERY_TIMEOUT_S)
         # All clients fail over to the remaining peers, which therefore also forward requests to the lost shard.
         for workload in workloads:
             workload.entry_peers = tuple(peer for peer in everyone if peer not in PEERS[lost])

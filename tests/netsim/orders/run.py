@@ -3,7 +3,6 @@
 No other faults are injected, so any discrepancy is caused by partition handling.
 """
 
-import asyncio
 import random
 from collections.abc import Sequence
 from pathlib import Path
@@ -14,7 +13,6 @@ from quorate.netsim.live.faults import MECHANISMS, LiveFaultInjector
 from quorate.netsim.live.harness import LiveHarness, LiveRunResult, LiveRunSettings
 from quorate.netsim.live.managed import launch_cluster
 from quorate.netsim.live.plan import END_MARGIN_S, FIRST_AT_S
-from quorate.netsim.live.workload import DEADLINE_S
 from quorate.netsim.scenario.scenario import Fault, peer_names
 from tests.netsim.orders import ledger
 from tests.netsim.orders.checks import run_checks
@@ -73,7 +71,6 @@ async def run(settings: LiveRunSettings, size: int, partition_s: float, director
             workload = OrderWorkload(cluster.http, settings.seed, settings.rate)
             partitions = plan_partitions(settings.seed, peers, settings.seconds, partition_s)
             await faults.run_and_heal(settings.seconds, workload, [partitions])
-            await asyncio.sleep(DEADLINE_S)  # The last request can still take effect until its deadline.
             state = await wait_for_reconciliation(cluster.http)
             harness.report(_describe_reconciliation(state))
             evidence = await faults.collect_evidence(workload.requests)
