@@ -46,7 +46,6 @@ Framer = Callable[[bytes, bytes, bytes], bytes]
 
 
 _TYPES: Final[dict[type, tuple[bytes, type[msgspec.Struct]]]] = {
-    TaskEvent: (b"task", TaskEventInfo),
     BreakerEvent: (b"breaker", BreakerEventInfo),
     RolloutEvent: (b"rollout", RolloutEventInfo),
     OccurrenceEvent: (b"occurrence", OccurrenceEventInfo),
@@ -61,15 +60,31 @@ _TYPES: Final[dict[type, tuple[bytes, type[msgspec.Struct]]]] = {
 
 def encode_event(event: Event) -> tuple[bytes, bytes]:
     """Return the event's name and its JSON body."""
+    if isinstance(event, TaskEvent):
+        return b"task", encode(_render_task_event(event))
     name, response = _TYPES[type(event)]
     return name, encode(copy_fields(response, event, at=format_hlc(event.stamp), **_convert_fields(event)))
+
+
+def _render_task_event(event: TaskEvent) -> TaskEventInfo:
+    """Avoid `copy_fields`, which is several times slower, because one log entry can produce 10,000 task events."""
+    return TaskEventInfo(
+        kind=event.kind,
+        task=event.task,
+        namespace=event.namespace,
+        queue=event.queue,
+        handler=event.handler,
+        state=event.state,
+        at=format_hlc(event.stamp),
+        attempt=event.attempt,
+        fence=event.fence,
+        **describe_event(event),
+    )
 
 
 def _convert_fields(event: Event) -> dict[str, object]:
     """Return the fields that have another name or form in the API."""
     match event:
-        case TaskEvent():
-            return describe_event(event)
         case RolloutEvent():
             return {"principal": event.principal or None}
         case OccurrenceEvent():

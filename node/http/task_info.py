@@ -4,7 +4,7 @@ Invariant: a response is rendered from one consistent view of the record and is 
 stored as JSON and passed through without decoding.
 """
 
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
@@ -162,7 +162,7 @@ def read_timeline(task: Task) -> list[TimelineEvent]:
     return decode_timeline(task.timeline, task.event_count)
 
 
-def describe_event(event: TaskEvent | TimelineEvent) -> dict[str, object]:
+def describe_event(event: TaskEvent | TimelineEvent) -> dict[str, Any]:
     """Return the converted fields that a task's event has both in its timeline and in an event stream.
 
     For an event that a handler emitted, `detail` is the event's name. Built-in events have a message and no payload.
