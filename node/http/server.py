@@ -31,7 +31,14 @@ from quorate.consensus.protocol.ports import NoDescriptorError
 from quorate.consensus.protocol.revocations import is_certificate_revoked
 from quorate.consensus.replica.lookup import HISTORY_INCOMPLETE
 from quorate.consensus.status import ReadinessCheck
-from quorate.node.admission.errors import ProblemError, forbidden, invalid_field, not_found, problem_from_outcome
+from quorate.node.admission.errors import (
+    ProblemError,
+    bad_request,
+    forbidden,
+    invalid_field,
+    not_found,
+    problem_from_outcome,
+)
 from quorate.node.history.database import CorruptHistoryError
 from quorate.node.http.authentication import ANONYMOUS, Authenticator, RevocationSync
 from quorate.node.http.blob_gateway import BlobGateway
@@ -278,6 +285,8 @@ class HttpServer:
         path, _, query = raw.raw_path.partition("?")
         if not path.startswith("/"):  # Absolute-form target, as sent to a proxy.
             path = "/" + path.partition("://")[2].partition("/")[2]
+        if not path.isprintable():  # aiohttp's pure-Python parser passes invalid UTF-8 on as surrogates.
+            raise bad_request(f"invalid characters in the path {path[:200]!r}; percent-encode them as UTF-8", "path")
         routes = self._router.find(path)
         if routes is None:
             raise not_found("path", f"unknown path {path[:200]!r}; see /openapi.json for the available endpoints")

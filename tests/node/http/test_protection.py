@@ -6,6 +6,7 @@ import json
 from hashlib import sha256
 
 import pytest
+from aiohttp.http_parser import HttpRequestParserPy
 from structlog.testing import capture_logs
 
 from quorate.node.admission.errors import ProblemError, no_quorum
@@ -179,6 +180,15 @@ async def test_oversized_headers_are_rejected(site: Site, headers: bytes) -> Non
 async def test_oversized_url_is_rejected(site: Site) -> None:
     response = await _raw(site, b"GET /v1/tasks?cursor=" + b"a" * 20_000 + b" HTTP/1.1\r\nHost: localhost\r\n\r\n")
     assert _status(response) in (400, 431)
+
+
+@pytest.mark.parametrize("path", [b"/v1/tasks/\xff", b"/v1/locks/\xff", b"/v1/kv/%41\xff"])
+async def test_path_that_is_not_utf8_is_rejected(site: Site, path: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+    # aiohttp falls back to this parser on a platform for which it has no C extension.
+    monkeypatch.setattr("aiohttp.web_protocol.HttpRequestParser", HttpRequestParserPy)
+    response = await _raw(site, b"GET %b HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n" % path)
+    assert _status(response) == 400
+    assert b'"field":"path"' in response
 
 
 async def test_malformed_chunked_encoding_is_rejected(site: Site) -> None:
