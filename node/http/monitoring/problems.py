@@ -111,10 +111,12 @@ def _check_host(service: HttpService, status: PeerStatus) -> Iterator[Finding]:
 def _check_pauses(machine: StateMachine, caller: Caller, namespace: str | None) -> Iterator[Finding]:
     targets = []
     for kind, name in machine.pauses:
-        is_selected = namespace in (None, name.partition("/")[0])
         if kind == "cluster":
             targets.append("the cluster")
-        elif is_selected if kind in ("namespace", "queue") else not caller.is_namespace_scoped:
+        elif kind in ("namespace", "queue"):
+            if namespace in (None, name.partition("/")[0]):
+                targets.append(f"{kind} {name}")
+        elif not caller.is_namespace_scoped:
             targets.append(f"{kind} {name}")
     if targets:
         yield "paused", f"No attempts start for {_join(targets)}."
