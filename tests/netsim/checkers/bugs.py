@@ -18,6 +18,7 @@ from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import attempts, leases, submit, transitions
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import Applied, Cancel, Done, Submit
+from quorate.consensus.protocol.commands.outcomes import rejection_of
 from quorate.consensus.protocol.events import Event
 from quorate.consensus.protocol.messages import AppendEntries
 from quorate.consensus.raft.core import pysyncobj_adapter
@@ -180,7 +181,7 @@ def acknowledge_late_cancel(patch: Patch) -> None:
     cancel = attempts.cancel
 
     def cancel_anything(store: Store, command: Cancel) -> Applied:
-        cancel(store, command)
+        rejection_of(cancel, store, command)
         return Done()
 
     patch.setitem(dispatch.APPLY, Cancel, cancel_anything)
