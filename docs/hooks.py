@@ -55,9 +55,9 @@ class BlockingMethods(griffe.Extension):  # type: ignore[misc]  # griffe has no 
         source = attr.modules_collection[attr.module.resolve(owner)].all_members[name]
         returns = source.returns
         if str(call.function) == "iterating":
-            returns = griffe.ExprSubscript("Iterator", returns.slice)
+            returns = griffe.ExprSubscript("Iterator", returns.slice.elements[0])
         method = griffe.Function(attr.name, parameters=source.parameters, returns=returns, lineno=attr.lineno)
-        method.docstring = source.docstring
+        method.docstring = griffe.Docstring(source.docstring.value, parent=method, parser="google")
         attr.parent.set_member(attr.name, method)
 
 

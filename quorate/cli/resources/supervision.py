@@ -80,11 +80,12 @@ class TrailingCommand(ClientCommand):
 @click.argument("group_id", metavar="[GROUP]", required=False)
 @click.argument("task_id", metavar="[TASK]", required=False)
 @click.option("--settings", type=EXISTING_FILE, help="TOML or YAML file with group_id, task_id and the two intervals.")
-@click.option("--heartbeat-frequency", type=Seconds(0.1), help="Time between heartbeats (default: 1).")
+@click.option("--heartbeat-frequency", type=float, metavar="SECONDS", help="Time between heartbeats (default: 1).")
 @click.option(
     "--liveness-check-interval",
-    type=Seconds(2),
-    help="Replace the active instance after this time without a heartbeat (default: 30).",
+    type=float,
+    metavar="SECONDS",
+    help="Replace the active instance after this time without a heartbeat (default: 30, minimum: 2).",
 )
 @GRACE
 @NAMESPACE
