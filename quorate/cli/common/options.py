@@ -88,7 +88,8 @@ def parse_pairs(_context: click.Context, option: click.Parameter, words: tuple[s
 
 
 def _filter(name: str, selection: str, *aliases: str, **settings: Any) -> Callable[[Any], Any]:
-    return click.option(name, *aliases, help=f"Select only {selection}.", **settings)
+    note = " Repeatable." if settings.get("multiple") else ""
+    return click.option(name, *aliases, help=f"Select only {selection}.{note}", **settings)
 
 
 _time_filter = partial(_filter, type=parse_time_or_age, metavar="TIME")

@@ -315,3 +315,7 @@ def test_output_strips_terminal_escapes(run: Run) -> None:
     shown = run("task", "show", task).out
     assert "boo" in shown
     assert "\x1b" not in shown
+
+
+def test_help_says_that_label_filter_is_repeatable(run: Run) -> None:
+    assert "with this label. Repeatable." in " ".join(run("task", "list", "--help").out.split())
