@@ -1,6 +1,7 @@
 """Task handles for `AsyncClient`, and functions that wait for many of them."""
 
 import asyncio
+import os
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
 from typing import Any, TypeVar, cast
 
@@ -98,7 +99,7 @@ class AsyncHandle(HandleBase[R]):
 
     def _watch(self) -> None:
         task = self.id
-        self._future, self._pid = asyncio.get_running_loop().create_future(), self._core.pid
+        self._future, self._pid = asyncio.get_running_loop().create_future(), os.getpid()
         if self._info is None:
             self._core.watch(task, FutureListener(self._future))
         else:

@@ -217,17 +217,16 @@ class ClientCore:
 
     async def signal(self, task: str, signal: TypedSignal[Any] | str, value: Any, key: str) -> TaskInfo:
         if isinstance(signal, str):
-            name, data = (
-                signal,
-                convert_named("value", encode_untyped, value, advice="pass a `quorate.Signal` of its type"),
-            )
+            advice = "pass a `quorate.Signal` of its type"
+            name, data = signal, convert_named("value", encode_untyped, value, advice=advice)
         else:
             name, data = signal.name, signal.encode(value)
         body, blobs = {"value": data}, PendingBlobs()
         if len(encode_json(data)) > INLINE_BYTES:
             with suppress(RequestRejectedError):  # A caller that may not read the task sends the value inline.
                 body = blobs.pack_request(body, (await self.transport.call(tasks_api.GET, task)).namespace)
-        send = partial(self.transport.call, SIGNAL, (task, name), body=body, key=key)
+        # The key is chosen here, because `send` is repeated if a blob is missing.
+        send = partial(self.transport.call, SIGNAL, (task, name), body=body, key=key or self.backend.new_key())
         return await send_with_blobs(self.transport, blobs, send)
 
     async def cancel(self, task: str, reason: str, force: bool) -> bool:

@@ -241,6 +241,6 @@ class ThreadedHandle(AsyncHandle[T]):
 
     def _watch(self) -> None:
         source = self._handle.future()
-        self._future, self._pid = _follow(source), self._core.pid
+        self._future, self._pid = _follow(source), os.getpid()
         if self._handle._runner.is_simulated:  # Virtual time advances only while a caller blocks.
             asyncio.get_running_loop().call_soon(source.exception)

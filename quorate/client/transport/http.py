@@ -18,7 +18,7 @@ from quorate.api.cluster import LIVEZ
 from quorate.api.endpoint import Endpoint, PathParameter
 from quorate.api.shards import SHARD_HEADER
 from quorate.api.tasks import LINKS_HEADER
-from quorate.client.protocol.failover import Failover
+from quorate.client.protocol.failover import PEER_TIMEOUT_S, Failover
 from quorate.client.protocol.messages import (
     ClientRequest,
     ClientResponse,
@@ -30,7 +30,6 @@ from quorate.client.protocol.messages import (
 from quorate.client.protocol.settings import ConnectionSettings
 from quorate.client.protocol.sse import START_OF_LOG, Event, EventReader
 from quorate.client.transport.backend import Backend
-from quorate.client.transport.discovery import PEER_TIMEOUT_S
 from quorate.client.transport.routing import ShardRouter
 from quorate.client.transport.transfers import watch_transfer
 from quorate.connections import UnreachableError

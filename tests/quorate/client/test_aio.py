@@ -4,12 +4,14 @@ import asyncio
 import inspect
 import socket
 from collections.abc import AsyncIterator
+from unittest.mock import AsyncMock
 
 import pytest
 
 from quorate import ConnectError, NotFoundError, OutcomeUnknownError, State, TaskCancelledError, TaskFailedError
 from quorate.client import aio, handle, sync
 from quorate.client.aio import AsyncClient
+from quorate.client.protocol.messages import ClientRequest, ClientResponse
 from quorate.client.transport import asyncio_backend
 from quorate.client.transport.asyncio_backend import AsyncioBackend
 from quorate.client.transport.http import STREAM_READ_TIMEOUT_S
@@ -205,3 +207,29 @@ async def test_closed_client_sends_no_request(cluster: FakeCluster, connected: A
     with pytest.raises(ConnectError, match="closed"):
         await connected.submit("builtin.noop")
     assert not cluster.tasks
+
+
+async def test_handle_keeps_its_future_after_fork_without_hooks(connected: AsyncClient) -> None:
+    """Under uWSGI, a client that was created at import time keeps the ID of the parent process."""
+    connected._core.pid -= 1
+    submitted = await connected.submit("builtin.sleep")
+    assert submitted.future() is submitted.future()
+
+
+async def test_signal_keeps_its_key_when_sent_again_for_missing_blob(
+    connected: AsyncClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The rejection may follow an unanswered attempt on another peer, which can still deliver the signal."""
+    keys: list[str] = []
+
+    async def send(request: ClientRequest) -> ClientResponse:
+        keys.append(request.headers["Idempotency-Key"])
+        raise NotFoundError(404, {"type": "urn:quorate:problem:unknown_blob"})
+
+    monkeypatch.setattr(connected._core.transport, "send", send)
+    monkeypatch.setattr("quorate.client.core.PendingBlobs", lambda: {"blob": b""})
+    monkeypatch.setattr("quorate.client.blobs._upload", AsyncMock(return_value=None))
+    with pytest.raises(NotFoundError):
+        await connected.signal("01ARZ3NDEKTSV4RRFFQ69G5FAV", "approval", value=True)
+    assert len(keys) > 1
+    assert len(set(keys)) == 1

@@ -3,11 +3,13 @@
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator
+from unittest.mock import Mock
 
 import pytest
 
 from quorate.api.endpoint import RetrySafety
 from quorate.client.aio import AsyncClient
+from quorate.client.protocol.failover import PEER_TIMEOUT_S
 from quorate.client.protocol.messages import ClientRequest
 from quorate.client.transport import asyncio_backend
 
@@ -67,3 +69,13 @@ async def test_long_polls_do_not_starve_short_requests(client: AsyncClient, monk
     for wait in waits:
         wait.cancel()
     await asyncio.gather(*waits, return_exceptions=True)
+
+
+async def test_long_poll_allows_a_peer_as_much_time_as_other_requests(
+    client: AsyncClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    transport = client._core.transport
+    monkeypatch.setattr(transport, "read", read := Mock(wraps=transport.read))
+    await transport.long_poll(ClientRequest("GET", "/now", RetrySafety.READ_ONLY, wait_s=1), lambda _: None)
+    *_, limit_s = read.call_args.args
+    assert limit_s == 1 + PEER_TIMEOUT_S
