@@ -57,7 +57,8 @@ class BlockingMethods(griffe.Extension):  # type: ignore[misc]  # griffe has no 
         if str(call.function) == "iterating":
             returns = griffe.ExprSubscript("Iterator", returns.slice.elements[0])
         method = griffe.Function(attr.name, parameters=source.parameters, returns=returns, lineno=attr.lineno)
-        method.docstring = griffe.Docstring(source.docstring.value, parent=method, parser="google")
+        if source.docstring:
+            method.docstring = griffe.Docstring(source.docstring.value, parent=method, parser="google")
         attr.parent.set_member(attr.name, method)
 
 
@@ -221,6 +222,7 @@ def _metric_sections() -> Iterator[str]:
     for metric in metrics:
         name = f"{metric.name}_total" if metric.type == "counter" else metric.name
         # A family without samples has no public record of its labels.
-        labels = ", ".join(f"`{label}`" for label in vars(metric)["_labelnames"])
+        names = vars(metric).get("_labelnames") or {key: None for sample in metric.samples for key in sample.labels}
+        labels = ", ".join(f"`{label}`" for label in names if label != "le")
         rows.append([f"`{name}`", metric.type, labels, metric.documentation])
     yield _table("Metric Type Labels Description", sorted(rows))
