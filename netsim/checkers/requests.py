@@ -21,16 +21,17 @@ from quorate.consensus.protocol.messages import (
 from quorate.consensus.raft import Raft
 from quorate.consensus.raft.core.log import REGULAR
 from quorate.netsim.checkers.core.checker import Checker, MessageChecker
-from quorate.netsim.checkers.core.client_record import ObservedRead, ObservedRequest
+from quorate.netsim.checkers.core.client_record import ClientHistoryEntry, ObservedRead, ObservedRequest
 from quorate.netsim.checkers.core.invariant import CheckTrigger
 from quorate.netsim.linearizability import (
     CAS_REGISTER,
     SUBMISSIONS,
-    HistoryEvent,
+    OperationHistory,
+    SearchBudget,
     SequentialModel,
     check,
-    pair_events,
 )
+from quorate.netsim.linearizability.model import Json
 from quorate.netsim.world.host import SimHost
 from quorate.scheduling.model.task import TaskId
 
@@ -204,13 +205,21 @@ class Linearizable(Checker):
         entries = (entry for entry in self.record.history if entry.f in SUBMISSIONS.signatures)
         self._check(SUBMISSIONS, [entry for entry in entries if entry.key not in excluded])
 
-    def _check(self, model: SequentialModel, events: Sequence[HistoryEvent]) -> None:
-        if len(events) == self._checked:
+    def _check(self, model: SequentialModel, entries: Sequence[ClientHistoryEntry]) -> None:
+        if len(entries) == self._checked:
             return  # The final checks run twice, and the search is expensive.
-        self._checked = len(events)
-        verdict = check(pair_events(enumerate(events), model), model)
+        self._checked = len(entries)
+        history = OperationHistory(model)
+        for entry in entries:
+            value: Json = [*entry.value] if isinstance(entry.value, tuple) else entry.value
+            history.record(entry.process, entry.type, entry.f, value, entry.key)
+        verdict = check(history.operations(), model, SearchBudget())
         if verdict.result != "linearizable":
-            raise self.violation(str(verdict))
+            counterexample = "; ".join(map(str, verdict.counterexample.operations)) if verdict.counterexample else ""
+            raise self.violation(
+                f"the linearizability check of the operations on key {verdict.key!r} returned {verdict.result!r}: "
+                f"{counterexample}"
+            )
 
 
 class KvLinearizable(Linearizable):

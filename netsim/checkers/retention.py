@@ -82,7 +82,7 @@ class PermanentPurge(LedgerChecker):
                     )
 
     def _check_reads(self) -> None:
-        invoked_at: dict[int | str, int] = {}
+        invoked_at: dict[int, int] = {}
         for position, entry in enumerate(self.record.history):
             if entry.f != "get":
                 continue

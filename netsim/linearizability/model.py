@@ -3,14 +3,13 @@
 `call` and `ret` are the positions of the operation's invocation and response in the history. Operation `a` is known to
 precede operation `b` only if `a.ret < b.call`. Values are compared as JSON, so `1`, `true` and `"1"` all differ.
 
-Invariant: a model is pure, and `step` alone determines the verdict. Its other members only speed up the search or
-shorten the counterexample.
+Invariant: a model is pure, and `initial` and `step` alone determine the verdict. The optional hooks only speed up the
+search or shorten the counterexample.
 """
 
-from abc import ABC, abstractmethod
-from collections.abc import Collection, Hashable, Sequence
+from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
 from enum import Enum
-from typing import Any, cast
+from typing import Any
 
 import msgspec
 
@@ -62,10 +61,13 @@ class HistoryOperation(msgspec.Struct, frozen=True, gc=False):
 
 def normalize_value(json: Json) -> Value:
     """Convert JSON to a hashable value that preserves JSON equality."""
+    if json is None or isinstance(json, str) or (isinstance(json, int) and not isinstance(json, bool)):
+        return json
     if isinstance(json, list | tuple):
         return tuple(map(normalize_value, json))
-    json = _normalize_numbers(json)
-    return msgspec.json.encode(json, order="sorted") if isinstance(json, bool | float | dict) else cast(Value, json)
+    if isinstance(json, float) and json.is_integer():
+        return int(json)
+    return msgspec.json.encode(_normalize_numbers(json), order="sorted")
 
 
 def _normalize_numbers(json: Json) -> Json:
@@ -91,46 +93,90 @@ def format_value(value: Value) -> str:
 ModelState = Hashable
 
 
-IMPOSSIBLE = object()
-"""The result of a step that the model does not allow."""
+class StepFailure(Enum):
+    IMPOSSIBLE = "impossible"
+
+
+IMPOSSIBLE = StepFailure.IMPOSSIBLE
+
+ValueValidator = Callable[[Value], str | None]
+"""Returns None for a valid value, and an error message otherwise."""
 
 
 class OperationSignature(msgspec.Struct, frozen=True):
-    """The types of the argument and the result of one operation, as `msgspec.convert` takes them."""
+    """Validators for the argument and the result of one operation."""
 
-    argument: Any = Any
-    result: Any = Any
+    argument: ValueValidator
+    result: ValueValidator
     echoes_argument: bool = False
     """Whether the operation's result, unless it is null, must repeat the operation's argument."""
 
 
-class SequentialModel(ABC):
-    """A state machine that specifies how an object behaves without concurrency. Its initial state is None."""
+def _never(_operation: HistoryOperation) -> bool:
+    return False
 
-    read_only: str | None = None
-    """The name of an operation that never changes the state, other than `wildcard_state`."""
+
+def _no_equivalence(_operation: HistoryOperation) -> None:
+    return None
+
+
+def _undecided(_operations: Sequence[HistoryOperation], _start: ModelState) -> bool | None:
+    return None
+
+
+class SequentialModel(msgspec.Struct, frozen=True, kw_only=True):
+    """A state machine that specifies how an object behaves without concurrency."""
+
+    name: str
+    initial: ModelState
+    step: Callable[[Any, HistoryOperation], ModelState]
+    """Maps (state, operation) to the next state, or to IMPOSSIBLE. An UNKNOWN result matches any result."""
+    signatures: Mapping[str, OperationSignature]
+    """Signatures by operation name."""
+    is_read_only: Callable[[HistoryOperation], bool] = _never
+    """Returns whether an operation only reads the state.
+
+    For a valid read-only operation, `step` must return the very state object that it was given, not a copy. The
+    exception is `wildcard_state`, which a read may replace with the state that it observed.
+    """
+    equivalence_key: Callable[[HistoryOperation], Hashable] = _no_equivalence
+    """Returns a key that is equal for interchangeable operations, or None if the operation has no equivalent.
+
+    When several interchangeable operations could come next, the search tries only the one that returned first.
+    """
+    prune: Callable[[Sequence[HistoryOperation]], list[HistoryOperation]]
+    """Drops the operations that have an unknown outcome and cannot affect the verdict."""
+    decide: Callable[[Sequence[HistoryOperation], ModelState], bool | None] = _undecided
+    """A shortcut that returns whether a history is linearizable, or None if a full search is needed."""
     wildcard_state: ModelState | None = None
     """A state that matches every state. It lets a counterexample start in the middle of a history."""
+    removal_set: Callable[[Collection[int], Sequence[HistoryOperation]], set[int]]
+    """Chooses which operations to remove together when a counterexample is being shrunk.
 
-    def __init__(self, **signatures: OperationSignature) -> None:
-        self.signatures = signatures
+    It receives the proposed operations, identified by the positions of their calls, and returns a set that is safe to
+    remove. A set is safe if removing it can never make a linearizable history non-linearizable.
+    """
+    describe: Callable[[Any], str]
+    """Describes a state as the end of the sentence "The object ..."."""
 
-    @abstractmethod
-    def step(self, state: Any, operation: HistoryOperation) -> ModelState:
-        """Return the state after the operation, or IMPOSSIBLE. An UNKNOWN result matches any result."""
 
-    @abstractmethod
-    def prune(self, operations: Sequence[HistoryOperation]) -> list[HistoryOperation]:
-        """Drop the operations that have an unknown outcome and cannot affect the verdict."""
+MAX_VALUE_CHARS = 80
 
-    @abstractmethod
-    def removal_set(self, chosen: Collection[int], operations: Sequence[HistoryOperation]) -> set[int]:
-        """Return the operations to remove with the chosen ones when a counterexample is shrunk.
 
-        Operations are identified by the positions of their calls. Removing the returned set must never make a
-        linearizable history non-linearizable.
-        """
+def _shorten(value: Value) -> str:
+    text = format_value(value)
+    return text if len(text) <= MAX_VALUE_CHARS else text[:MAX_VALUE_CHARS] + "..."
 
-    @abstractmethod
-    def describe(self, state: Any) -> str:
-        """Describe a state as the end of the sentence "The object ..."."""
+
+def any_value(_value: Value) -> None:
+    """Accept every value."""
+    return None  # noqa: RET501
+
+
+def null_value(value: Value) -> str | None:
+    return None if value is None else f"got {_shorten(value)}, expected null"
+
+
+def old_and_new(value: Value) -> str | None:
+    is_valid = isinstance(value, tuple) and len(value) == 2
+    return None if is_valid else f"got {_shorten(value)}, expected [old value, new value]"

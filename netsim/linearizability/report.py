@@ -1,6 +1,6 @@
 """Format a linearizability verdict as text or JSON, with the line numbers of each operation."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 import msgspec
 
@@ -17,51 +17,88 @@ def format_verdict(verdict: LinearizabilityVerdict, returns: dict[int, int]) -> 
     `returns` maps the line number of each invocation in the history file to the line number of its response.
     """
     checked = f"{_count(verdict.operations, 'operation')} on {_count(verdict.keys, 'key')}"
-    key = "without a key" if verdict.key is None else f"on key {format_value(verdict.key)}"
-    if verdict.counterexample is not None:
-        yield f"Not linearizable: no order of the operations {key} explains their results ({checked})."
-        yield from _format_counterexample(verdict.counterexample, returns)
-    elif verdict.result == "unknown":
-        yield f"Unknown: the budget ran out while checking the operations {key}."
-        yield f"The history has {checked}. Increase --seconds or check a shorter history."
-    else:
+    if verdict.result == "linearizable":
         yield f"Linearizable: {checked}."
+        return
+    if verdict.result == "unknown":
+        yield f"Unknown: the budget ran out while checking the operations {_key(verdict)}."
+        yield f"The history has {checked}. Increase --seconds or check a shorter history."
+        return
+    yield f"Not linearizable: no order of the operations {_key(verdict)} explains their results ({checked})."
+    if verdict.counterexample is not None:
+        yield from _format_counterexample(verdict.counterexample, returns)
+
+
+def _key(verdict: LinearizabilityVerdict) -> str:
+    return "without a key" if verdict.key is None else f"on key {format_value(verdict.key)}"
 
 
 def _format_counterexample(counterexample: Counterexample, returns: dict[int, int]) -> Iterator[str]:
-    operations, (order, _, stuck) = counterexample.operations, counterexample.failure
-    assert stuck is not None
-    heading = "Minimal counterexample" if counterexample.is_minimal else "Counterexample (not minimized in time)"
-    yield f"{heading}, from {'the initial' if counterexample.start is None else 'any starting'} state:"
+    before = "from any starting state" if counterexample.from_any_state else "from the initial state"
+    heading = (
+        "Minimal counterexample"
+        if counterexample.is_minimal
+        else "Counterexample (the budget ran out before it was minimized)"
+    )
+    yield f"{heading}, {before}:"
     yield ""
-    rows = [_row(n, operation, returns[operation.call]) for n, operation in enumerate(operations[:SHOWN_OPERATIONS], 1)]
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    yield from ("  " + "  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)
-    if len(operations) > SHOWN_OPERATIONS:
-        yield f"  ... and {len(operations) - SHOWN_OPERATIONS:,} more (use -o json to list all)"
+    numbers = {operation.call: n for n, operation in enumerate(counterexample.operations, 1)}
+    yield from _table(counterexample.operations, returns)
     yield ""
-    numbers = {operation.call: str(n) for n, operation in enumerate(operations, 1)}
-    placed = [numbers[operation.call] for operation in order]
-    shown = ", ".join(placed if len(placed) <= SHOWN_OPERATIONS else [*placed[:SHOWN_OPERATIONS], "..."])
-    moment = f"Longest valid order: {shown}. After it" if order else "Initially"
-    yield f"{moment} the object {_describe_state(counterexample)}."
-    operation = f"Operation {numbers[stuck.call]} ({_abbreviate(stuck)})"
-    yield f"{operation} must come next, because it returned at line {stuck.ret}."
+    if counterexample.stuck is None:
+        yield "The budget ran out before the failing operation was identified."
+    else:
+        yield from _format_failure_point(counterexample, counterexample.stuck, numbers)
+    if counterexample.is_minimal:
+        yield "No further operation can be removed from this counterexample."
+
+
+def _format_failure_point(
+    counterexample: Counterexample, stuck: HistoryOperation, numbers: dict[int, int]
+) -> Iterator[str]:
+    if counterexample.order:
+        placed = ", ".join(str(numbers[operation.call]) for operation in counterexample.order[:SHOWN_OPERATIONS])
+        more = ", ..." if len(counterexample.order) > SHOWN_OPERATIONS else ""
+        yield f"Longest valid order: {placed}{more}. After it the object {counterexample.state}."
+    else:
+        yield f"Initially the object {counterexample.state}."
+    yield (
+        f"Operation {numbers[stuck.call]} ({_abbreviate(stuck)}) must come next, because it returned at line "
+        f"{stuck.ret}."
+    )
     yield "No order of the operations invoked before that line can produce its result."
 
 
-def _describe_state(counterexample: Counterexample) -> str:
-    is_any = counterexample.start is not None and not counterexample.failure.order
-    return "may be in any state" if is_any else counterexample.model.describe(counterexample.failure.state)
+def _table(operations: Sequence[HistoryOperation], returns: dict[int, int]) -> Iterator[str]:
+    rows = [
+        (
+            str(n),
+            _span(operation, returns),
+            f"process {operation.process}",
+            _abbreviate(operation),
+            _note(operation, returns),
+        )
+        for n, operation in enumerate(operations[:SHOWN_OPERATIONS], 1)
+    ]
+    widths = [max(len(row[column]) for row in rows) for column in range(4)]
+    for row in rows:
+        cells = [f"{row[0]:>{widths[0]}}", *(f"{row[n]:<{widths[n]}}" for n in (1, 2, 3)), row[4]]
+        yield ("  " + "  ".join(cells)).rstrip()
+    if len(operations) > SHOWN_OPERATIONS:
+        yield f"  ... and {len(operations) - SHOWN_OPERATIONS:,} more (use -o json to list all)"
 
 
-def _row(number: int, operation: HistoryOperation, returned_at: int) -> tuple[str, ...]:
-    if returned_at == NEVER:
-        lines, note = f"line {operation.call}", "(outcome unknown)"
-    else:
-        lines = f"lines {operation.call}-{returned_at}"
-        note = "(may have taken effect outside this counterexample)" if operation.is_open else ""
-    return str(number), lines, f"process {operation.process}", _abbreviate(operation), note
+def _span(operation: HistoryOperation, returns: dict[int, int]) -> str:
+    returned_at = returns.get(operation.call, NEVER)
+    return f"line {operation.call}" if returned_at == NEVER else f"lines {operation.call}-{returned_at}"
+
+
+def _note(operation: HistoryOperation, returns: dict[int, int]) -> str:
+    if not operation.is_open:
+        return ""
+    if returns.get(operation.call, NEVER) == NEVER:
+        return "(outcome unknown)"
+    return "(may have taken effect outside this counterexample)"
 
 
 def _abbreviate(operation: HistoryOperation) -> str:
@@ -75,29 +112,34 @@ def _count(number: int, noun: str) -> str:
 
 def verdict_to_json(verdict: LinearizabilityVerdict, returns: dict[int, int]) -> dict[str, object]:
     """Return the verdict and its counterexample as a JSON-compatible dictionary."""
-    key, counterexample = _json(verdict.key), verdict.counterexample
-    document = {"result": verdict.result, "operations": verdict.operations, "keys": verdict.keys, "key": key}
+    document: dict[str, object] = {
+        "result": verdict.result,
+        "operations": verdict.operations,
+        "keys": verdict.keys,
+        "key": None if verdict.result == "linearizable" else _json(verdict.key),
+    }
+    counterexample = verdict.counterexample
     if counterexample is not None:
-        order, _, stuck = counterexample.failure
         document["counterexample"] = {
             "operations": [_operation_to_json(operation, returns) for operation in counterexample.operations],
-            "from_any_state": counterexample.start is not None,
+            "from_any_state": counterexample.from_any_state,
             "is_minimal": counterexample.is_minimal,
-            "order": [operation.call for operation in order],
-            "state": _describe_state(counterexample),
-            "stuck": stuck and stuck.call,
+            "order": [operation.call for operation in counterexample.order],
+            "state": counterexample.state,
+            "stuck": None if counterexample.stuck is None else counterexample.stuck.call,
         }
     return document
 
 
 def _operation_to_json(operation: HistoryOperation, returns: dict[int, int]) -> dict[str, object]:
+    returned_at = returns.get(operation.call, NEVER)
     return {
         "process": operation.process,
         "f": operation.f,
         "argument": _json(operation.argument),
         "result": None if operation.result is UNKNOWN else _json(operation.result),
         "invoked": operation.call,
-        "returned": None if returns[operation.call] == NEVER else returns[operation.call],
+        "returned": None if returned_at == NEVER else returned_at,
         "may_not_have_happened": operation.is_open,
     }
 

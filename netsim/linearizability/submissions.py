@@ -11,9 +11,7 @@ cancelled spontaneously.
 """
 
 from collections.abc import Collection, Sequence
-from typing import Annotated, Literal, NamedTuple
-
-import msgspec
+from typing import NamedTuple
 
 from quorate.netsim.linearizability.model import (
     IMPOSSIBLE,
@@ -23,14 +21,17 @@ from quorate.netsim.linearizability.model import (
     OperationSignature,
     SequentialModel,
     Value,
+    any_value,
     format_value,
+    null_value,
 )
 
-SUBMIT, GET, CANCEL = "submit", "get", "cancel"
+SUBMIT, GET, CANCEL, RETRY = "submit", "get", "cancel", "retry"
 ALIVE = "alive"
 SUCCEEDED, FAILED, CANCELLED = "succeeded", "failed", "cancelled"
 TERMINAL_STATES = frozenset((SUCCEEDED, FAILED, CANCELLED))
 NOT_FOUND = ""
+STATES = frozenset((NOT_FOUND, "held", "scheduled", "blocked", "ready", "running")) | TERMINAL_STATES
 
 
 class SubmissionModelState(NamedTuple):
@@ -43,6 +44,19 @@ class SubmissionModelState(NamedTuple):
     task: Value
     stage: str
     fence: int
+
+
+def step(state: SubmissionModelState | None, operation: HistoryOperation) -> ModelState:
+    if operation.f == SUBMIT:
+        return _submit(state, operation)
+    if operation.f == GET:
+        return _read(state, operation.result)
+    if state is None or not _is_same(state, operation.argument):
+        return IMPOSSIBLE
+    if operation.f == CANCEL:
+        return IMPOSSIBLE if state.stage in (SUCCEEDED, FAILED) else state._replace(stage=CANCELLED)
+    # A task that was alive when last seen may have failed since.
+    return state._replace(stage=ALIVE) if state.stage in (ALIVE, FAILED) else IMPOSSIBLE
 
 
 def _submit(state: SubmissionModelState | None, operation: HistoryOperation) -> ModelState:
@@ -75,55 +89,65 @@ def _is_same(state: SubmissionModelState, task: Value) -> bool:
     return task is None or state.task in (UNKNOWN, task)
 
 
+def prune(operations: Sequence[HistoryOperation]) -> list[HistoryOperation]:
+    return [operation for operation in operations if not (operation.is_open and operation.f == GET)]
+
+
+def removal_set(chosen: Collection[int], operations: Sequence[HistoryOperation]) -> set[int]:
+    """Return the operations to remove together with the chosen ones when shrinking a counterexample.
+
+    A read can be removed alone. A retry cannot be removed on its own. Removing a cancel also removes all other cancels
+    and the reads that observed them. Removing a submit removes every operation.
+    """
+    names = {operation.f for operation in operations if operation.call in chosen}
+    if SUBMIT in names:
+        return {operation.call for operation in operations}
+    removed = {operation.call for operation in operations if operation.f == GET and operation.call in chosen}
+    if CANCEL in names:
+        removed |= {operation.call for operation in operations if operation.f == CANCEL or _saw_cancelled(operation)}
+    return removed
+
+
 def _saw_cancelled(operation: HistoryOperation) -> bool:
     return operation.f == GET and isinstance(operation.result, tuple) and operation.result[1] == CANCELLED
 
 
-class _ReadResult(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
-    task: str
-    state: Literal["", "held", "scheduled", "blocked", "ready", "running", "succeeded", "failed", "cancelled"]
-    fence: Annotated[int, msgspec.Meta(ge=0)] = 0
+def _task_id(value: Value) -> str | None:
+    return None if isinstance(value, str) else f"got {format_value(value)}, expected a task ID"
 
 
-class Submissions(SequentialModel):
-    def step(self, state: SubmissionModelState | None, operation: HistoryOperation) -> ModelState:
-        if operation.f == SUBMIT:
-            return _submit(state, operation)
-        if operation.f == GET:
-            return _read(state, operation.result)
-        if state is None or not _is_same(state, operation.argument):
-            return IMPOSSIBLE
-        if operation.f == CANCEL:
-            return IMPOSSIBLE if state.stage in (SUCCEEDED, FAILED) else state._replace(stage=CANCELLED)
-        # A task that was alive when last seen may have failed since.
-        return state._replace(stage=ALIVE) if state.stage in (ALIVE, FAILED) else IMPOSSIBLE
-
-    def prune(self, operations: Sequence[HistoryOperation]) -> list[HistoryOperation]:
-        return [operation for operation in operations if not (operation.is_open and operation.f == GET)]
-
-    def removal_set(self, chosen: Collection[int], operations: Sequence[HistoryOperation]) -> set[int]:
-        """Return the operations to remove together with the chosen ones when shrinking a counterexample.
-
-        A read can be removed alone. A retry cannot be removed on its own. Removing a cancel also removes all other
-        cancels and the reads that observed them. Removing a submit removes every operation.
-        """
-        names = {operation.f for operation in operations if operation.call in chosen}
-        if SUBMIT in names:
-            return {operation.call for operation in operations}
-        removed = {operation.call for operation in operations if operation.f == GET and operation.call in chosen}
-        if CANCEL in names:
-            removed |= {each.call for each in operations if each.f == CANCEL or _saw_cancelled(each)}
-        return removed
-
-    def describe(self, state: SubmissionModelState | None) -> str:
-        if state is None:
-            return "does not exist"
-        return f"is task {format_value(state.task)}, {state.stage}, fence {state.fence}"
+def _task_id_or_null(value: Value) -> str | None:
+    return None if value is None else _task_id(value)
 
 
-SUBMISSIONS = Submissions(
-    submit=OperationSignature(str | None, str),
-    get=OperationSignature(None, _ReadResult | None),
-    cancel=OperationSignature(str | None),
-    retry=OperationSignature(str | None),
+def _read_result(value: Value) -> str | None:
+    if value is None:
+        return None
+    match value:
+        case (str(), str() as name) if name in STATES:
+            return None
+        case (str(), str() as name, int() as fence) if name in STATES and fence >= 0:
+            return None
+    return f"got {format_value(value)}, expected null or [id, state, fence], where state is a task state or empty"
+
+
+def describe(state: SubmissionModelState | None) -> str:
+    if state is None:
+        return "does not exist"
+    return f"is task {format_value(state.task)}, {state.stage}, fence {state.fence}"
+
+
+SUBMISSIONS = SequentialModel(
+    name="submissions",
+    initial=None,
+    step=step,
+    signatures={
+        SUBMIT: OperationSignature(argument=_task_id_or_null, result=_task_id),
+        GET: OperationSignature(argument=null_value, result=_read_result),
+        CANCEL: OperationSignature(argument=_task_id_or_null, result=any_value),
+        RETRY: OperationSignature(argument=_task_id_or_null, result=any_value),
+    },
+    prune=prune,
+    removal_set=removal_set,
+    describe=describe,
 )

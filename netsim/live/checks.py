@@ -12,7 +12,7 @@ from typing import TypeVar
 
 import msgspec
 
-from quorate.netsim.linearizability import SUBMISSIONS, pair_events
+from quorate.netsim.linearizability import SUBMISSIONS, OperationHistory, SearchBudget
 from quorate.netsim.linearizability import check as check_linearizability
 from quorate.netsim.live.evidence import (
     CANCEL,
@@ -276,8 +276,11 @@ def _incidents(evidence: Evidence, check: "Check") -> Findings:
 
 def client_history_is_linearizable(evidence: Evidence) -> Findings:
     """Check the history of the clients' requests. A search that runs out of time is a failure."""
-    operations = pair_events(enumerate(history_events(evidence)), SUBMISSIONS)
-    verdict = check_linearizability(operations, SUBMISSIONS, HISTORY_BUDGET_S)
+    history = OperationHistory(SUBMISSIONS)
+    for event in history_events(evidence):
+        history.record(event.process, event.type, event.f, event.value, event.key)
+    operations = history.operations()
+    verdict = check_linearizability(operations, SUBMISSIONS, SearchBudget(seconds=HISTORY_BUDGET_S))
     yield from [None] * len(operations) if verdict.result == "linearizable" else [str(verdict)]
 
 

@@ -9,8 +9,6 @@ from typing import Any
 
 import msgspec
 
-from quorate.netsim.linearizability.history import EventType, HistoryEvent
-
 DONE, REFUSED, UNKNOWN = "done", "refused", "unknown"
 SUBMIT, GET, CANCEL = "submit", "get", "cancel"
 SIGNAL, REQUEST_CANCEL = "signal", "request_cancel"
@@ -139,6 +137,17 @@ def read_effects(directory: Path) -> list[HandlerRun]:
     return sorted(runs.values(), key=lambda run: run.at_ns)
 
 
+class HistoryEvent(msgspec.Struct, omit_defaults=True):
+    """One line of a history file for `quorate netsim check`."""
+
+    process: int | str
+    type: str
+    f: str
+    key: str
+    value: object = None
+    time: int | None = None
+
+
 def history_events(evidence: Evidence) -> list[HistoryEvent]:
     """Return the requests as a history for the `submissions` model. It ends with a read of every task on every peer."""
     events = []
@@ -160,7 +169,7 @@ def history_events(evidence: Evidence) -> list[HistoryEvent]:
     return events
 
 
-_KINDS: dict[str, EventType] = {DONE: "ok", REFUSED: "fail", UNKNOWN: "info"}
+_KINDS = {DONE: "ok", REFUSED: "fail", UNKNOWN: "info"}
 
 
 def _value(request: RecordedRequest) -> object:

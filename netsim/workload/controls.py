@@ -24,10 +24,10 @@ from quorate.consensus.protocol.commands import (
     TriggerSchedule,
 )
 from quorate.netsim.checkers.core.client_record import (
+    ClientHistoryEntry,
     HistoryValue,
     ObservedPurge,
 )
-from quorate.netsim.linearizability import HistoryEvent
 from quorate.netsim.scenario.operations import (
     DeployParams,
     KvParams,
@@ -132,7 +132,7 @@ class KvClient(SingleRequestClient):
         argument: HistoryValue = (previous, params.value) if params.compare else params.value  # type: ignore[assignment]  # None is a valid value
 
         def log(kind: Literal["invoke", "ok", "fail", "info"], value: HistoryValue) -> None:
-            self.record.kv_history.append(HistoryEvent(number, kind, f, key, value, self.world.now))
+            self.record.kv_history.append(ClientHistoryEntry(number, kind, f, key, value, self.world.now))
 
         def on_index(index: int | None) -> None:
             if index is None:

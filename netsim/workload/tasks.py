@@ -7,8 +7,7 @@ from functools import partial
 from typing import Literal
 
 from quorate.consensus.protocol.commands import Cancel, Done, Outcome, Refused
-from quorate.netsim.checkers.core.client_record import HistoryValue
-from quorate.netsim.linearizability import HistoryEvent
+from quorate.netsim.checkers.core.client_record import ClientHistoryEntry, HistoryValue
 from quorate.netsim.scenario.scenario import TaskFlow
 from quorate.netsim.workload.base import Connection, SimClient
 from quorate.netsim.workload.dags import build_tasks
@@ -116,6 +115,6 @@ class TaskClient(SimClient):
         self, number: int, kind: Literal["invoke", "ok", "fail", "info"], value: HistoryValue, **fields: str
     ) -> None:
         """Add an event to the client history, and to the trace with the given fields."""
-        self.record.history.append(HistoryEvent(number, kind, self.operation.do, self.key, value, self.world.now))
+        self.record.history.append(ClientHistoryEntry(number, kind, self.operation.do, self.key, value, self.world.now))
         event = "invoke" if kind == "invoke" else "response"
         self.world.record(event, self._peer_id, n=number, client=self.key, **fields)

@@ -5,12 +5,11 @@ received the request.
 """
 
 from collections.abc import Callable
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 import msgspec
 
 from quorate.consensus.protocol.commands import Outcome, OwnerRecord
-from quorate.netsim.linearizability import HistoryEvent
 from quorate.scheduling.model.limits import PrimitiveKind
 from quorate.scheduling.model.task import Task, TaskId
 
@@ -130,6 +129,26 @@ class CoordinationRecord:
 
 
 HistoryValue = str | int | None | tuple[str | int, ...]
+
+
+class ClientHistoryEntry(NamedTuple):
+    """One entry of a Jepsen-style client history.
+
+    Attributes:
+        process: Number of the request.
+        type: `invoke`, `ok`, `fail` (definitely not applied) or `info` (unknown outcome).
+        f: The operation: `submit`, `cancel`, `retry`, `read`, `get` or `list`.
+        key: Idempotency key of the submission that the operation refers to.
+        value: For `submit`, the ID of the first task (the proposed ID on `invoke`). For `get`, `(id, state, fence)`,
+            with an empty state if the task does not exist. For `read`, the log index. For `list`, the task IDs.
+    """
+
+    process: int
+    type: Literal["invoke", "ok", "fail", "info"]
+    f: str
+    key: str
+    value: HistoryValue
+    time: float
 
 
 class ObservedRequest(msgspec.Struct, eq=False):
@@ -281,7 +300,7 @@ class ClientRecord:
         """Answered requests, in response order."""
         self.reads: list[ObservedRead] = []
         """Completed reads, in response order."""
-        self.kv_history: list[HistoryEvent] = []
+        self.kv_history: list[ClientHistoryEntry] = []
         """The history of key-value operations: `read`, `write` and `cas`."""
         self.purge_requested: set[TaskId] = set()
         """Tasks that a client tried to purge, whether or not it succeeded."""
@@ -308,12 +327,8 @@ class ClientRecord:
         """The tokens that the other shards issued, as (namespace, kind of token, first, last)."""
         self.delays_ms: dict[TaskId, int] = {}
         """The requested delay of each task, by the ID under which it was submitted."""
-        self.history: list[HistoryEvent] = []
-        """All task operations, in the order in which clients observed them.
-
-        Each request is its own process, and the key is the idempotency key of the submission that it refers to. The
-        value is a task ID for `submit`, `(id, state, fence)` for `get`, a log index for `read` and task IDs for `list`.
-        """
+        self.history: list[ClientHistoryEntry] = []
+        """All task operations, in the order in which clients observed them."""
 
     def add_wait(self, peer: str, task: TaskId) -> ObservedWait:
         wait = ObservedWait(peer, task)

@@ -1,12 +1,21 @@
 """The `quorate netsim check` command."""
 
-from typing import BinaryIO
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, BinaryIO
 
 import click
 
 from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import OUTPUT, resolve_output
+from quorate.cli.common.output import Output
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from quorate.netsim.linearizability.check import LinearizabilityVerdict
+    from quorate.netsim.linearizability.model import HistoryOperation
 
 BUDGET_S = 60.0
 MODEL_NAMES = ("register", "cas-register", "submissions")
@@ -51,21 +60,31 @@ def check(file: BinaryIO, model: str, seconds: float, output: str | None) -> int
 
     Exit codes: 0 linearizable, 7 not linearizable, 6 unknown (the time limit was reached), 1 invalid input.
     """  # noqa: D301  # Click uses a backspace character to mark preformatted text.
-    from quorate.netsim.linearizability import MODELS, check, history, report
+    from quorate.netsim.linearizability import MODELS, SearchBudget, check
+    from quorate.netsim.linearizability.history import MalformedHistoryError, read_history
 
-    name = getattr(file, "name", "standard input")
     try:
-        operations = history.pair_events(history.read_events(file), MODELS[model])
-    except history.MalformedHistoryError as error:
-        hint = "Run `quorate netsim check --help` to see the history format."
-        raise CommandError(f"{name}, line {error.position}: {error.text}.", hint, ExitCode.REJECTED) from error
+        operations = read_history(file, MODELS[model])
+    except MalformedHistoryError as error:
+        raise CommandError(
+            f"{getattr(file, 'name', 'standard input')}, line {error.position}, {error.field}: {error.text}.",
+            "Run `quorate netsim check --help` to see the history format.",
+            ExitCode.REJECTED,
+        ) from error
     if not operations:
+        name = getattr(file, "name", "standard input")
         raise CommandError(f"{name} contains no operations.", "Nothing was checked.", ExitCode.REJECTED)
-    verdict, printer = check(operations, MODELS[model], seconds), resolve_output(output)
-    returns = {operation.call: operation.ret for operation in operations}
-    if printer.is_json:
-        printer.document(report.verdict_to_json(verdict, returns))
-    else:
-        for line in report.format_verdict(verdict, returns):
-            click.echo("".join(char if char.isprintable() else " " for char in line))
+    verdict = check(operations, MODELS[model], SearchBudget(seconds=seconds))
+    _print(verdict, operations, resolve_output(output))
     return _CODES[verdict.result]
+
+
+def _print(verdict: LinearizabilityVerdict, operations: Sequence[HistoryOperation], output: Output) -> None:
+    from quorate.netsim.linearizability.report import format_verdict, verdict_to_json
+
+    returns = {operation.call: operation.ret for operation in operations}
+    if output.is_json:
+        output.document(verdict_to_json(verdict, returns))
+        return
+    for line in format_verdict(verdict, returns):
+        click.echo("".join(char if char.isprintable() else " " for char in line))

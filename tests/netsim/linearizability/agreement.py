@@ -2,9 +2,10 @@
 
 import random
 
-from quorate.netsim.linearizability import MODELS, check
+from quorate.netsim.linearizability import MODELS, SearchBudget, check
+from quorate.netsim.linearizability.check import sort_by_call
 from quorate.netsim.linearizability.model import HistoryOperation
-from quorate.netsim.linearizability.search import SearchBudget, search
+from quorate.netsim.linearizability.search import search
 from tests.netsim.linearizability import brute_force, generators
 
 
@@ -14,11 +15,11 @@ def disagreement(kind: str, operations: list[HistoryOperation]) -> str | None:
     Returns None if all verdicts agree.
     """
     model = MODELS[generators.KINDS[kind][0]]
-    expected = brute_force.has_order(operations, model, [None])
-    whole = check(operations, model).result == "linearizable"
-    pruned = model.prune(operations)
-    plain = search(operations, model, None, SearchBudget()).stuck is None
-    faster = search(pruned, model, None, SearchBudget()).stuck is None
+    expected = brute_force.has_order(operations, model, [model.initial])
+    whole = check(operations, model, SearchBudget()).result == "linearizable"
+    pruned = sort_by_call(model.prune(operations))
+    plain = search(operations, model, model.initial, SearchBudget()).order is not None
+    faster = search(pruned, model, model.initial, SearchBudget()).order is not None
     if whole == plain == faster == expected:
         return None
     return f"{kind}: {whole=} {plain=} {faster=} {expected=} {[*map(str, operations)]}"

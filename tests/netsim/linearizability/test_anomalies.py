@@ -4,7 +4,7 @@ from typing import NamedTuple
 
 import pytest
 
-from quorate.netsim.linearizability import MODELS, HistoryEvent, check, pair_events
+from quorate.netsim.linearizability import MODELS, OperationHistory, SearchBudget, check
 from quorate.netsim.linearizability.history import EventType
 from quorate.netsim.linearizability.model import Json
 
@@ -114,8 +114,10 @@ HARMLESS = {
 
 
 def verdict_of(anomaly: Anomaly) -> str:
-    events = [HistoryEvent(process, kind, f, value=value) for process, kind, f, value in anomaly.events]
-    return check(pair_events(enumerate(events), MODELS[anomaly.model]), MODELS[anomaly.model]).result
+    history = OperationHistory(MODELS[anomaly.model])
+    for process, kind, f, value in anomaly.events:
+        history.record(process, kind, f, value)
+    return check(history.operations(), MODELS[anomaly.model], SearchBudget()).result
 
 
 @pytest.mark.parametrize("name", ANOMALIES)

@@ -1,15 +1,15 @@
 """Tests that a reported counterexample really is not linearizable and contains no unnecessary operation."""
 
 import random
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 
 import pytest
 from hypothesis import given
 
-from quorate.netsim.linearizability import MODELS, SequentialModel, check
-from quorate.netsim.linearizability.check import Counterexample, since, until
+from quorate.netsim.linearizability import MODELS, SearchBudget, SequentialModel, check
+from quorate.netsim.linearizability.check import Counterexample, check_key, since, until
 from quorate.netsim.linearizability.model import NEVER, HistoryOperation
-from quorate.netsim.linearizability.search import SearchBudget, search
+from quorate.netsim.linearizability.search import search
 from tests.netsim.linearizability import brute_force, generators
 
 kinds = pytest.mark.parametrize("kind", generators.KINDS)
@@ -17,9 +17,9 @@ LONGEST_FOR_BRUTE_FORCE = 5
 """The longest history for which brute force is fast enough."""
 
 
-def relevant_states(model: SequentialModel, operations: Sequence[HistoryOperation]) -> Iterator[object]:
+def relevant_states(model: SequentialModel, operations: tuple[HistoryOperation, ...]) -> Iterator[object]:
     """Yield the start states worth trying: the model's initial state and states derived from the operations."""
-    yield None
+    yield model.initial
     yield "some other value"
     for op in operations:
         yield from (op.argument if op.f == "cas" and isinstance(op.argument, tuple) else (op.argument, op.result))
@@ -32,7 +32,7 @@ def generate_counterexample(kind: str, rng: random.Random) -> Counterexample:
         operations = generators.valid_history(kind, rng, rng.randrange(4, 30), 3, rng.choice([0.0, 0.05]))
         for _ in range(4):
             operations = generators.mutate_result(operations, rng)
-        verdict = check(operations, model)
+        verdict = check(operations, model, SearchBudget())
         if verdict.result == "not linearizable":
             assert verdict.counterexample is not None
             return verdict.counterexample
@@ -43,8 +43,10 @@ def generate_counterexample(kind: str, rng: random.Random) -> Counterexample:
 def test_counterexample_is_not_linearizable(kind: str, rng: random.Random) -> None:
     counterexample = generate_counterexample(kind, rng)
     model = MODELS[generators.KINDS[kind][0]]
-    starts = list(relevant_states(model, counterexample.operations)) if counterexample.start is not None else [None]
-    assert all(search(counterexample.operations, model, start, SearchBudget()).stuck for start in starts)
+    starts = (
+        list(relevant_states(model, counterexample.operations)) if counterexample.from_any_state else [model.initial]
+    )
+    assert all(search(counterexample.operations, model, start, SearchBudget()).order is None for start in starts)
     if len(counterexample.operations) <= LONGEST_FOR_BRUTE_FORCE:
         assert not brute_force.has_order(counterexample.operations, model, starts)
 
@@ -55,11 +57,11 @@ def test_counterexample_is_minimal(kind: str, rng: random.Random) -> None:
     counterexample = generate_counterexample(kind, rng)
     assert counterexample.is_minimal
     model = MODELS[generators.KINDS[kind][0]]
-    start = counterexample.start
+    start = model.wildcard_state if counterexample.from_any_state else model.initial
     for op in counterexample.operations:
         removed = model.removal_set({op.call}, counterexample.operations)
         rest = [other for other in counterexample.operations if other.call not in removed]
-        assert not removed or search(rest, model, start, SearchBudget()).stuck is None
+        assert not removed or check_key(rest, model, start, SearchBudget()).has_order
 
 
 @kinds
@@ -70,12 +72,12 @@ def test_shrinking_steps_never_make_a_linearizable_history_non_linearizable(kind
     chosen = {op.call for op in operations if rng.random() < 0.4}
     removed = model.removal_set(chosen, operations)
     rest = [op for op in operations if op.call not in removed]
-    assert search(rest, model, None, SearchBudget()).stuck is None
+    assert check_key(rest, model, model.initial, SearchBudget()).has_order
     at = rng.randrange(1, 40)
-    assert search(until(operations, at), model, None, SearchBudget()).stuck is None
+    assert check_key(until(operations, at), model, model.initial, SearchBudget()).has_order
     if model.wildcard_state is not None:
-        assert search(operations, model, model.wildcard_state, SearchBudget()).stuck is None
-        assert search(since(operations, at), model, model.wildcard_state, SearchBudget()).stuck is None
+        assert check_key(operations, model, model.wildcard_state, SearchBudget()).has_order
+        assert check_key(since(operations, at), model, model.wildcard_state, SearchBudget()).has_order
 
 
 @kinds
@@ -85,16 +87,16 @@ def test_counterexample_shows_the_operations_that_were_linearized_before_the_fai
 ) -> None:
     counterexample = generate_counterexample(kind, rng)
     model = MODELS[generators.KINDS[kind][0]]
-    start = counterexample.start
-    assert counterexample.failure.stuck is not None
-    assert counterexample.failure.stuck.ret < NEVER
-    assert brute_force.respects_real_time(counterexample.failure.order)
-    assert brute_force.is_valid_order(counterexample.failure.order, model, start)
+    start = model.wildcard_state if counterexample.from_any_state else model.initial
+    assert counterexample.stuck is not None
+    assert counterexample.stuck.ret < NEVER
+    assert brute_force.respects_real_time(counterexample.order)
+    assert brute_force.is_valid_order(counterexample.order, model, start)
     assert not brute_force.is_valid_order(
-        (*counterexample.failure.order, counterexample.failure.stuck), model, start
-    ) or counterexample.failure.stuck.ret < max(op.call for op in counterexample.failure.order)
-    earlier = {op.call for op in counterexample.operations if op.ret < counterexample.failure.stuck.ret}
-    assert earlier <= {op.call for op in counterexample.failure.order}
+        (*counterexample.order, counterexample.stuck), model, start
+    ) or counterexample.stuck.ret < max(op.call for op in counterexample.order)
+    earlier = {op.call for op in counterexample.operations if op.ret < counterexample.stuck.ret}
+    assert earlier <= {op.call for op in counterexample.order}
 
 
 def test_stale_read_in_long_history_shrinks_to_two_operations() -> None:
@@ -102,18 +104,21 @@ def test_stale_read_in_long_history_shrinks_to_two_operations() -> None:
     writes = [op for op in operations if op.f == "write"]
     last = operations[-1]
     stale = HistoryOperation(99, "read", None, None, writes[100].argument, last.ret + 1, last.ret + 2)
-    verdict = check([*operations, stale], MODELS["register"])
+    verdict = check([*operations, stale], MODELS["register"], SearchBudget())
     assert verdict.counterexample is not None
-    assert verdict.counterexample.start is not None
+    assert verdict.counterexample.from_any_state
     assert len(verdict.counterexample.operations) == 2
-    assert verdict.counterexample.failure.stuck == stale
+    assert verdict.counterexample.stuck == stale
 
 
 def test_counterexample_is_marked_non_minimal_when_search_budget_runs_out() -> None:
     operations = generators.valid_history("cas-register", random.Random(2), 300, 4, 0.0)
     operations.append(HistoryOperation(99, "read", None, None, "never", 10_000, 10_001))
     model = MODELS["cas-register"]
-    counterexample = Counterexample(model, operations, None, search(operations, model, None, SearchBudget()))
-    counterexample.minimize(deadline=0.0)
-    assert not counterexample.is_minimal
-    assert counterexample.operations == operations
+    verdict = check(operations, model, SearchBudget(steps=3_000))
+    assert verdict.counterexample is not None
+    from quorate.netsim.linearizability.check import minimize
+
+    unminimized = minimize(operations, operations[-1], model, SearchBudget(seconds=0.0))
+    assert not unminimized.is_minimal
+    assert len(unminimized.operations) > len(verdict.counterexample.operations)

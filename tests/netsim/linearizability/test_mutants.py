@@ -2,15 +2,14 @@
 
 import random
 from collections.abc import Callable, Sequence
-from types import SimpleNamespace
 from typing import Any
 
 import msgspec
 import pytest
 
-from quorate.netsim.linearizability import check, search
+from quorate.netsim.linearizability import MODELS, search, submissions, unique_registers
+from quorate.netsim.linearizability.check import check_key
 from quorate.netsim.linearizability.model import IMPOSSIBLE, NEVER, HistoryOperation, ModelState, SequentialModel
-from quorate.netsim.linearizability.registers import Register
 from quorate.netsim.linearizability.search import SearchBudget
 from tests.netsim.linearizability import agreement, generators
 
@@ -18,6 +17,10 @@ HISTORIES = 600
 """Maximum number of random operation histories to generate for each data type, such as a register."""
 _search = search.search
 Patch = Callable[[pytest.MonkeyPatch], None]
+
+
+def patch_model(patch: pytest.MonkeyPatch, name: str, **parts: object) -> None:
+    patch.setitem(MODELS, name, msgspec.structs.replace(MODELS[name], **parts))
 
 
 def with_altered_operations(change: Callable[[HistoryOperation], HistoryOperation | None]) -> Patch:
@@ -30,7 +33,7 @@ def with_altered_operations(change: Callable[[HistoryOperation], HistoryOperatio
         return _search(seen, model, start, budget)
 
     def apply(patch: pytest.MonkeyPatch) -> None:
-        patch.setitem(check.__globals__, "search", changed)
+        patch.setitem(check_key.__globals__, "search", changed)
         patch.setattr(agreement, "search", changed)
 
     return apply
@@ -55,22 +58,52 @@ def omit_state_from_cache_key(patch: pytest.MonkeyPatch) -> None:
     ) -> search.SearchResult:
         def step(state: Any, operation: HistoryOperation) -> ModelState:
             result = model.step(state.state, operation)
+            if result is state.state:
+                return state  # type: ignore[no-any-return]
             return result if result is IMPOSSIBLE else AlwaysEqualState(result)
 
-        broken: Any = SimpleNamespace(step=step, read_only=None)
-        return _search(operations, broken, AlwaysEqualState(start), budget)
+        return _search(operations, msgspec.structs.replace(model, step=step), AlwaysEqualState(start), budget)
 
-    patch.setitem(check.__globals__, "search", mutated)
+    patch.setitem(check_key.__globals__, "search", mutated)
     patch.setattr(agreement, "search", mutated)
 
 
+def share_one_slot(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(search, "assign_slots", lambda operations: [1] * len(operations))
+
+
+def reverse_equivalent_operation_order(patch: pytest.MonkeyPatch) -> None:
+    original = search._earlier_equivalents
+
+    def mutated(operations: Sequence[HistoryOperation], model: SequentialModel) -> list[list[int]]:
+        reversed_lists: list[list[int]] = [[] for _ in operations]
+        for late, earlier in enumerate(original(operations, model)):
+            for early in earlier:
+                reversed_lists[early].append(late)
+        return reversed_lists
+
+    patch.setattr(search, "_earlier_equivalents", mutated)
+
+
 def drop_every_open_write(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Register, "prune", lambda _, operations: [op for op in operations if not op.is_open])
+    for name in ("register", "cas-register"):
+        patch_model(patch, name, prune=lambda operations: [op for op in operations if not op.is_open])
 
 
-def try_equal_operations_in_reverse_order(patch: pytest.MonkeyPatch) -> None:
-    original = search._SearchSpace._candidates
-    patch.setattr(search._SearchSpace, "_candidates", lambda space, current: reversed(list(original(space, current))))
+def treat_writes_as_read_only(patch: pytest.MonkeyPatch) -> None:
+    patch_model(patch, "register", is_read_only=lambda _: True, decide=lambda _operations, _start: None)
+
+
+def treat_task_reads_as_read_only(patch: pytest.MonkeyPatch) -> None:
+    patch_model(patch, "submissions", is_read_only=lambda operation: operation.f == submissions.GET)
+
+
+def ignore_that_chains_overlap(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(unique_registers, "_spans_are_orderable", lambda _: True)
+
+
+def ignore_that_the_first_value_comes_first(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(unique_registers, "_initial_chain_is_first", lambda _: True)
 
 
 MUTANTS: dict[str, Patch] = {
@@ -83,9 +116,13 @@ MUTANTS: dict[str, Patch] = {
         lambda op: msgspec.structs.replace(op, ret=NEVER - 1 - op.call) if op.is_open else op
     ),
     "forget the state in the cache": omit_state_from_cache_key,
-    "reverse equal operations": try_equal_operations_in_reverse_order,
+    "share one slot": share_one_slot,
+    "reverse equivalent operations": reverse_equivalent_operation_order,
     "drop every open write": drop_every_open_write,
-    "treat writes as read-only": lambda patch: patch.setattr(Register, "read_only", "write"),
+    "treat writes as read-only": treat_writes_as_read_only,
+    "treat task reads as read-only": treat_task_reads_as_read_only,
+    "ignore that chains overlap": ignore_that_chains_overlap,
+    "ignore that the first value comes first": ignore_that_the_first_value_comes_first,
 }
 
 

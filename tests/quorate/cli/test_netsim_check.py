@@ -107,8 +107,8 @@ def test_exhausted_time_budget_exits_6() -> None:
 @pytest.mark.parametrize(
     ("args", "text", "words"),
     [
-        (["-", "--model", "register"], STALE + "{}\n", "line 7: it is not a valid event: Object missing required"),
-        (["-", "--model", "submissions"], STALE, "line 1: `f` is 'write', expected one of submit, get"),
+        (["-", "--model", "register"], STALE + "{}\n", "line 7, process: this required field is missing"),
+        (["-", "--model", "submissions"], STALE, "line 1, f: got 'write', expected one of submit, get"),
         (["-", "--model", "stack"], STALE, "'stack' is not one of"),
         (["-"], STALE, "--model"),
         (["no such file", "--model", "register"], "", "no such file"),
