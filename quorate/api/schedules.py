@@ -48,7 +48,7 @@ class ScheduleRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, k
         jitter: Maximum random delay of each task, in seconds.
         overlap: What to do when the task of an earlier occurrence has not finished.
         catch_up: Which occurrences still run after being missed by more than a minute.
-        catch_up_window: Maximum age in seconds of a missed occurrence that still runs, or null for no limit.
+        catch_up_window: Maximum age in seconds of a missed occurrence that still runs. By default, there is no limit.
         deadline_after: Deadline of each task, in seconds after its scheduled time.
     """
 

@@ -5,7 +5,8 @@ memory. None of them changes a checker or a client.
 """
 
 from collections.abc import Callable, Sequence
-from typing import Any
+from types import SimpleNamespace
+from typing import Any, cast
 
 import msgspec
 import pytest
@@ -21,6 +22,7 @@ from quorate.consensus.protocol.commands import Applied, Cancel, Done, Submit
 from quorate.consensus.protocol.commands.outcomes import rejection_of
 from quorate.consensus.protocol.events import Event
 from quorate.consensus.protocol.messages import AppendEntries
+from quorate.consensus.protocol.ports import Entropy
 from quorate.consensus.raft.core import pysyncobj_adapter
 from quorate.consensus.raft.follower import RaftFollower
 from quorate.consensus.raft.raft import Raft
@@ -70,12 +72,8 @@ def reset_commit_index_on_step_down(patch: Patch) -> None:
 def vote_twice_per_term(patch: Patch) -> None:
     """Make voters forget their vote, and give all peers the same election timeout so that they compete."""
     grant_two_votes_in_a_term(patch)
-    patch.setattr(pysyncobj_adapter, "_Random", FixedRandom)
-
-
-class FixedRandom:
-    def __init__(self, _entropy: object) -> None:
-        self.random = always(0.5)
+    load, entropy = pysyncobj_adapter.load_engine_class, cast("Entropy", SimpleNamespace(random=always(0.5)))
+    patch.setattr(pysyncobj_adapter, "load_engine_class", lambda clock, _, log: load(clock, entropy, log))
 
 
 def corrupt_entries_on_one_follower(patch: Patch) -> None:
