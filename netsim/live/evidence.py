@@ -9,6 +9,8 @@ from typing import Any
 
 import msgspec
 
+from quorate.netsim.linearizability.history import EventType
+
 DONE, REFUSED, UNKNOWN = "done", "refused", "unknown"
 SUBMIT, GET, CANCEL = "submit", "get", "cancel"
 SIGNAL, REQUEST_CANCEL = "signal", "request_cancel"
@@ -141,10 +143,10 @@ class HistoryEvent(msgspec.Struct, omit_defaults=True):
     """One line of a history file for `quorate netsim check`."""
 
     process: int | str
-    type: str
+    type: EventType
     f: str
-    key: str
-    value: object = None
+    key: str | None
+    value: Any = None
     time: int | None = None
 
 
@@ -169,7 +171,7 @@ def history_events(evidence: Evidence) -> list[HistoryEvent]:
     return events
 
 
-_KINDS = {DONE: "ok", REFUSED: "fail", UNKNOWN: "info"}
+_KINDS: dict[str, EventType] = {DONE: "ok", REFUSED: "fail", UNKNOWN: "info"}
 
 
 def _value(request: RecordedRequest) -> object:
