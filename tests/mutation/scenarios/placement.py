@@ -1,11 +1,12 @@
 """Scenarios in which a task is claimed in advance: on behalf of another peer, or before it is ready."""
 
 from collections.abc import Callable
+from unittest.mock import patch
 
 from msgspec.structs import replace
 
-from quorate.consensus.execution.delegation import DelegatedClaims
 from quorate.consensus.protocol.commands import SetNamespace
+from quorate.consensus.protocol.messages import ConfirmClaims
 from quorate.consensus.protocol.ports import PeerId
 from quorate.scheduling.model.task import NewTask, State, Task
 from tests.mutation.scenarios.harness import ReplyRecorder, ScenarioCluster, require
@@ -82,9 +83,10 @@ def chosen_leader_is_frozen() -> None:
 def confirmation_is_lost() -> None:
     """Drop the leader's confirmations. The chosen peers must withdraw the claims themselves."""
     cluster, leader, _, _ = _cluster(136)
-    delegated: DelegatedClaims = cluster.peer(leader).attempts.delegated
-    vars(delegated)["_confirm"] = lambda _peer, _fences: None
-    _run_tasks(cluster, leader)
+    replica = cluster.peer(leader).replica
+    send = replica.send
+    with patch.object(replica, "send", lambda to, message: isinstance(message, ConfirmClaims) or send(to, message)):
+        _run_tasks(cluster, leader)
     cluster.finish()
 
 

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -101,10 +102,10 @@ def write_wal_before_identity(patch: pytest.MonkeyPatch) -> None:
     """Inject a bug that makes a new peer write its WAL header before the file that stores its identity."""
     original_init = FlushGate.__init__
 
-    def late(self: FlushGate, *args: object) -> None:
-        *others, first, remember = args
-        original_init(self, *others, [], remember)  # type: ignore[arg-type, call-arg]
-        self.write(first)  # type: ignore[arg-type]
+    def late(self: FlushGate, *args: Any) -> None:
+        original_init(self, *args)
+        identity, self.extra_ops = self.extra_ops, []
+        self.write(identity)
 
     patch.setattr(FlushGate, "__init__", late)
 
