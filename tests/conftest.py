@@ -97,5 +97,9 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         (live if STARTS_PEERS & known.keys() else others).append(item)
     for item in live:
         item.add_marker(pytest.mark.xdist_group("real peers"))
+    if config.option.markexpr.startswith("not slow"):
+        # Fast tests cost little more than their dispatch, and those of one module share fixtures and caches.
+        for item in others:
+            item.add_marker(pytest.mark.xdist_group(item.nodeid.partition("::")[0]))
     # Start the serial group first, because it takes the longest and uses little CPU.
     items[:] = [*live, *others]

@@ -65,7 +65,7 @@ UNBOUNDED_QUEUES = {"Queue", "LifoQueue", "PriorityQueue", "SimpleQueue"}
 
 # Files whose queues are bounded by the producer, and how.
 BOUNDED_BEFORE: dict[str, str] = {
-    "node/disk/directory.py": "MAX_WAITING_BYTES, checked in `submit`",
+    "node/disk/directory.py": "one batch in flight",
     "node/history/store.py": "one batch in flight, the rest counted by `backlog()`; a reader per thread",
 }
 

@@ -116,6 +116,7 @@ def test_shrink_returns_empty_scenario_when_every_scenario_fails() -> None:
     assert (small.faults, small.operations, small.load, small.conditions) == ((), (), None, Conditions(peers=1))
 
 
+@pytest.mark.slow
 def test_shrink_does_not_change_scenario_that_is_already_minimal() -> None:
     only: Callable[[Scenario], bool] = lambda scenario: scenario == LARGE  # noqa: E731
     assert shrink(LARGE, only, runs=3_000).scenario == LARGE
