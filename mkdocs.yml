@@ -1,5 +1,5 @@
 site_name: Quorate
-site_description: A distributed task queue for Python with no broker, database or central coordinator
+site_description: Durable workflows and background tasks for Python with no broker, database or central coordinator
 site_dir: build/site
 strict: true
 hooks: [docs/hooks.py]

@@ -53,7 +53,7 @@ SECTIONS = {
 @with_options(COMMON_OPTIONS)
 @click.version_option(package_name="quorate", prog_name="quorate")
 def quorate(**_options: Any) -> None:
-    """Run and manage a Quorate cluster, a peer-to-peer task queue built on Raft.
+    """Run and manage a Quorate cluster, which runs tasks and durable workflows.
 
     Every option can also be set in the environment. For example, --timeout is QUORATE_TIMEOUT, and `submit --key` is
     QUORATE_SUBMIT_KEY.
