@@ -10,10 +10,10 @@ import pytest
 
 from quorate.consensus.fsm import SeqRange, TaskFilter
 from quorate.node.history import SqliteHistory
-from quorate.node.history.database import open_for_writing
+from quorate.node.history.database import corruption_error, open_for_writing
 from quorate.node.history.reader import HistoryReader
 from quorate.node.history.writer import HistoryBatch, HistoryWriter
-from quorate.scheduling.model.task import State
+from quorate.scheduling.model.task import State, Task
 from tests.node.history.harness import NO_FLOOR, HistoryHarness, wait_until_durable
 from tests.node.history.rows import row
 from tests.polling import wait_until
@@ -112,6 +112,28 @@ async def test_lookups_are_correct_before_the_check_finds_a_changed_entry(
     history = harness.open()
     assert_finds_all(history)
     assert "being repaired" in history.unavailable_reason()
+    await wait_for_repair(history)
+
+
+@pytest.mark.usefixtures("unfinished_check")
+@pytest.mark.parametrize("tree", ["ended_by_id", "ended_by_key"])
+async def test_lookup_is_correct_if_the_repair_ends_between_its_queries(
+    harness: HistoryHarness, monkeypatch: pytest.MonkeyPatch, tree: str
+) -> None:
+    write_rows(harness.file)
+    damage_page(harness.file, tree, change_entry)
+    history, fetch_task = harness.open(), HistoryReader._fetch_task
+
+    def repair_after_a_miss(reader: HistoryReader, sql: str, values: tuple[object, ...]) -> Task | None:
+        if (found := fetch_task(reader, sql, values)) is None:
+            history._report(corruption_error(harness.file, "another reader found the damage"))
+            assert history._verified.wait(30)
+        return found
+
+    monkeypatch.setattr(HistoryReader, "_fetch_task", repair_after_a_miss)
+    monkeypatch.setattr(HistoryReader, "_check_keys", lambda *_: None)  # A neighboring key would start the repair.
+    assert [history.find(each.id) for each in ROWS] == ROWS
+    assert [history.find_key("default", each.key) for each in ROWS] == ROWS
     await wait_for_repair(history)
 
 
