@@ -40,6 +40,8 @@ class DeadlinesEnforced(LedgerChecker):
     If such a task timed out, the timeout appears in two events: when the failure handler starts and when it ends.
     Only the first event is checked.
     """
+    _cleaning_up: set[TaskId] = set()
+    """Workflows whose cancellation was requested at their deadline. The clocks can go back before they end."""
 
     def read(self, entry: LedgerEntry) -> None:
         for event in entry.tasks:
@@ -70,6 +72,7 @@ class DeadlinesEnforced(LedgerChecker):
                 self._due[task] = due = entry.elapsed + options.total_timeout_ms
                 heapq.heappush(self._totals, (due, task))
             self._failing.discard(task)
+            self._cleaning_up.discard(task)
         elif event.kind == "cancel_requested" and event.record.runtime is not None and event.record.runtime.has_journal:
             self._check_request(entry, event)
         elif event.kind == "failing" or event.state in TERMINAL_STATES:
@@ -82,11 +85,12 @@ class DeadlinesEnforced(LedgerChecker):
             self._failing.add(event.task)
             if due is None or due > entry.elapsed:
                 raise self.bad_entry(f"times out workflow {event.task} early (due: {due})")
-        elif event.detail == "deadline" and event.record.deadline_ms > entry.scheduling_ms:
-            raise self.bad_entry(f"cancels workflow {event.task} before its deadline")
+        elif event.detail == "deadline":
+            self._check_deadline_passed(entry, event)
+            self._cleaning_up.add(event.task)
 
     def _check_end(self, entry: LedgerEntry, event: TaskEvent) -> None:
-        task, record = event.task, event.record
+        task = event.task
         due = self._due.pop(task, None)
         is_new = task not in self._failing
         if event.kind == "failing":
@@ -96,9 +100,12 @@ class DeadlinesEnforced(LedgerChecker):
         if event.state not in TERMINAL_STATES:
             return
         self._live.discard(task)
-        if event.kind == "cancelled" and event.detail == "deadline" and record.deadline_ms > entry.scheduling_ms:
-            early_ms = record.deadline_ms - entry.scheduling_ms
-            raise self.bad_entry(f"cancels task {task} {early_ms} ms before its deadline")
+        if event.kind == "cancelled" and event.detail == "deadline" and task not in self._cleaning_up:
+            self._check_deadline_passed(entry, event)
+
+    def _check_deadline_passed(self, entry: LedgerEntry, event: TaskEvent) -> None:
+        if (early_ms := event.record.deadline_ms - entry.scheduling_ms) > 0:
+            raise self.bad_entry(f"cancels task {event.task} {early_ms} ms before its deadline")
 
 
 class ExpiryEnforced(LedgerChecker):

@@ -87,6 +87,13 @@ RESTARTED = one_workflow(
 )
 QUICK_CHILDREN = one_workflow("children end at once", WorkflowParams(actions=("child",) * 30, run_s=0.001))
 SLEEPS = one_workflow("a workflow sleeps between steps", WorkflowParams(actions=("step", "sleep", "step")))
+CLOCKS_GO_BACK_DURING_CLEANUP = replace(
+    one_workflow(
+        "the clocks go back while a workflow cleans up after its deadline",
+        WorkflowParams(actions=("hang",), is_saga=True, run_s=0.5, stop="deadline", stop_s=1.5),
+    ),
+    faults=(Fault(at=3.7, do="clock_jump", on=("a", "b", "c"), for_s=2.2, amount=-600.0),),
+)
 LEADER_DIES = Scenario(
     name="the leader dies",
     seed=5,
@@ -318,6 +325,7 @@ SCENARIOS = (
     SLOW_STEPS,
     RESTARTED,
     SLEEPS,
+    CLOCKS_GO_BACK_DURING_CLEANUP,
 )
 
 
@@ -386,6 +394,7 @@ INJECTED_BUGS = [
     InjectedBug("no_starvation", bugs.serve_namespaces_alphabetically, FLOODED),
     InjectedBug("deadlines_enforced", scheduler.compare_deadlines_with_monotonic_time, TASK_OPTIONS),
     InjectedBug("deadlines_enforced", scheduler.cancel_a_second_before_the_deadline, TASK_OPTIONS),
+    InjectedBug("deadlines_enforced", scheduler.cancel_a_second_before_the_deadline, CLOCKS_GO_BACK_DURING_CLEANUP),
     InjectedBug("deadlines_enforced", scheduler.reset_total_timeout_on_retry, replace(TASK_OPTIONS, seed=2)),
     InjectedBug("failure_handled_once", scheduler.use_failure_handler_result, TASK_OPTIONS),
     InjectedBug("breakers_enforced", scheduler.never_half_open, TASK_OPTIONS),
