@@ -64,16 +64,16 @@ def _replay_result(store: Store, known: BarrierArrival, key: str) -> Done:
     raise Rejection("arrival_superseded", field="party", party=known.party)
 
 
-def validate_arrival(store: Store, command: Arrive) -> None:
-    """Reject an arrival that `arrive` would reject. The state is not changed."""
+def validate_arrival(store: Store, command: Arrive, preceding: int = 0) -> None:
+    """Reject an arrival that `arrive` would reject after `preceding` arrivals at other barriers. Change nothing."""
     check_owned(store, (command.namespace,))
     if "." in command.lease and len(store.lock_index.by_lease.get(command.lease, ())) >= MAX_PER_ATTEMPT:
         raise Rejection("too_many_held", field="party", limit=MAX_PER_ATTEMPT)
-    if len(store.arrivals.records) >= MAX_ARRIVALS:
+    if len(store.arrivals.records) + preceding >= MAX_ARRIVALS:
         raise Rejection("too_many_arrivals", limit=MAX_ARRIVALS)
     current = current_generation(store, command.namespace, command.name)
     if current is None:
-        if len(store.generations.records) >= MAX_GENERATIONS:
+        if len(store.generations.records) + preceding >= MAX_GENERATIONS:
             raise Rejection("too_many_barriers", limit=MAX_GENERATIONS)
         return
     if current.entry_generation:

@@ -41,6 +41,8 @@ class StagedEffects(msgspec.Struct):
     store: Store
     lease: str
     task: TaskId = NO_TASK
+    append_number: int | None = None
+    """Distinguishes the commits of one workflow attempt, so that a later arrival does not count as a repetition."""
     kind: str = "submission"
     """The kind of side effect that is being validated, so that an error can name the one that was rejected."""
     tasks: SubmissionPlan | None = None
@@ -67,11 +69,12 @@ class StagedEffects(msgspec.Struct):
         self.kind = "release"
         self.releases = [self._held_ticket(op) for op in staged if isinstance(op, StagedRelease)]
         self.kind = "arrival"
+        key = self.lease if self.append_number is None else f"{self.lease}/{self.append_number}"
         for arrival in [op for op in staged if isinstance(op, StagedArrival)]:
             if any((arrival.namespace, arrival.name) == (other.namespace, other.name) for other in self.arrivals):
                 raise Rejection("arrived_twice", name=arrival.name)
-            self.arrivals.append(record_from(arrival, Arrive, key=self.lease, lease=""))
-            validate_arrival(self.store, self.arrivals[-1])
+            self.arrivals.append(record_from(arrival, Arrive, key=key, lease=""))
+            validate_arrival(self.store, self.arrivals[-1], preceding=len(self.arrivals) - 1)
         self.events = [op for op in staged if isinstance(op, CustomEvent)]
 
     def _held_ticket(self, op: StagedRelease) -> LockTicket:
@@ -87,7 +90,7 @@ class StagedEffects(msgspec.Struct):
             if ticket.number in store.tickets.records:
                 remove_ticket(store, ticket, "released")
         for arrival in self.arrivals:
-            with suppress(Rejection):  # The arrival was superseded, or an earlier one has filled a table.
+            with suppress(Rejection):  # A client has already used the key for this party.
                 arrive(store, arrival)
         if self.changes is not None:
             kv.apply_changes(store, self.changes, task.id, task.principal)

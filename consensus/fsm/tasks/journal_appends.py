@@ -56,7 +56,7 @@ def append(store: Store, command: AppendJournal) -> Done:
     repeated = _find_repeated(
         store, command, [new.id for new in stage.tasks if new.id in calls and calls[new.id].round]
     )
-    staged = effects.StagedEffects(store, attempt_lease(task), task.id)
+    staged = effects.StagedEffects(store, attempt_lease(task), task.id, command.number)
     staged.validate(command.effects)
     if stage.tasks:
         is_only_child = len(children) == len(stage.tasks) == 1 and not record.children

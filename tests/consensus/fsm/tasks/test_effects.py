@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from quorate.consensus.fsm.coordination import barriers
 from quorate.consensus.protocol.commands import (
     Arrive,
     ChangeValue,
@@ -23,6 +24,7 @@ from quorate.consensus.protocol.commands import (
 from quorate.scheduling.model.effects import Checkpoint, CustomEvent, DeleteValue, PutValue, StagedArrival, checksum_of
 from quorate.scheduling.model.task import TaskError
 from tests.consensus.fsm.harness import LogHarness, check_invariants, content, id_of, new
+from tests.consensus.fsm.tasks.workflow_harness import WorkflowHarness
 from tests.properties import examples
 
 
@@ -167,6 +169,26 @@ def test_two_conditional_writes_to_one_key_in_one_commit_can_expect_the_same_ver
     after = log.machine.kv.value("default", "there")
     assert after is not None
     assert (after.value, after.version > version) == (b"2", True)
+
+
+@pytest.mark.parametrize(
+    ("limit", "reason"), [("MAX_ARRIVALS", "too_many_arrivals"), ("MAX_GENERATIONS", "too_many_barriers")]
+)
+def test_staged_arrivals_count_against_the_limits_together(
+    limit: str, reason: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    log = started()
+    monkeypatch.setattr(barriers, limit, 2)  # There is room for one of the two arrivals.
+    assert log.done(finish(log, *GOOD)) == ["staged_refused", reason]
+
+
+def test_each_step_of_a_workflow_attempt_arrives_at_a_barrier() -> None:
+    log = WorkflowHarness()
+    log.start()
+    arrival = StagedArrival("default", "gate", "workflow", 2, 9_000, "break", "cyclic", 9_000)
+    for key in ("first round", "second round"):
+        log.done(log.writing(1, effects=(arrival,)))
+        assert log.done(Arrive("default", "gate", "client", key, "", 2, 9_000))[1] == "passed"
 
 
 def test_checkpoint_saved_during_attempt_is_kept_when_final_commit_is_rejected() -> None:
