@@ -285,7 +285,7 @@ class Context:
 
     @property
     def journal_used(self) -> float:
-        """The fraction of its journal's limit that a workflow has used at this point, in every replay. Otherwise 0."""
+        """The fraction of its journal's limit that a workflow has used so far, without unread signals. Otherwise 0."""
         return 0.0 if self.workflow is None else self.workflow.replay.measure_use()
 
     @property

@@ -134,7 +134,8 @@ class Replay:
         self._timer_starts_ms: dict[TaskId, int] = {}
         self._limits = (1, 1)
         self._measured = (0, 0)
-        """A number of entries, and their size in bytes."""
+        """A number of entries, and their size in bytes without the signals."""
+        self._signal_bytes_read = 0
         self._compare_arguments = compare_arguments
         self._requests = 0
         self._requests_at_cancellation: int | None = None
@@ -207,10 +208,15 @@ class Replay:
         self._cancelled.difference_update(repeated)
 
     def measure_use(self) -> float:
-        """Return the fraction of the journal's limits that the delivered entries use, which every replay agrees on."""
+        """Return the fraction of the journal's limits that the delivered entries use, which every replay agrees on.
+
+        Unread signals do not count, because a restart would not remove them.
+        """
         count, size = self._measured
-        self._measured = self.cursor, size + sum(map(len, map(encode, self.entries[count : self.cursor])))
-        return max(used / limit for used, limit in zip(self._measured, self._limits, strict=True))
+        size += sum([len(encode(new)) for new in self.entries[count : self.cursor] if type(new.event) is not Signalled])
+        self._measured = self.cursor, size
+        entries = self.cursor - sum(map(len, self.signals.values()))
+        return max(entries / self._limits[0], (size + self._signal_bytes_read) / self._limits[1])
 
     def start(self) -> None:
         """Deliver the entries up to `Started`, which must have been loaded."""
@@ -422,6 +428,7 @@ class Replay:
         """Remove the oldest unread signal of a name. `problem` says why it is skipped instead of read."""
         position, _ = self.signals[name].popleft()
         self.signals_read[name] += 1
+        self._signal_bytes_read += len(encode(self.entries[position]))
         if problem and position not in self._skipped:
             self.outbox.append(SignalSkipped(position, problem[:TEXT_MAX]))
 

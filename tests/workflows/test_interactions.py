@@ -266,3 +266,53 @@ def test_step_that_crashes_peers_is_quarantined_although_another_branch_advances
     handle = flow.submit()
     cluster.run_until(lambda: cluster.info(handle.id).reason == "quarantined", 30)
     handle.cancel(force=True)
+
+
+def test_cancellation_between_a_restart_and_the_next_attempt_runs_the_cleanup(cluster: Cluster, style: Style) -> None:
+    def flow(is_restarted: bool = False) -> None:
+        if not is_restarted:
+            inline("reserve")
+            quorate.restart(True)
+        try:
+            quorate.sleep(DAY)
+        finally:
+            inline("release")
+
+    async def flow_async(is_restarted: bool = False) -> None:
+        if not is_restarted:
+            await inline_async("reserve")
+            quorate.restart(True)
+        try:
+            await asyncio.sleep(DAY)
+        finally:
+            await inline_async("release")
+
+    cluster.latency, cluster.force_replays = (0.3, 0.3), False
+    handle = style.deploy(flow, flow_async).submit()
+    cluster.run_until(lambda: bool(Outside.calls()))
+    cluster.pause("handler", "t.flow")
+    cluster.run(10)
+    assert (handle.state, list(cluster.journal(handle.id))) == ("ready", [])
+    handle.cancel()
+    cluster.resume("handler", "t.flow")
+    assert isinstance(handle.exception(), quorate.TaskCancelledError)
+    assert Outside.calls() == ["reserve", "release"]
+
+
+def test_skip_omits_only_the_compensation_that_the_hold_names(cluster: Cluster, style: Style) -> None:
+    async def branch(name: str, seconds: int) -> None:
+        async with quorate.saga() as undo:
+            undo(work, name, seconds)
+            raise ValueError
+
+    async def flow() -> None:
+        await asyncio.gather(branch("first", 0), branch("second", 20), return_exceptions=True)
+
+    Outside.broken = {"first", "second"}
+    handle = style.deploy(flow, flow).submit()
+    cluster.run(60)
+    assert "first" in cluster.why(handle.id).explanation
+    Outside.broken = set()
+    cluster.ready(handle.id, skip=True)
+    handle.result()
+    assert Outside.calls() == ["first", "second", "second"]

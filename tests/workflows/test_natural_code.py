@@ -5,11 +5,13 @@ import contextlib
 import random
 import socket
 import subprocess
+import time
 import uuid
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+from time import sleep
 from typing import Any
 
 import pytest
@@ -89,6 +91,8 @@ def enter_saga() -> None:
         (lambda: bool(approval), ".get()"),
         (lambda: quorate.gather([double(1)]), "got 2, expected a handle"),  # type: ignore[list-item]
         (lambda: list(quorate.as_completed([double.submit(1), double(1)])), "got 2, expected a handle"),
+        (lambda: double.submit(1).signal(approval, True), "pass `handle.id` to a @quorate.step"),
+        (lambda: double.submit(1).state, "pass `handle.id` to a @quorate.step"),
         (call_from_thread, "another thread"),
         (enter_saga, "undo(refund, id)"),
     ],
@@ -404,3 +408,20 @@ def test_deploy_that_raises_before_an_unlimited_wait_compensates_nothing(cluster
     assert (handle.info().reason, len(list(cluster.tasks()))) == ("diverged", 2)
     is_broken = False
     assert handle.result() is True
+
+
+def test_declaration_rejects_time_sleep_in_the_body_but_not_in_its_steps() -> None:
+    def qualified() -> None:
+        time.sleep(HOUR)
+
+    def imported() -> None:
+        sleep(HOUR)
+
+    def valid() -> None:
+        quorate.sleep(HOUR)
+        quorate.step("pause")(lambda: time.sleep(1))()
+
+    for body in (qualified, imported):
+        with pytest.raises(TypeError, match=r"time\.sleep.*quorate\.sleep"):
+            quorate.workflow("natural.flow")(body)
+    quorate.workflow("natural.flow")(valid)

@@ -262,7 +262,8 @@ class WorkflowQueries:
     def read(self, task: TaskId, start: int = 0, limit_bytes: int = PAGE_BYTES) -> JournalPage:
         """Return about `limit_bytes` of a journal, from position `start`. A missing journal is empty."""
         store, record = self._store, self.get(task) or WorkflowRecord(task)
-        room = 0 if journals.used_fraction(store, record) >= 1 else store.bounds.journal_entries - record.length
+        is_full = journals.used_fraction(store, record) >= 1
+        room = 0 if is_full else store.bounds.journal_entries - record.length + record.signals
         return JournalPage(tuple(journals.read(store, record, start, limit_bytes)), record.length, room, record.seen)
 
     def suspended_parent(self, task: Task) -> Task | None:

@@ -50,6 +50,10 @@ class WorkflowRecord(msgspec.Struct, array_like=True, gc=False):
     has_succeeded: bool = False
     failed_dependencies: tuple[TaskId, ...] = ()
     """The dependencies without a result at the start. A replay must not see the result of a later retry."""
+    signal_bytes: Count = 0
+    """The part of `size_bytes` that the signals take."""
+    awaited: tuple[str, ...] = ()
+    """The names of the signals for which the workflow has recorded a wait, and which have not arrived since."""
 
     @property
     def unread_signals(self) -> int:

@@ -16,7 +16,7 @@ from quorate.consensus.fsm.records.workflows import AbandonedChildren, JournalCh
 from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import encode
-from quorate.scheduling.model.journal import JournalEntry, JournalEvent
+from quorate.scheduling.model.journal import JournalEntry, JournalEvent, Signalled
 from quorate.scheduling.model.task import Task, TaskId
 
 CHUNK_BYTES = 2_048
@@ -60,6 +60,9 @@ def append(store: Store, record: WorkflowRecord, event: JournalEvent, at_ms: int
     record.length += 1
     record.size_bytes += len(data)
     store.live_bytes += len(data)
+    if isinstance(event, Signalled):
+        record.signals += 1
+        record.signal_bytes += len(data)
 
 
 def read(store: Store, record: WorkflowRecord, start: int, limit_bytes: int) -> list[JournalEntry]:
@@ -78,15 +81,20 @@ def read(store: Store, record: WorkflowRecord, start: int, limit_bytes: int) -> 
     return entries
 
 
-def used_fraction(store: Store, record: WorkflowRecord) -> float:
-    """Return the larger of the used fractions of the limits on entries and bytes."""
-    return max(record.length / store.bounds.journal_entries, record.size_bytes / store.bounds.journal_bytes)
+def used_fraction(store: Store, record: WorkflowRecord, *, with_signals: bool = False) -> float:
+    """Return the larger of the used fractions of the limits on entries and bytes.
+
+    Signals count only against further signals, so that a sender cannot take the room for calls and compensations.
+    """
+    entries = record.length - (0 if with_signals else record.signals)
+    size_bytes = record.size_bytes - (0 if with_signals else record.signal_bytes)
+    return max(entries / store.bounds.journal_entries, size_bytes / store.bounds.journal_bytes)
 
 
 def replace_entries(store: Store, record: WorkflowRecord, entries: Iterable[JournalEntry]) -> None:
     _drop_chunks(store, record)
     with store.workflows.edit(record):
-        record.length = record.size_bytes = record.chunks = 0
+        record.length = record.size_bytes = record.chunks = record.signals = record.signal_bytes = 0
     for entry in entries:
         append(store, record, entry.event, entry.at_ms)
 

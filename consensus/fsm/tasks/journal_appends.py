@@ -37,6 +37,8 @@ from quorate.scheduling.model.task import NewTask, State, Task, TaskId, unique_k
 CALL_CANCELLED = "cancelled_by_parent"
 """The `reason` of a child whose call was cancelled by its workflow."""
 NO_TASKS = StageTasks(())
+MAX_AWAITED = 32
+"""How many earlier waits for signals a workflow's record keeps."""
 
 
 def append(store: Store, command: AppendJournal) -> Done:
@@ -129,6 +131,8 @@ def _append_records(store: Store, task: Task, record: WorkflowRecord, command: A
         journals.append(store, record, replace(event, peer=task.peer[:TEXT_MAX]) if type(event) is Ended else event)
         if isinstance(event, Raised | Called):
             record.obstacle = event.obstacle if isinstance(event, Raised) else None
+        if isinstance(event, Called) and event.kind == "signal":
+            record.awaited = (*[name for name in record.awaited if name != event.name][-MAX_AWAITED:], event.name)
     record.next_number = min(command.number + 1, 1 << 48)
     advanced = any(not isinstance(event, Tick) for event in command.records)
     workflows.record_status(store, task, record, command.status, advanced=advanced)

@@ -131,13 +131,12 @@ def restart(store: Store, task: Task, outcome: Restart) -> None:
             if isinstance(entry.event, Signalled):
                 read[entry.event.name] = left = read.get(entry.event.name, 0) - 1
                 kept += [entry] if left < 0 else []
-    record.signals = len(kept)
     journals.replace_entries(store, record, kept)
     if record.cancellation is not None:
         journals.append(store, record, CancelRequested(record.cancellation))
     record.restarts += 1
     record.version, record.children, record.progress, record.obstacle = "", [], None, None
-    record.seen = record.signals_read = 0
+    record.seen, record.signals_read, record.awaited = 0, 0, ()
     transitions.stop(store, task)
     store.live_bytes += len(outcome.args) - len(task.args)
     store.blob_index.count(task.args, -1)
@@ -174,11 +173,13 @@ def send_signal(store: Store, command: SendSignal) -> None:
         raise Rejection("already_ended.task", task=task.id, state=State.FAILED)
     if record is None and declared is not None and not declared.is_workflow:
         raise Rejection("not_a_workflow", task=task.id, handler=task.handler)
-    if record is not None and journals.used_fraction(store, record) >= 1:
+    # Unread signals must not lock out the one that lets the workflow continue.
+    limit = 2 if record is not None and record.unread_signals and command.name in record.awaited else 1
+    if record is not None and journals.used_fraction(store, record, with_signals=True) >= limit:
         raise Rejection("journal_full", task=task.id)
     store.check_live_bytes(len(command.value))
     record = journals.open_journal(store, task)
-    record.signals += 1
+    record.awaited = tuple([name for name in record.awaited if name != command.name])
     transitions.deliver(store, record, Signalled(command.name, command.value))
 
 
@@ -191,7 +192,7 @@ def cancel(store: Store, task: Task, reason: str) -> None:
 def request_cancellation(store: Store, task: Task, reason: str, error: TaskError | None = None) -> bool:
     """Ask a started workflow to clean up and end, with `error` if that is given. Return False for any other task."""
     record = journals.find_open(store, task.id)
-    if record is None or not record.version or task.runtime is None:
+    if record is None or not (record.version or record.restarts) or task.runtime is None:
         return False
     if record.cancellation is not None:
         return True

@@ -18,7 +18,7 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator, Mapping, Sequence
 from random import Random
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NoReturn
 
 import msgspec
 from msgspec.structs import asdict
@@ -49,7 +49,19 @@ if TYPE_CHECKING:
 log = logging.getLogger("quorate.workflow")  # A replay drops its records, unlike those of "quorate.worker".
 
 
-class ChildHandle(HasOutput[Any]):
+class _HandleInBody(HasOutput[Any]):
+    __slots__ = ()
+
+    def _reject_request(self) -> NoReturn:
+        raise TypeError(
+            "the body of a workflow cannot signal or inspect a child, because every replay would repeat the request; "
+            "pass `handle.id` to a @quorate.step that uses a client"
+        )
+
+    signal = info = state = future = property(_reject_request)
+
+
+class ChildHandle(_HandleInBody):
     """The handle of a workflow's child task or step. It is awaitable, and `asyncio.wait` accepts it."""
 
     __slots__ = ("_call", "_decode", "_workflow")
@@ -119,7 +131,7 @@ class ChildHandle(HasOutput[Any]):
         self._workflow.loop.call_soon(callback, self)
 
 
-class AsyncChildHandle(HasOutput[Any]):
+class AsyncChildHandle(_HandleInBody):
     """The result of `await f.asubmit(...)` in a workflow, with the methods of an `AsyncHandle`."""
 
     def __init__(self, handle: ChildHandle) -> None:
@@ -480,10 +492,11 @@ class Body:
             while call.outcome is not None and call.outcome.result is None:
                 error = call.outcome.error
                 cause = "was cancelled" if error is None else f"failed with {error.type}: {error.message}"
+                is_named = not self.driver.interventions  # An operator sees, and can skip, only the first.
                 self.driver.interventions.append(problem := f"the compensation {describe_call(call.record)} {cause}")
                 yield (release := self.replay.release)
                 self.driver.interventions.remove(problem)
-                if self.replay.entries[release.position - 1].event == Released(skip=True):
+                if is_named and self.replay.entries[release.position - 1].event == Released(skip=True):
                     break
                 yield (call := self.replay.repeat(call))
         self._check_cancellation()  # It would otherwise interrupt the cleanup that follows.

@@ -116,6 +116,15 @@ def test_append_during_a_snapshot_copies_only_the_last_chunk(log: WorkflowHarnes
     snapshot.close()
 
 
+def test_large_signals_leave_the_room_for_calls(log: WorkflowHarness) -> None:
+    log.done(SetLimits(Limits(journal_bytes=1_000)))
+    log.start()
+    log.done(SendSignal(ONE, "go", b"1" * 3_000))
+    log.rejected(SendSignal(ONE, "go", b"1"), "journal_full")
+    assert log.machine.workflows.read(ONE).room > 0
+    log.call(1, new(2))
+
+
 def test_full_journal_rejects_signals_and_later_calls_but_never_outcomes(log: WorkflowHarness) -> None:
     log.done(SetLimits(Limits(journal_entries=2)))
     log.start()
