@@ -11,6 +11,7 @@ import itertools
 import os
 import sys
 import time
+import warnings
 from collections.abc import Callable, Coroutine, Mapping
 from datetime import timedelta
 from types import FrameType, ModuleType
@@ -335,7 +336,7 @@ def declare_handler(
         caller = find_caller()
         check_function(function, caller, decorator)
         if is_workflow:
-            _reject_blocking_sleep(function)
+            _warn_of_blocking_sleep(function)
         handler_name = name if isinstance(name, str) else _default_name(function)
         if handler_name.startswith(RESERVED_PREFIX):
             raise ValueError(f"handler name {handler_name!r}: the prefix {RESERVED_PREFIX!r} is reserved")
@@ -436,18 +437,20 @@ def check_function(function: object, caller: FrameType, decorator: str) -> None:
         raise TypeError(f"@quorate.{decorator}: got {function!r}, expected a function")
 
 
-def _reject_blocking_sleep(function: Callable[..., object]) -> None:
+def _warn_of_blocking_sleep(function: Callable[..., object]) -> None:
     """Inspect a workflow's own code, because `time.sleep` raises no audit event before Python 3.13."""
     function = inspect.unwrap(function)
     if not inspect.isfunction(function):
         return
-    for first, second in itertools.pairwise(dis.get_instructions(function)):
+    code = function.__code__
+    for first, second in itertools.pairwise(dis.get_instructions(code)):
         loaded = function.__globals__.get(first.argval) if first.opname == "LOAD_GLOBAL" else None
         if loaded is time.sleep or (loaded is time and second.argval == "sleep"):
-            raise TypeError(
+            message = (
                 f"the workflow {function.__name__} uses `time.sleep`, which holds a worker and starts again in every "
                 "replay; use `quorate.sleep`, or `await asyncio.sleep` in an async workflow"
             )
+            warnings.warn_explicit(message, RuntimeWarning, code.co_filename, code.co_firstlineno)
 
 
 def _default_name(function: Callable[..., object]) -> str:

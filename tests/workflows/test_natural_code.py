@@ -410,7 +410,7 @@ def test_deploy_that_raises_before_an_unlimited_wait_compensates_nothing(cluster
     assert handle.result() is True
 
 
-def test_declaration_rejects_time_sleep_in_the_body_but_not_in_its_steps() -> None:
+def test_declaration_warns_of_time_sleep_in_the_body_but_not_in_its_steps() -> None:
     def qualified() -> None:
         time.sleep(HOUR)
 
@@ -422,6 +422,6 @@ def test_declaration_rejects_time_sleep_in_the_body_but_not_in_its_steps() -> No
         quorate.step("pause")(lambda: time.sleep(1))()
 
     for body in (qualified, imported):
-        with pytest.raises(TypeError, match=r"time\.sleep.*quorate\.sleep"):
+        with pytest.warns(RuntimeWarning, match=r"time\.sleep.*quorate\.sleep"):
             quorate.workflow("natural.flow")(body)
     quorate.workflow("natural.flow")(valid)
