@@ -9,6 +9,9 @@ from quorate.netsim.checkers.core.monitor import InvariantMonitor
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.world import World
 
+CLOCK_REPORTS_S = 2.0
+"""The time that the peers get to report corrected clocks to the leader, which follows their median."""
+
 
 class GuaranteeChecker:
     def __init__(self, world: World) -> None:
@@ -21,6 +24,8 @@ class GuaranteeChecker:
 
     def settle(self, timeout_s: float) -> None:
         """Advance time until all replicas converge, and report a violation if they do not."""
+        if any(host.clock.has_jumped for host in self._world.hosts.values()):
+            self._world.run(CLOCK_REPORTS_S)
         if not self._world.run_until(self._is_settled, timeout_s):
             missing = self._watch.outstanding() or "a peer has no session"
             text = f"the replicas did not converge within {timeout_s:g} s of healing: {missing}"

@@ -226,3 +226,11 @@ def test_missed_nightly_run_is_made_up_once(site: Cluster) -> None:
     power_off(site, 2 * DAY + 8 * HOUR)
     assert [START + timedelta(days=2, hours=2)] == OCCURRENCES
     assert site.schedules.get("nightly").missed == 2
+
+
+@pytest.mark.parametrize("jump_s", [60, DAY, -DAY])
+def test_check_lets_the_cluster_follow_the_clocks_that_it_corrects(site: Cluster, jump_s: int) -> None:
+    site.fault("clock_jump", *site.peers, amount=jump_s)
+    site.run(1_200)
+    now.submit().result()
+    site.check()
