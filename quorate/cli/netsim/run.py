@@ -142,7 +142,7 @@ def run(  # noqa: PLR0917  # Click passes options by name.
             print_failure(failure)
         if not failed:
             virtual_s = sum(row.virtual_s for row in stats.profiles.values())
-            click.echo(f"\nNo violations in {runs:,} run{'s' * (runs != 1)}, {virtual_s:,.0f} virtual seconds.")
+            click.echo(f"\nNo violations in {_format_count(runs, 'run')}, {virtual_s:,.0f} virtual seconds.")
     if failed:
         source = minimized[0].file if minimized else f"{failed[0].seed} --profile {failed[0].profile}"
         message = f"{len(failed)} of {runs} runs violated an invariant. First, {_describe_violation(failed[0])}"
@@ -207,13 +207,18 @@ def print_stats(stats: "CampaignStats", *, everything: bool) -> None:
     ]
     table.rows(("check", "evaluated", "violations"), checks)
     if not everything and (gaps := stats.coverage_gaps()):
-        click.echo(f"\n{len(gaps)} faults and failpoints were not covered (--all lists them).")
+        click.echo(f"\nFaults and failpoints that were not covered: {len(gaps)} (--all lists them).")
+
+
+def _format_count(count: int, noun: str) -> str:
+    return f"{count:,} {noun}{'s' * (count != 1)}"
 
 
 def print_failure(failure: "MinimizedFailure") -> None:
-    size = f"{len(failure.run.scenario.faults)} faults, {len(failure.run.scenario.operations)} operations"
-    tried = f"{failure.shrunk.runs} smaller scenarios tried" + (
+    scenario = failure.run.scenario
+    size = f"{_format_count(len(scenario.faults), 'fault')}, {_format_count(len(scenario.operations), 'operation')}"
+    tried = f"{_format_count(failure.shrunk.runs, 'smaller scenario')} tried" + (
         "" if failure.shrunk.finished else ", shrinking stopped early"
     )
-    click.echo(f"\n{failure.run.scenario.name}: {size} ({tried})\n\n{failure.run.transcript}")
+    click.echo(f"\n{scenario.name}: {size} ({tried})\n\n{failure.run.transcript}")
     click.echo(f"Saved as {failure.file}. To reproduce: quorate netsim replay {failure.file}")

@@ -69,7 +69,7 @@ def test_run_summary_lists_unused_fault_types_only_when_the_all_flag_is_given(wo
     full = workspace.run("run", "--scenario", workspace.scenario(GOOD), "--jobs", "1", "--all").out
     rows = [line for line in full.splitlines() if line.split()[-1:] == ["never"]]
     assert len(rows) > 50
-    assert f"{len(rows)} faults and failpoints were not covered (--all lists them)." in short
+    assert f"Faults and failpoints that were not covered: {len(rows)} (--all lists them)." in short
     assert "never" not in short
     assert len(short.splitlines()) < 20
 
@@ -81,6 +81,7 @@ def test_violation_exits_7_and_saves_reproducing_scenario(workspace: Workspace) 
     file = Path("netsim-failures/mine-3.yaml")
     assert f"quorate netsim replay {file}" in result.error
     assert "VIOLATION of fake_check" in result.out
+    assert ": 1 fault, " in result.out
     assert [fault.do for fault in loader.load_scenario(file).faults] == ["kill"]
     again = workspace.run("replay", str(file))
     assert again.code == 7
