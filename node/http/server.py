@@ -288,6 +288,8 @@ class HttpServer:
         if not path.isprintable():  # aiohttp's pure-Python parser passes invalid UTF-8 on as surrogates.
             raise bad_request(f"invalid characters in the path {path[:200]!r}; percent-encode them as UTF-8", "path")
         routes = self._router.find(path)
+        if routes is None and path.startswith("/v1/") and "" in path.split("/")[1:]:
+            raise not_found("path", f"{path[:200]!r} has an empty ID or name; supply it, or remove the extra slash")
         if routes is None:
             raise not_found("path", f"unknown path {path[:200]!r}; see /openapi.json for the available endpoints")
         if raw.method not in routes:

@@ -356,6 +356,12 @@ async def test_corrupted_request_body_always_gets_4xx(site: Site) -> None:
     assert not site.peer.machine.tasks
 
 
+@pytest.mark.parametrize("path", ["/v1/tasks/", "/v1/tasks//why", "/v1/kv/"])
+async def test_empty_id_is_named_in_the_error(site: Site, path: str) -> None:
+    status, problem, *_ = await site.get(path)
+    assert (status, "has an empty ID or name" in problem["detail"]) == (404, True)
+
+
 async def test_unknown_path_returns_404_and_wrong_method_405(site: Site) -> None:
     assert (await site.get("/v2/tasks"))[0] == 404
     assert (await site.get("/v1/tasks/"))[0] == 404
