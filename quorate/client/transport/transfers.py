@@ -6,27 +6,25 @@ answering other requests.
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import TypeVar
 
+from quorate.client.protocol.messages import ClientResponse
 from quorate.client.transport.backend import Backend
-
-T = TypeVar("T")
 
 PROBE_INTERVAL_S = 1.0
 
 
 async def watch_transfer(
     backend: Backend,
-    transfer: Callable[[], Awaitable[T]],
+    transfer: Callable[[], Awaitable[ClientResponse]],
     probe: Callable[[float], Awaitable[object]],
     timeout_s: float,
     on_progress: Callable[[float], None],
-) -> T:
+) -> ClientResponse:
     """Return the result of `transfer`, or raise `TimeoutError` once no probe has succeeded for `timeout_s`.
 
     `probe` receives its timeout. Whenever it succeeds, `on_progress` receives the seconds that have passed.
     """
-    results: list[T] = []
+    results: list[ClientResponse] = []
     errors: list[Exception] = []
     ended, answered_at, interval_s = backend.signal(), backend.now(), min(PROBE_INTERVAL_S, timeout_s / 4)
 
@@ -47,6 +45,10 @@ async def watch_transfer(
                 await probe(max(interval_s, answered_at + timeout_s - backend.now()))
                 on_progress(backend.now() - answered_at)
                 answered_at = backend.now()
+    except BaseException:
+        if results and results[0].stream is not None:
+            results[0].stream.close()
+        raise
     finally:
         await backend.cancel([task])
     if results:
