@@ -30,7 +30,7 @@ from quorate.client.protocol.failover import MAX_BACKOFF_S, MIN_ATTEMPT_S, TRANS
 from quorate.client.protocol.messages import ClientRequest, build_request, namespace_of
 from quorate.client.protocol.responses import decode_submit_line, decode_wait_line, line_error
 from quorate.client.transport.backend import Backend, Signal
-from quorate.client.transport.http import LONG_POLL_S, REOPEN_PAUSE_S, HttpTransport
+from quorate.client.transport.http import REOPEN_PAUSE_S, HttpTransport
 from quorate.conversion.blobs import BlobId
 from quorate.errors import ConnectError, OutcomeUnknownError, QuorateError, RequestRejectedError
 
@@ -39,6 +39,8 @@ HOLD_S = 0.02
 MAX_UNACKNOWLEDGED = 2
 """Calls are queued once this many await their acknowledgement. With fewer, a batch costs more than it saves."""
 MAX_BATCH_TASKS = 500
+RUN_POLL_S = 1.0
+"""How long a submission also waits for the result. A frozen peer delays the submission by this much longer."""
 
 Mode = Literal["submit", "run", "pipeline"]
 
@@ -125,12 +127,14 @@ class Batch:
         submissions: Tasks of one shard, in the order in which the cluster should accept them.
         wait_s: Time for which the request also waits for the tasks to finish.
         on_answered: Called as soon as a peer has answered for every task. Results may still follow.
+        is_bulk: Whether the tasks have one caller. The timeout then restarts whenever the cluster accepts some.
     """
 
     transport: HttpTransport
     submissions: Sequence[Submission]
     wait_s: float = 0.0
     on_answered: Callable[[], None] = lambda: None
+    is_bulk: bool = False
 
     def __post_init__(self) -> None:
         self._has_refs = any(submission.has_ref for submission in self.submissions)
@@ -147,8 +151,11 @@ class Batch:
         while True:
             # A line may refer to an earlier one by name, so such a batch is always sent in full.
             await self._attempt(self.submissions if self._has_refs else pending, deadline)
+            has_progressed = any(submission.id for submission in pending)
             pending = [submission for submission in pending if not submission.is_settled]
-            if any(line.status == HTTPStatus.TOO_MANY_REQUESTS for line in self._retryable):
+            if has_progressed and self.is_bulk:  # A quota admits a few tasks at a time.
+                deadline, pause_s = backend.now() + self.transport.timeout_s, REOPEN_PAUSE_S
+            elif any(line.status == HTTPStatus.TOO_MANY_REQUESTS for line in self._retryable):
                 pause_s = MAX_BACKOFF_S * (1 + backend.jitter() / 2)  # A line has no `Retry-After` header.
             if not pending or backend.now() + pause_s + MIN_ATTEMPT_S >= deadline:
                 break
@@ -214,7 +221,7 @@ class _Lane:
     def __init__(self, namespace: str, mode: Mode, backend: Backend) -> None:
         self.key = namespace, mode
         self.is_ordered = mode == "pipeline"
-        self.wait_s = LONG_POLL_S if mode == "run" else 0.0
+        self.wait_s = RUN_POLL_S if mode == "run" else 0.0
         self.queue: deque[Submission] = deque()
         """Its length is limited by the number of blocked callers, or by the bounds of their pipelines."""
         self.has_flusher = False
@@ -264,7 +271,7 @@ class Sender:
     async def submit(self, submission: Submission, mode: Mode) -> None:
         """Return once the cluster has accepted a task, or raise its error. In the mode `run`, also poll for it once."""
         if submission.blobs:  # An upload can take long, and must not delay other calls.
-            await self._send_alone(submission, LONG_POLL_S if mode == "run" else 0.0)
+            await self._send_alone(submission, RUN_POLL_S if mode == "run" else 0.0)
             return
         lane, now = self._find_lane(submission, mode), self._backend.now()
         is_alone = now >= self._shared_until and not lane.queue and not lane.is_busy(now)
@@ -348,7 +355,7 @@ class Sender:
         if len(batch) > 1:
             acknowledge = (lambda: None) if lane.is_ordered else partial(self._acknowledge, lane, batch)
             try:
-                await Batch(self._transport, batch, lane.wait_s, acknowledge).send()
+                await Batch(self._transport, batch, lane.wait_s, acknowledge, is_bulk=lane.is_ordered).send()
             except QuorateError as error:
                 # A proxy, for example, may reject a request whose tasks it would accept one at a time.
                 if not is_permanent(error):
