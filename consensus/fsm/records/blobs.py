@@ -7,7 +7,7 @@ import msgspec
 from quorate.consensus.fsm.records.sorted_index import Counts, SortedIndex, SortedSet
 from quorate.consensus.protocol.commands.resources import BlobName
 from quorate.conversion.blobs import BlobId, find_blobs, namespace_of, size_of
-from quorate.scheduling.model.types import Count, Instant
+from quorate.scheduling.model.types import Count, Instant, TaskId
 
 
 class BlobRecord(msgspec.Struct, array_like=True, gc=False):
@@ -29,11 +29,12 @@ class BlobRecord(msgspec.Struct, array_like=True, gc=False):
 
 
 class HistoryBlobs(msgspec.Struct, array_like=True, gc=False):
-    """The blobs to which a finished task refers. The task itself is only in the history."""
+    """The blobs to which a finished task, its journal or its checkpoints refer. The task is only in the history."""
 
     end_seq: Count
     ended_age: Instant
     blobs: list[BlobName]
+    task: TaskId
 
 
 class BlobIndex:

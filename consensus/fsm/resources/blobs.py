@@ -12,6 +12,7 @@ from typing import Any
 
 from quorate.consensus.fsm.codec import read_command, unpack_untrusted
 from quorate.consensus.fsm.records.blobs import BlobRecord
+from quorate.consensus.fsm.store import journals
 from quorate.consensus.fsm.store.retention import expired_end_seq
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol import commands
@@ -144,7 +145,11 @@ def _is_history_too_large(store: Store) -> bool:
 
 
 def release(store: Store, end_seq: int) -> None:
-    """Release the blobs of a task that has left the history."""
+    """Release the blobs of a task that has left the history, and delete its journal and checkpoints."""
     if _is_history_too_large(store):
         store.now.history.floor = max(store.now.history.floor, end_seq)
-    store.history_blobs.drop(end_seq)
+    task = store.history_blobs.drop(end_seq).task
+    if task not in store.tasks.records:  # A purge could no longer find the task to free these.
+        journals.drop(store, task)
+        if task in store.checkpoints.records:
+            store.checkpoints.drop(task)

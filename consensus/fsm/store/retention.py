@@ -69,8 +69,13 @@ def add_to_history(store: Store, task: Task, payload: int) -> None:
 
 def _retain_blobs(store: Store, task: Task) -> None:
     handled = task.runtime and task.runtime.handled
-    if blobs := find_blobs(b"".join([all_arguments(task), task.result or b"", handled or b""])):
-        store.history_blobs.put(HistoryBlobs(task.end_seq, task.ended_age, blobs))
+    values = [all_arguments(task), task.result or b"", handled or b""]
+    if (journal := store.workflows.records.get(task.id)) is not None:
+        values += [store.journal_chunks.records[task.id, number].data for number in range(journal.chunks)]
+    if (checkpoints := store.checkpoints.records.get(task.id)) is not None:
+        values += [saved.state for saved in checkpoints.saved]
+    if blobs := list(dict.fromkeys(find_blobs(b"".join(values)))):
+        store.history_blobs.put(HistoryBlobs(task.end_seq, task.ended_age, blobs, task.id))
 
 
 def release_history_blobs(store: Store, end_seq: int) -> None:

@@ -9,6 +9,7 @@ from quorate.consensus.protocol.commands import (
     PurgeTasks,
     ReportBlobs,
     SaveCheckpoint,
+    SendSignal,
     SetLimits,
     Submit,
 )
@@ -16,6 +17,7 @@ from quorate.conversion.blobs import identify
 from quorate.scheduling.model.effects import Checkpoint, checksum_of
 from quorate.scheduling.model.options import HandlerCall, TaskOptions
 from tests.consensus.fsm.harness import LogHarness, check_invariants, id_of, new
+from tests.consensus.fsm.tasks.workflow_harness import WorkflowHarness
 
 BLOBS = [identify("default", bytes([number]) * 1_000) for number in range(6)]
 
@@ -114,3 +116,20 @@ def test_oldest_finished_tasks_expire_before_their_blobs_fill_the_store(log: Log
         log.cancel(number)
     assert stored(log) == [4, 5]
     assert log.machine.history_floor()[0] == 4
+
+
+@pytest.mark.parametrize("limits", [Limits(blob_bytes=4_000), Limits(history_rows=2)], ids=["blob_bytes", "rows"])
+@pytest.mark.parametrize("holder", ["journal", "checkpoint"])
+def test_blobs_of_journals_and_checkpoints_leave_with_their_task(limits: Limits, holder: str) -> None:
+    log = WorkflowHarness()
+    log.done(SetLimits(limits))
+    for number in range(6):
+        upload(log, number)
+        log.submit(new(number, handler="flow") if holder == "journal" else new(number))
+        fence, value = log.claim(number), refer(number)
+        if holder == "journal":
+            log.done(SendSignal(id_of(number), "go", value))
+        else:
+            log.done(SaveCheckpoint(id_of(number), fence, Checkpoint(value, checksum_of(value))))
+        log.fail(number)
+    assert stored(log) == [4, 5]
