@@ -9,7 +9,7 @@ Invariants:
 """
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from math import inf
 from typing import NamedTuple
@@ -20,12 +20,12 @@ from msgspec.structs import replace
 from quorate.consensus.execution.attempts import AttemptManager
 from quorate.consensus.execution.drain import is_drained
 from quorate.consensus.execution.plugins import TaskAnnotator
-from quorate.consensus.protocol.commands import AppendJournal, Done, Outcome, Refused, StageTasks
+from quorate.consensus.protocol.commands import AppendJournal, Done, FinishedDependency, Outcome, Refused, StageTasks
 from quorate.consensus.protocol.handler_rpc import JOURNAL_POLL_S, RPC_TIMEOUT_S, ReadJournal, RpcResponse
 from quorate.consensus.replica.lookup import HISTORY_INCOMPLETE, SubmissionLookup, look_up_current
 from quorate.consensus.replica.replica import Replica
-from quorate.scheduling.model.journal import Called
-from quorate.scheduling.model.task import State, Task, TaskId
+from quorate.scheduling.model.journal import Called, Ended
+from quorate.scheduling.model.task import NewTask, State, Task, TaskId
 
 LONG_JOURNAL = 32
 """A journal with more entries than this is expensive enough to replay that its workflow may keep a needed slot."""
@@ -122,7 +122,36 @@ class JournalService:
     def append(self, request: AppendJournal, respond: Respond) -> None:
         tasks = () if request.tasks is None else self._annotator.annotate(request.tasks.tasks)
         deadline = self._replica.now() + RPC_TIMEOUT_S
-        look_up_current(self._replica, tasks, deadline, partial(self._append_looked_up, request, respond))
+        recalled = self._recall_results(request.task, tasks)
+        if not recalled:
+            look_up_current(self._replica, tasks, deadline, partial(self._append_looked_up, request, respond))
+            return
+        omitted = {task.id: [each for each in task.after if each in recalled] for task in tasks}
+
+        def add_recalled(lookup: SubmissionLookup | Refused) -> None:
+            if not isinstance(lookup, Refused):
+                new_tasks = tuple([replace(new, after=(*new.after, *omitted[new.id])) for new in lookup.new_tasks])
+                lookup = lookup._replace(new_tasks=new_tasks, found=(*lookup.found, *recalled.values()))
+            self._append_looked_up(request, respond, lookup)
+
+        rest = [replace(task, after=tuple([each for each in task.after if each not in recalled])) for task in tasks]
+        look_up_current(self._replica, rest, deadline, add_recalled)
+
+    def _recall_results(self, workflow: TaskId, tasks: Sequence[NewTask]) -> dict[TaskId, FinishedDependency]:
+        """Return the successful children that new tasks depend on, and that only the journal still remembers."""
+        named = {each for task in tasks for each in task.after} - {task.id for task in tasks}
+        missing = {each for each in named if self._replica.find(each) is None}
+        workflows = self._replica.machine.workflows
+        if not missing or (record := workflows.get(workflow)) is None:
+            return {}
+        events = [entry.event for entry in workflows.read(workflow, 0, record.size_bytes).entries]
+        names = {event.call: event.name for event in events if isinstance(event, Called) and event.kind == "task"}
+        missing &= names.keys()
+        return {
+            event.call: FinishedDependency(event.call, State.SUCCEEDED, event.result, (names[event.call], ""))
+            for event in events
+            if isinstance(event, Ended) and event.call in missing and event.result is not None
+        }
 
     def _append_looked_up(self, request: AppendJournal, respond: Respond, lookup: SubmissionLookup | Refused) -> None:
         replica = self._replica

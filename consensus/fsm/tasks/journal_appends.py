@@ -58,6 +58,7 @@ def append(store: Store, command: AppendJournal) -> Done:
     repeated = _find_repeated(
         store, command, [new.id for new in stage.tasks if new.id in calls and calls[new.id].round]
     )
+    _check_forgotten(store, record, [new for new in children if calls[new.id].round and new.id not in repeated])
     staged = effects.StagedEffects(store, attempt_lease(task), task.id, command.number)
     staged.validate(command.effects)
     if stage.tasks:
@@ -112,6 +113,18 @@ def _find_repeated(store: Store, command: AppendJournal, calls: list[TaskId]) ->
             workflows.check_retry(store, task)
         found[call] = task
     return found
+
+
+def _check_forgotten(store: Store, record: WorkflowRecord, forgotten: list[NewTask]) -> None:
+    """Reject the repetition of a child workflow that has left the history, which would run its steps again."""
+    if not (calls := {new.id for new in forgotten if store.is_workflow(new.handler)}):
+        return
+    entries = journals.read(store, record, 0, record.size_bytes)
+    # A call that was never submitted ends in the write that records it.
+    ends = {(entry.event.call, entry.at_ms) for entry in entries if isinstance(entry.event, Ended)}
+    for entry in entries:
+        if isinstance(event := entry.event, Called) and event.call in calls and (event.call, entry.at_ms) not in ends:
+            raise Rejection("not_retryable.journal", task=event.call)
 
 
 def _plan_tasks(

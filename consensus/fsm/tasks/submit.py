@@ -273,7 +273,7 @@ def apply_submission(store: Store, plan: SubmissionPlan, lineage: Lineage | None
         for name in new.after if plan.aliases else ():
             # Point `$result` references at the original task instead of the duplicate. All IDs have the same length.
             args = args.replace(name.encode(), plan.aliases.get(name, name).encode())
-        task = replace(old, args=args, after=after) if old else _new_record(store, new, args, after, lineage)
+        task = _repeat_record(store, old, new, args, after) if old else _new_record(store, new, args, after, lineage)
         failed_dependency = _begin(store, task, new.held and not old, "retried" if old else "submitted")
         if failed_dependency is not None:
             failing.append((task, failed_dependency))
@@ -335,6 +335,11 @@ def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ..
         start_expiry(store, task, new.waited_ms)
         postpone(store, task, new.waited_ms)
     return task
+
+
+def _repeat_record(store: Store, old: Task, new: NewTask, args: bytes, after: tuple[TaskId, ...]) -> Task:
+    """Return the record of a call that a workflow makes again. A relative deadline counts from now."""
+    return replace(old, args=args, after=after, deadline_ms=_deadline_of(store, new))
 
 
 def _deadline_of(store: Store, new: NewTask) -> int:

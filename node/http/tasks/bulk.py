@@ -4,6 +4,7 @@ Invariants:
 - A bulk action consists of the same repeatable commands as single-task actions, and each task has its own outcome.
 - Tasks are processed in batches, each after its own linearizable read, so a large request does not block others.
 - Only tasks that existed at the start are included, so the operation terminates.
+- A workflow is cancelled before its children, and the failed calls of a workflow are retried only through it.
 - Every line has a cursor. An interrupted request can resume on any peer without skipping or repeating a task.
 """
 
@@ -194,6 +195,16 @@ class _BulkAction:
 
     async def _fetch_page(self, limit: int) -> list[Task]:
         """Return the next tasks to process."""
+        skips_calls = self.body.action == "retry" and self.filter.ids is None and self.filter.parent is None
+        while (found := await self._find_matches(limit)) and skips_calls:
+            # The workflow may have compensated the call, or made another one instead.
+            if kept := [task for task in found if task.runtime is None or not task.runtime.has_failed_call]:
+                return kept
+            self.window = self.window.after(found[-1].seq)
+            await self.service.admission.background.yield_to_others()
+        return found
+
+    async def _find_matches(self, limit: int) -> list[Task]:
         service, task_filter, window, states = self.service, self.filter, self.window, ACTIONS[self.body.action].states
         if task_filter.ids is not None:
             found = filter(None, map(service.peer.find, task_filter.ids))
@@ -212,6 +223,8 @@ class _BulkAction:
         if not (tasks := await self._fetch_page(limit)):
             return []
         async with self.service.admission.admit_work(len(tasks) * WORK_PER_TASK, self.timeout_s / 2):
+            if self.body.action == "cancel":  # A workflow would fail if it saw the cancellation of a child first.
+                await asyncio.gather(*map(self._change, self._find_waiting_workflows(tasks)))
             is_purge = self.body.action == "purge"
             results = await (self._purge(tasks, index) if is_purge else asyncio.gather(*map(self._change, tasks)))
         lines = []
@@ -222,6 +235,18 @@ class _BulkAction:
             else:
                 lines.append(copy_fields(BulkResultInfo, problem.to_info(), id=task.id, cursor=self._cursor))
         return lines
+
+    def _find_waiting_workflows(self, tasks: Sequence[Task]) -> list[Task]:
+        """Return the matching workflows that wait for one of the tasks, directly or through other workflows."""
+        machine, ids, found = self.service.peer.machine, self.filter.ids, dict[str, Task]()
+        children = list(tasks)
+        while children:
+            child = children.pop()
+            record = None if child.lineage is None else machine.workflows.get(child.lineage.parent)
+            if record is not None and record.task not in found and child.id in record.children:
+                children.append(found.setdefault(record.task, machine.tasks[record.task]))
+        selected = [task for task in found.values() if ids is None or task.id in ids]
+        return [task for task in selected if matches_filter(self.service, self.filter, task)]
 
     async def _change(self, task: Task) -> ActionResult:
         peer, body = self.service.peer, self.body

@@ -1,0 +1,145 @@
+"""Bulk actions, purges and the retention of the history do not make a workflow fail or repeat its work."""
+
+import asyncio
+from datetime import timedelta
+
+import msgspec
+import pytest
+
+import quorate
+from quorate.node.http.tasks import bulk
+from quorate.testing import Cluster
+from tests.workflows.test_large_values import make_data
+from tests.workflows.test_retries import retry
+from tests.workflows.test_scenarios import DAY, Outside, Style, inline, style, work
+
+__all__ = ["style"]
+
+
+@pytest.fixture(params=[1, 200])
+def batch_size(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(bulk, "BATCH_SIZE", request.param)
+
+
+@pytest.mark.usefixtures("batch_size")
+def test_bulk_cancellation_reaches_workflows_before_their_children(cluster: Cluster, style: Style) -> None:
+    def flow(depth: int) -> None:
+        (workflow.submit(depth - 1) if depth else work.options(delay=DAY).submit("late")).result()
+
+    async def flow_async(depth: int) -> None:
+        await (workflow.submit(depth - 1) if depth else work.options(delay=DAY).submit("late"))
+
+    workflow = style.deploy(flow, flow_async)
+    workflow.options(on_failure=work.request("alert")).submit(2)
+    cluster.run(60)
+    assert cluster.bulk.cancel(namespace="default").refused == 0
+    cluster.run(60)
+    assert ([task.state for task in cluster.tasks()], Outside.calls()) == (["cancelled"] * 4, [])
+
+
+def test_bulk_cancellation_leaves_a_workflow_that_does_not_match(cluster: Cluster, style: Style) -> None:
+    def flow() -> None:
+        work.options(delay=DAY).submit("late").result()
+
+    async def flow_async() -> None:
+        await work.options(delay=DAY).submit("late")
+
+    handle = style.deploy(flow, flow_async).submit()
+    cluster.run(60)
+    cluster.bulk.cancel(handler="t.work")
+    assert isinstance(handle.exception(), quorate.TaskFailedError)
+
+
+@pytest.mark.usefixtures("batch_size")
+def test_bulk_retry_does_not_repeat_a_compensated_call(cluster: Cluster, style: Style) -> None:
+    def flow() -> None:
+        with quorate.saga() as undo:
+            undo(work, "refund")
+            work("charge")
+
+    async def flow_async() -> None:
+        async with quorate.saga() as undo:
+            undo(work, "refund")
+            await work.submit("charge")
+
+    Outside.broken = {"charge", "plain"}
+    handle = style.deploy(flow, flow_async).submit()
+    assert handle.exception() is not None
+    assert work.submit("plain").exception() is not None
+    Outside.broken = set()
+    report = cluster.bulk.retry(state="failed")
+    cluster.run(60)
+    assert (report.done, report.refused, Outside.calls()) == (1, 1, ["charge", "refund", "plain", "plain"])
+    assert cluster.bulk.retry(parent=handle.id).done == 1
+
+
+@pytest.mark.parametrize("is_purged", [False, True])
+def test_handle_of_a_child_can_be_passed_on_after_the_child_has_left_the_history(
+    cluster: Cluster, style: Style, is_purged: bool
+) -> None:
+    wait = DAY if is_purged else 30 * DAY
+
+    def flow() -> str:
+        handle = work.submit("a")
+        quorate.sleep(wait)
+        return work(handle.output)
+
+    async def flow_async() -> str:
+        handle = work.submit("a")
+        await asyncio.sleep(wait)
+        return await work.submit(handle.output)
+
+    handle = style.deploy(flow, flow_async).submit()
+    cluster.run(600)
+    if is_purged:
+        assert cluster.bulk.purge(state="succeeded").done == 1
+    assert (handle.result(), Outside.calls()) == ("A", ["a", "A"])
+
+
+def test_retry_does_not_start_a_purged_child_workflow_anew(cluster: Cluster, style: Style) -> None:
+    @quorate.workflow("t.child")
+    def child() -> None:
+        inline("charge")
+        inline("ship")
+
+    async def flow_async() -> None:
+        await child.submit()
+
+    Outside.broken = {"ship"}
+    cluster.register(child)
+    handle = style.deploy(lambda: child.submit().result(), flow_async).submit()
+    assert handle.exception() is not None
+    assert cluster.bulk.purge(handler="t.child").done == 1
+    assert "no longer retained" in str(retry(cluster, handle).exception())
+    assert Outside.calls() == ["charge", "ship"]
+
+
+def test_retry_restarts_the_relative_deadline_of_a_call(cluster: Cluster, style: Style) -> None:
+    limited = work.options(deadline=timedelta(minutes=1), at_deadline="cancel")
+
+    async def flow_async() -> str:
+        return await limited.submit("a", 1)
+
+    Outside.broken = {"a"}
+    assert retry(cluster, style.deploy(lambda: limited.submit("a", 1).result(), flow_async).submit()).result() == "A"
+
+
+def test_journals_of_ended_workflows_leave_room_for_large_values(cluster: Cluster, style: Style) -> None:
+    @quorate.step
+    def download(number: int) -> bytes:
+        return make_data(100_000, number)
+
+    def flow(number: int) -> int:
+        return len(download(number))
+
+    async def flow_async(number: int) -> int:
+        return len(download(number))
+
+    workflow = style.deploy(flow, flow_async)
+    cluster.run(1)
+    world, settings_of = cluster._world, cluster._world.settings_of
+    limits = msgspec.structs.replace(settings_of("a").limits, blob_bytes=500_000)
+    world.settings_of = lambda peer: msgspec.structs.replace(settings_of(peer), limits=limits)
+    cluster.kill(*cluster.peers, for_s=1)
+    cluster.run(10)
+    assert [cluster.run(workflow, number) for number in range(8)] == [100_000] * 8
