@@ -85,3 +85,23 @@ def test_restarting_workflow_works_through_a_backlog_of_signals(cluster: Cluster
     cluster.run(15)
     assert len(Outside.calls()) == sent
     assert handle.state == "blocked"
+
+
+def test_workflow_is_held_if_its_journal_has_no_room_for_the_awaited_signal(cluster: Cluster, style: Style) -> None:
+    def flow() -> None:
+        while message.get():
+            pass
+
+    async def flow_async() -> None:
+        while await message:
+            pass
+
+    set_journal_limit(cluster, 30)
+    handle = style.deploy(flow, flow_async).options(delay=10).submit()
+    fill_journal(handle)
+    cluster.run(15)
+    assert (handle.state, handle.info().reason) == ("held", "journal_full")
+    set_journal_limit(cluster, 100)
+    cluster.ready(handle.id)
+    handle.signal(message, None)
+    handle.result()

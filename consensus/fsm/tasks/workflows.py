@@ -99,6 +99,8 @@ def suspend(store: Store, task: Task, outcome: Suspend) -> None:
         task.state, task.reason, record.hold = State.HELD, outcome.hold, outcome.hold
     elif outcome.hold or is_due or record.length > outcome.status.seen:
         task.state = State.READY
+    elif outcome.wake_at_ms is None and not record.children and _is_full(store, record, is_awaited=True):
+        task.state, task.reason, record.hold = State.HELD, "journal_full", "journal_full"  # No signal could wake it.
     elif outcome.wake_at_ms is None:
         task.state = State.BLOCKED
     else:
@@ -173,14 +175,19 @@ def send_signal(store: Store, command: SendSignal) -> None:
         raise Rejection("already_ended.task", task=task.id, state=State.FAILED)
     if record is None and declared is not None and not declared.is_workflow:
         raise Rejection("not_a_workflow", task=task.id, handler=task.handler)
-    # Unread signals must not lock out the one that lets the workflow continue.
-    limit = 2 if record is not None and record.unread_signals and command.name in record.awaited else 1
-    if record is not None and journals.used_fraction(store, record, with_signals=True) >= limit:
+    if record is not None and _is_full(store, record, is_awaited=command.name in record.awaited):
         raise Rejection("journal_full", task=task.id)
     store.check_live_bytes(len(command.value))
     record = journals.open_journal(store, task)
     record.awaited = tuple([name for name in record.awaited if name != command.name])
     transitions.deliver(store, record, Signalled(command.name, command.value))
+
+
+def _is_full(store: Store, record: WorkflowRecord, *, is_awaited: bool) -> bool:
+    """Return whether a journal rejects a signal. Unread signals must not lock out the one that is awaited."""
+    return journals.used_fraction(store, record, with_signals=True) >= (
+        2 if is_awaited and record.unread_signals else 1
+    )
 
 
 def cancel(store: Store, task: Task, reason: str) -> None:
