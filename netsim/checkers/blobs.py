@@ -23,7 +23,8 @@ class BlobsDurable(Checker):
     """Checks the flushed files of the voters whenever the cluster applies a log entry.
 
     A blob is in use if the state machine counts a reference to it, or if the events show it in a task that was not
-    purged. A voter whose disk was lost cannot vote, so it does not count as lacking a blob.
+    purged. A voter whose disk was lost cannot vote, so it does not count as lacking a blob. Nor does one that had
+    flushed the blob before its disk was reverted, until it votes under a new disk ID.
 
     Invariants:
     - A majority of the voters has each blob in use. After a membership change, every majority includes one that has it.
@@ -63,7 +64,9 @@ class BlobsDurable(Checker):
         lacking: Counter[BlobId] = Counter()
         for voter, disk in config.voters.items():
             host = self.world.hosts[voter]
-            missing = used - host.blobs.flushed.keys() - host.blobs.reverted if self._disks.has(host, disk) else set()
+            missing = used - host.blobs.flushed.keys() if self._disks.has(host, disk) else set()
+            if voter in self.world.rollbacks and self.world.rollbacks[voter].disk == disk:
+                missing -= host.blobs.reverted
             lacking.update(sorted(missing))
             if before.voters.get(voter) != disk and (older := missing & self._older):
                 raise self.violation(f"peer {voter} became a voter before it had flushed the blob {min(older)}")

@@ -35,7 +35,7 @@ class SimBlobFiles:
 
         def revert() -> None:
             self.reverted |= self.flushed.keys() - image.keys()
-            self.flushed = dict(image)
+            self.flushed, self.inbox = dict(image), {}
 
         return revert
 

@@ -270,6 +270,7 @@ class SimCluster(Timeline):
         self._end_process(self.hosts[peer_id], "wipe")
         self.hosts[peer_id].disk.wipe()
         self.hosts[peer_id].history.wipe()
+        self.hosts[peer_id].blobs.wipe()
 
     def take_image(self, peer_id: PeerId) -> Callable[[], None]:
         """Copy a peer's data directory. Return a function that stops the peer and puts the copy back."""

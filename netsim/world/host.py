@@ -35,7 +35,6 @@ class SimHost:
         self.disk = SimDisk(timeline.after, disk_entropy, lambda: timeline.now)
         self.history = SimHistory(timeline.after)
         self.blobs = SimBlobFiles()
-        self.disk.wipe_listeners.append(self.blobs.wipe)
         self.clock = VirtualClock(timeline)
         self.zones: Zones = only_utc
         """The host's time zone database."""
