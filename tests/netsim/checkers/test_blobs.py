@@ -1,8 +1,7 @@
 """Scenarios in which the checkers of large values once reported a false violation."""
 
 from quorate.netsim.runner.play import play
-from quorate.netsim.scenario.operations import Operation
-from quorate.netsim.scenario.scenario import Conditions, Fault, Scenario
+from quorate.netsim.scenario.scenario import Conditions, Fault, Operation, Scenario
 
 
 def test_rollback_may_delete_a_flushed_blob_that_a_third_voter_has_not_copied() -> None:
