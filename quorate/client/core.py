@@ -189,7 +189,7 @@ class ClientCore:
         return [submission.id for submission in submissions]
 
     async def submit_and_poll(self, prepared: PreparedTasks) -> Submission:
-        """Submit one task, and wait briefly for its result in the same HTTP request."""
+        """Submit one task, and wait for it for the duration of one long poll in the same HTTP request."""
         await self.deadlock_guard.check()
         submission = prepared.to_submission()
         await self.sender.submit(submission, "run")

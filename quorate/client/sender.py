@@ -30,7 +30,7 @@ from quorate.client.protocol.failover import MAX_BACKOFF_S, MIN_ATTEMPT_S, TRANS
 from quorate.client.protocol.messages import ClientRequest, build_request, namespace_of
 from quorate.client.protocol.responses import decode_submit_line, decode_wait_line, line_error
 from quorate.client.transport.backend import Backend, Signal
-from quorate.client.transport.http import REOPEN_PAUSE_S, HttpTransport
+from quorate.client.transport.http import LONG_POLL_S, REOPEN_PAUSE_S, HttpTransport
 from quorate.conversion.blobs import BlobId
 from quorate.errors import ConnectError, OutcomeUnknownError, QuorateError, RequestRejectedError
 
@@ -39,8 +39,6 @@ HOLD_S = 0.02
 MAX_UNACKNOWLEDGED = 2
 """Calls are queued once this many await their acknowledgement. With fewer, a batch costs more than it saves."""
 MAX_BATCH_TASKS = 500
-RUN_POLL_S = 1.0
-"""How long a submission also waits for the result. A frozen peer delays the submission by this much longer."""
 
 Mode = Literal["submit", "run", "pipeline"]
 
@@ -221,7 +219,7 @@ class _Lane:
     def __init__(self, namespace: str, mode: Mode, backend: Backend) -> None:
         self.key = namespace, mode
         self.is_ordered = mode == "pipeline"
-        self.wait_s = RUN_POLL_S if mode == "run" else 0.0
+        self.wait_s = LONG_POLL_S if mode == "run" else 0.0
         self.queue: deque[Submission] = deque()
         """Its length is limited by the number of blocked callers, or by the bounds of their pipelines."""
         self.has_flusher = False
@@ -271,7 +269,7 @@ class Sender:
     async def submit(self, submission: Submission, mode: Mode) -> None:
         """Return once the cluster has accepted a task, or raise its error. In the mode `run`, also poll for it once."""
         if submission.blobs:  # An upload can take long, and must not delay other calls.
-            await self._send_alone(submission, RUN_POLL_S if mode == "run" else 0.0)
+            await self._send_alone(submission, LONG_POLL_S if mode == "run" else 0.0)
             return
         lane, now = self._find_lane(submission, mode), self._backend.now()
         is_alone = now >= self._shared_until and not lane.queue and not lane.is_busy(now)

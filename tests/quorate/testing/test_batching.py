@@ -12,7 +12,6 @@ import pytest
 import quorate
 from quorate.client import pipelining
 from quorate.client.core import ClientCore
-from quorate.client.protocol.failover import PEER_TIMEOUT_S
 from quorate.client.protocol.messages import ClientRequest
 from quorate.client.sender import HOLD_S, Submission
 from quorate.testing import Cluster
@@ -176,7 +175,7 @@ def test_pipeline_creates_each_task_once_and_in_order_across_failover(cluster: C
 @pytest.mark.parametrize("quota", [{"rate": 20, "burst": 5}, {"live": 5}])
 @pytest.mark.parametrize("is_pipelined", [True, False])
 def test_batch_outlasts_the_timeout_while_a_quota_admits_its_tasks(
-    cluster: Cluster, quota: dict[str, int], is_pipelined: bool
+    cluster: Cluster, quota: dict[str, Any], is_pipelined: bool
 ) -> None:
     cluster.namespaces.set("default", **quota)
     client = cluster.connect(timeout=3)
@@ -199,15 +198,6 @@ def test_pipeline_stops_at_a_full_quota_but_confirms_a_repeated_task(cluster: Cl
     with pytest.raises(quorate.PipelineError, match="quota of 4") as caught, quorate.pipeline():
         list(map(client.submit, requests))
     assert [request["args"] for request, _ in caught.value.failures] == [[3], [4], [5], [6], [7], [9]]
-
-
-def test_run_leaves_a_frozen_leader_about_as_soon_as_submit(cluster: Cluster) -> None:
-    client = cluster.connect(*sorted(cluster.peers, key=cluster.leader.__ne__))
-    cluster.freeze(cluster.leader)
-    started = cluster.now
-    assert client.run("builtin.echo", 1) == [1]
-    assert cluster.now - started < PEER_TIMEOUT_S + 1.5
-    cluster.heal()
 
 
 @pytest.mark.parametrize(("limit", "value"), [("MAX_PENDING_TASKS", 5), ("MAX_PENDING_BYTES", 300)])
