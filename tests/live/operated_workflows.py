@@ -44,6 +44,12 @@ def quote(base: Decimal) -> None:
     approval.get()
 
 
+@quorate.workflow("operated.delegate")
+def delegate(namespace: str) -> None:
+    echo(echo.options(namespace=namespace).submit("secret").result())
+    approval.get()
+
+
 @quorate.workflow("operated.talk")
 def talk(rounds: int) -> None:
     for number in range(rounds):

@@ -15,6 +15,7 @@ from quorate.cli import main
 from quorate.errors import ConflictError
 from tests.live import operated_workflows as flows
 from tests.live.processes import LiveCluster
+from tests.live.secure_shards import SecureCluster
 from tests.live.shards import ShardedCluster
 from tests.polling import eventually
 
@@ -190,6 +191,30 @@ def test_any_shard_forwards_signals_and_journal_reads(tmp_path: Path) -> None:
         assert [entry["name"] for entry in entries if entry["event"] == "signalled"] == ["shop:unread", "approval"]
         (child,) = (entry["call"] for entry in entries if entry["event"] == "called")
         assert (cluster.task("a", child)["parent"], cluster.task("a", child)["peer"]) == (task, "b")
+
+
+def test_replay_command_reports_what_it_cannot_read(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("sys.path", [*sys.path])
+    principals = "principals: {root: {}, tenant: {namespaces: [default]}}\n"
+    with SecureCluster(tmp_path, more=MODULES + principals, tls=False).running() as cluster:
+
+        def replay(principal: str, *scope: str) -> tuple[int, str]:
+            monkeypatch.setenv("QUORATE_TOKEN", cluster.tokens[principal])
+            code = main(["--endpoints", cluster.url("a"), "task", "replay", flows.__name__, *scope])
+            return code, "".join(capsys.readouterr())
+
+        eventually(lambda: not any(map(cluster.problems, cluster.ids)), 30.0, "all shards know the owners")
+        with quorate.Client(cluster.url("a"), token=cluster.tokens["root"]) as client:
+            wait_until_waiting(client, client.submit(flows.delegate, "private").id, "approval")
+        assert replay("root")[0] == 0
+        hidden = replay("tenant", "--namespace", "default")
+        cluster.kill("b")
+        incomplete = replay("root")
+        assert (incomplete[0], incomplete[1].count("north")) == (2, 1), incomplete
+        assert (hidden[0], "`read` permission in the namespace private" in hidden[1]) == (7, True), hidden
+        assert replay("root", "--namespace", "default")[0] == 0
 
 
 def test_backup_keeps_a_sleeping_workflow_and_its_unread_signal(tmp_path: Path) -> None:

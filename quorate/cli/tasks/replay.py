@@ -3,6 +3,7 @@
 import contextlib
 import os
 import sys
+import warnings
 from dataclasses import replace
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, TypeVar, get_args
@@ -23,7 +24,7 @@ from quorate.client.blobs import load_value
 from quorate.client.sync import Client
 from quorate.conversion.blobs import find_blobs
 from quorate.conversion.plain import decode_exact, encode_json, parse_exact_number
-from quorate.errors import NotFoundError
+from quorate.errors import IncompleteListWarning, NotFoundError
 from quorate.scheduling.model.journal import JournalEntry, JournalEvent
 from quorate.scheduling.model.task import TERMINAL_STATES, Attempt, State, TaskError, TaskId
 
@@ -59,10 +60,7 @@ def replay(connection: CliConnection, modules: tuple[str, ...], namespace: str |
         names = sorted({handler.name for handler in registry if handler.is_workflow})
         if not names:
             raise click.BadParameter("it declares no workflow", param_hint="MODULE")
-        scope: dict[str, Any] = {"namespace": namespace}
-        # A workflow that changes its state between two listings is found by the second pass.
-        listings = [client.tasks(handler=name, state=state, **scope) for name in names for state in _UNFINISHED * 2]
-        found = dict.fromkeys(info.id for listing in listings for info in listing)
+        found = _list_unfinished(client, names, namespace)
         rows = [row for task in found if (row := _check(client, registry, task))]
     problems = [row for row in rows if row["problem"]]
     if connection.output.is_json or problems:
@@ -71,6 +69,20 @@ def replay(connection: CliConnection, modules: tuple[str, ...], namespace: str |
         hint = "Guard the change with `quorate.patched`, or keep the old code and declare the new as another version."
         raise CommandError(f"{len(problems)} of {len(rows)} workflows cannot be replayed.", hint, ExitCode.FAILED)
     click.echo(f"Replayed {len(rows)} unfinished workflows, and none diverged.", err=connection.output.is_json)
+
+
+def _list_unfinished(client: Client, handlers: list[str], namespace: str | None) -> list[str]:
+    """Return the IDs of the unfinished tasks. Fail if a shard is unavailable, because its workflows may diverge."""
+    scope: dict[str, Any] = {"namespace": namespace}
+    # A workflow that changes its state between two listings is found by the second pass.
+    listings = [client.tasks(handler=name, state=state, **scope) for name in handlers for state in _UNFINISHED * 2]
+    try:
+        with warnings.catch_warnings(action="error", category=IncompleteListWarning):
+            return list(dict.fromkeys(info.id for listing in listings for info in listing))
+    except IncompleteListWarning as incomplete:
+        message = f"cannot check the workflows of these unavailable shards: {', '.join(incomplete.shards)}"
+        hint = "Try again later, or select a shard with --shard."
+        raise CommandError(message, hint, ExitCode.CANNOT_CONNECT) from None
 
 
 def _check(client: Client, registry: "HandlerRegistry", task: str) -> dict[str, str] | None:
@@ -95,7 +107,15 @@ def _check(client: Client, registry: "HandlerRegistry", task: str) -> dict[str, 
             problem = check_replay(handler, _build_attempt(client, info), list(map(parse_entry, entries)))
         except NotFoundError as error:
             problem = f"the result of a dependency cannot be read: {error}"
+        hidden = [entry.namespace for entry in entries if _is_hidden(entry)]
+        if problem and hidden:
+            problem = f"replaying a call needs the `read` permission in the namespace {hidden[0]}"
     return {"id": task, "handler": info.handler, "version": info.version, "problem": problem}
+
+
+def _is_hidden(entry: JournalEntryInfo) -> bool:
+    """Return whether the cluster has withheld the outcome of a child in another namespace."""
+    return bool(entry.namespace) and entry.outcome != "cancelled" and not (entry.peer or entry.error)
 
 
 def _fetch(client: Client, endpoint: Endpoint[T], task: str, **query: str | int | None) -> T:
