@@ -5,6 +5,7 @@ decorated function, a handler name, or a task request such as `charge.request("o
 functions have their annotated types.
 """
 
+import inspect
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from typing import Any, TypedDict, TypeVar, Unpack, overload
 
@@ -38,7 +39,7 @@ def sequential(steps: Iterable[Task], **settings: Unpack[Settings]) -> Configure
     """Run tasks one at a time, and return the last result. A step without `args` receives the previous result."""
     listed = list(steps)
     decode = _find_decoder(listed[-1]) if listed and not settings.get("failure_tolerance") else decode_untyped
-    return _Call("sequential", {"steps": [_describe(step) for step in listed], **settings}, decode)
+    return _Call("sequential", {"steps": [_describe_step(step) for step in listed], **settings}, decode)
 
 
 def parallel(tasks: Iterable[Task], **settings: Unpack[Settings]) -> ConfiguredTask[[], list[Any]]:
@@ -113,6 +114,15 @@ def _describe(task: Task) -> Mapping[str, Any] | str:
     if not isinstance(task, Mapping | str):
         raise TypeError(f"got {task!r:.80}, expected a @quorate.task function, a handler name or a task request")
     return task if isinstance(task, str) else dict(normalize_request(task))
+
+
+def _describe_step(step: Task) -> Mapping[str, Any] | str:
+    """Describe a step of a sequence. A function that cannot receive the previous result is called without it."""
+    if isinstance(step, ConfiguredTask):
+        parameters = inspect.signature(step.handler.function).parameters.values()
+        if all(each.kind in (each.KEYWORD_ONLY, each.VAR_KEYWORD) for each in parameters):
+            return _describe(step.request())
+    return _describe(step)
 
 
 def _find_converter(task: Task) -> Converter | None:

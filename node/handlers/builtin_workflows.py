@@ -100,7 +100,8 @@ async def map_reduce(
 
 
 def _configure(job: Job, items: Sequence[Any], settings: Settings) -> Job:
-    given: dict[str, Any] = {**settings.get("config", {}), **settings}
+    stated = {name: value for name, value in settings.items() if value is not None}
+    given: dict[str, Any] = (settings.get("config") or {}) | stated
     job.max_parallel = given.get("max_parallel", job.max_parallel)
     job.allowed_failures = int(len(items) * given.get("failure_tolerance", 0) / 100)
     job.fail_fast = given.get("fail_fast", False)

@@ -10,7 +10,9 @@ from typing import Any, Final
 
 from quorate.api.tasks import TaskRequest
 from quorate.conversion.blobs import needs_blobs
+from quorate.conversion.plain import encode_json
 from quorate.conversion.schema import Budget
+from quorate.node.admission.decode import decode
 from quorate.node.admission.documents import check_signatures
 from quorate.node.admission.errors import ProblemError, invalid_field, unknown_handler_message
 from quorate.node.http.service import HttpService
@@ -62,8 +64,10 @@ def _check_task(service: HttpService, task: TaskRequest, budget: Budget) -> None
         _check_handler(service, task, f"{prefix}handler", handler)
         if (mismatch := check_signatures(handler, service.find_signatures(handler), args, budget)) is not None:
             raise invalid_field(f"{prefix}args{mismatch[0]}", mismatch[1])
-    for field, name in _list_members(task):
-        _check_handler(service, task, field, name)
+    for field, member in _list_members(task):
+        _check_handler(service, task, field, member.get("handler") if isinstance(member, dict) else member)
+        if isinstance(member, dict):
+            _check_member_options(field, member)
     if merge is not None:
         _check_handler(service, task, "partition.merge", merge)
 
@@ -79,12 +83,28 @@ def _check_handler(service: HttpService, task: TaskRequest, field: str, name: ob
 
 
 def _list_members(task: TaskRequest) -> Iterator[tuple[str, Any]]:
-    """Yield the field and the handler name of each task that a ready-made workflow will submit."""
+    """Yield the field and the handler name or request of each task that a ready-made workflow will submit."""
     args = task.args if task.handler in MODE_BY_HANDLER and isinstance(task.args, Mapping) else {}
     for field in ("steps", "tasks", "stages", "map", "combine", "reduce", "worker"):
-        for member in value if isinstance(value := args.get(field), list) else filter(None, [value]):
+        is_list = isinstance(value := args.get(field), list)
+        members: Any = value if is_list else [] if value is None else [value]
+        for position, member in enumerate(members):
             if not needs_blobs(member):
-                yield f"args.{field}", member.get("handler") if isinstance(member, dict) else member
+                yield f"args.{field}[{position}]" if is_list else f"args.{field}", member
+
+
+def _check_member_options(field: str, member: dict[str, Any]) -> None:
+    """Reject an invalid option, which would fail only after earlier tasks have run, or be tolerated as a failure."""
+    options = {name: value for name, value in member.items() if not needs_blobs(value)}
+    if isinstance(options.get("args"), list | dict):
+        del options["args"]  # They can be large, and are incomplete without the item.
+    try:
+        request = decode(encode_json(options), TaskRequest)
+    except ProblemError as problem:
+        raise invalid_field(f"{field}.{problem.field}".rstrip("."), problem.detail) from None
+    for name in ("key", "unique_key", "ref"):
+        if getattr(request, name):
+            raise invalid_field(f"{field}.{name}", f"the task of a ready-made workflow cannot have `{name}`; omit it")
 
 
 def check_strategy(service: HttpService, strategy: str) -> None:

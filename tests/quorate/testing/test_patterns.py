@@ -129,6 +129,40 @@ def test_invalid_call_is_rejected_at_submission(cluster: Cluster, args: dict[str
         cluster.submit("builtin.worker_pool", items=[1], **args)
 
 
+@pytest.mark.parametrize(
+    ("fields", "field"),
+    [
+        ({"priorty": 1}, "priorty"),
+        ({"timeout": -1}, "timeout"),
+        ({"args": 5}, "args"),
+        ({"key": "k"}, "key"),
+        ({"unique_key": "k"}, "unique_key"),
+        ({"ref": "second"}, "ref"),
+    ],
+)
+@pytest.mark.usefixtures("work")
+def test_invalid_task_is_rejected_instead_of_tolerated(cluster: Cluster, fields: dict[str, Any], field: str) -> None:
+    steps = [{"handler": "t.work", "args": [1]}, {"handler": "t.work", **fields}]
+    with pytest.raises(quorate.RequestRejectedError, match=rf"^args\.steps\[1\]\.{field}: "):
+        cluster.submit("builtin.sequential", steps=steps, failure_tolerance=50)
+
+
+def test_null_setting_has_its_default(cluster: Cluster, work: Work) -> None:
+    settings = dict.fromkeys(["max_parallel", "failure_tolerance", "fail_fast", "config"])
+    assert cluster.run("builtin.worker_pool", items=[9] * 6, worker="t.work", **settings) == [9] * 6
+    assert work.peak == builtin_workflows.POOL_WORKERS
+
+
+@pytest.mark.usefixtures("work")
+def test_sequence_passes_no_result_to_a_function_without_positional_parameters(cluster: Cluster) -> None:
+    @quorate.task("t.measure")
+    def measure(*, size: int = 3) -> int:
+        return size
+
+    cluster.register(measure)
+    assert patterns.sequential([measure, measure.options(priority=1), pad]).submit().result() == "xxx"
+
+
 @pytest.mark.usefixtures("batches")
 def test_max_parallel_applies_to_the_whole_input(cluster: Cluster, work: Work) -> None:
     handle = patterns.pipelined(range(9), [work.task, work.task], max_parallel=2).submit()
