@@ -3,8 +3,9 @@
 import os
 import weakref
 from abc import ABC, abstractmethod
-from collections.abc import Iterable, Sequence
-from typing import Any, Self, TypeVar
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any, ClassVar, Self, TypeVar
 
 from quorate.api.tasks import TaskInfo
 from quorate.client.core import ClientCore, PreparedTasks
@@ -15,6 +16,7 @@ from quorate.conversion.durations import Duration, to_seconds
 from quorate.conversion.references import HasOutput
 from quorate.conversion.requests import find_converter
 from quorate.scheduling.model.hooks import Hook
+from quorate.scheduling.model.task import State
 
 R = TypeVar("R")
 
@@ -77,10 +79,22 @@ class ClientBase(ABC):
         return f"<client of {', '.join(self.endpoints)}>"
 
 
+@contextmanager
+def retrying_tasks() -> Iterator[None]:
+    """Make the handles of unsuccessful tasks read their outcome again after the block, even if its own is unknown."""
+    try:
+        yield
+    finally:
+        HandleBase._current_epoch += 1
+
+
 class HandleBase(HasOutput[R]):
     """The state of `Handle` and `AsyncHandle` that does not depend on how they wait."""
 
-    __slots__ = ("__weakref__", "_batch", "_converter", "_future", "_id", "_info", "_pending", "_pid", "key")
+    __slots__ = ("__weakref__", "_batch", "_converter", "_epoch", "_future", "_id", "_info", "_pending", "_pid", "key")
+
+    _current_epoch: ClassVar[int] = 0
+    """The number of manual retries in this process. A failure that a handle saw before the latest may be outdated."""
 
     def __init__(self, task: str, key: str, converter: Converter | None) -> None:
         self._id = task
@@ -88,6 +102,7 @@ class HandleBase(HasOutput[R]):
         self._converter = converter
         self._info: TaskInfo | None = None
         """The finished task."""
+        self._epoch = HandleBase._current_epoch
         self._future: Any = None
         self._pid = 0
         """The process that polls for the result."""
@@ -136,8 +151,15 @@ class HandleBase(HasOutput[R]):
         others = [other for reference in batch if type(other := reference()) is type(self)]
         return [self, *(other for other in others if other._pending is None or other._pending.submission.id)]
 
+    def _forget_outdated_failure(self) -> None:
+        if self._epoch != HandleBase._current_epoch:
+            self._epoch = HandleBase._current_epoch
+            if (ended := self._find_ended()) is not None and ended.state is not State.SUCCEEDED:
+                self._info, self._pid = None, 0
+
     def _needs_watch(self) -> bool:
         """Return whether to start polling for the result: no poll has started in this process, or the last failed."""
+        self._forget_outdated_failure()
         future = self._future
         if future is None or self._pid != os.getpid():
             return True
@@ -145,13 +167,14 @@ class HandleBase(HasOutput[R]):
 
     def _find_ended(self) -> TaskInfo | None:
         """Return the task if it is known to have finished."""
+        self._forget_outdated_failure()
         if self._info is None and not self._needs_watch() and self._future.done():
             self._info = self._future.result()
         return self._info
 
     def _can_wait_directly(self, timeout_s: float | None) -> bool:
         is_long = timeout_s is None or timeout_s >= MIN_DIRECT_WAIT_S
-        return is_long and self._info is None and not self._batch and self._needs_watch()
+        return self._needs_watch() and is_long and self._info is None and not self._batch
 
     def __repr__(self) -> str:
         task = self._id if self._pending is None else self._pending.submission.id

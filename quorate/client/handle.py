@@ -1,7 +1,8 @@
 """Task handles for `Client`, and functions that wait for many of them.
 
 A handle holds a task ID and an idempotency key but no connection, so it works through any peer. It caches the final
-state of the task. If waiting fails, for example with a connection error, the caller can wait again.
+state of the task, and forgets a failure when this process retries tasks. If waiting fails, for example with a
+connection error, the caller can wait again.
 """
 
 import asyncio
@@ -147,11 +148,10 @@ class Handle(HandleBase[R]):
             if self._can_wait_directly(timeout):
                 task, is_own = self.id, bool(self.key)
                 self._info = self._runner.run(lambda core: core.wait_directly(task, timeout, is_own=is_own))
-            if self._info is None:
-                self._info = self.future().result(timeout)
-            return self._info
+            self._info = ended = self._info or self.future().result(timeout)
         except TimeoutError:
             raise TimeoutError(f"task {self._id or self.key} did not finish within {timeout} s") from None
+        return ended
 
 
 def watch_all(handles: Iterable[Handle[Any]]) -> None:

@@ -186,3 +186,31 @@ def test_wait_for_an_unregistered_child_says_how_to_register_it(cluster: Cluster
         handle.result()
     cluster.register(child)
     assert handle.result() == "hello"
+
+
+@pytest.mark.parametrize("is_bulk", [False, True])
+@pytest.mark.parametrize("read", ["result", "gather", "state"])
+def test_handle_forgets_its_failure_after_a_retry(cluster: Cluster, is_bulk: bool, read: str) -> None:
+    errors = ["the bank is down"]
+
+    @quorate.task("t.pay")
+    def pay() -> str:
+        if errors:
+            raise quorate.Fail(errors.pop())
+        return "paid"
+
+    @quorate.workflow
+    def order() -> str:
+        return pay()
+
+    cluster.register(pay, order)
+    handle = order.submit()
+    assert handle.future().result().state == "failed"
+    assert handle.exception() is not None
+    if is_bulk:
+        cluster.connect().bulk.retry(ids=[handle.id])
+    else:
+        cluster.connect().retry(handle.id)
+    if read == "state":
+        assert handle.state != "failed"
+    assert (quorate.gather([handle])[0] if read == "gather" else handle.result()) == "paid"
