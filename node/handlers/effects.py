@@ -92,8 +92,9 @@ class StagedHandle(HasOutput[Any]):
             "handle as an argument to another task, which receives the result"
         )
 
-    result = exception = done = info = placement = cancel = future = _reject
-    state = key = _future = property(_reject)  # `gather` and `as_completed` start by reading `_future`.
+    result = exception = done = info = signal = cancel = future = _reject
+    state = key = property(_reject)
+    _needs_watch = _reject  # `gather` and `as_completed` start with this call.
 
     def __repr__(self) -> str:
         return f"<staged task {self.id}>"

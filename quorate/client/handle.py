@@ -160,7 +160,7 @@ def watch_all(handles: Iterable[Handle[Any]]) -> None:
     started: list[Handle[Any]] = []
     pid = os.getpid()
     try:
-        for handle in filter(Handle._needs_watch, handles):
+        for handle in (each for each in handles if each._needs_watch()):
             started.append(handle)
             future: Future[TaskInfo] = Future()
             handle._runner.prepare_future(future)
