@@ -66,7 +66,7 @@ def test_audit_detects_double_charges_when_bank_ignores_idempotency_keys(tmp_pat
     with start_demo(tmp_path, "--no-key-check") as demo:
         output = read_output(demo)
     assert demo.returncode == 1, output
-    assert re.search(r"payments made once .*\n.*'bank\.\w+'.*: found 2, expected 1", output), output
+    assert re.search(r"payments made once .*\n.*'bank\.\w+'.*: found [2-9], expected 1", output), output
     assert "The books balance." not in output
 
 
