@@ -16,8 +16,10 @@ is followed by SIGKILL after the grace period), `stop` and `resume`. The watchdo
 
 import contextlib
 import ctypes
+import errno
 import os
 import select
+import shutil
 import signal
 import sys
 import time
@@ -224,6 +226,9 @@ class Watchdog:
         self._terminal.hand_to(os.getpid())
         for ignored_by_python in (signal.SIGPIPE, signal.SIGXFSZ):
             signal.signal(ignored_by_python, signal.SIG_DFL)
+        # `execvp` would report EACCES for a missing command if a directory in PATH cannot be searched.
+        if "/" not in command[0] and shutil.which(command[0], os.F_OK) is None:
+            raise FileNotFoundError(errno.ENOENT, command[0])
         os.execvp(command[0], command)
 
     def _reap(self) -> bool:

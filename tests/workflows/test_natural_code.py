@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import inspect
 import random
 import socket
 import subprocess
@@ -102,7 +103,7 @@ def test_code_that_cannot_be_replayed_fails_with_advice(cluster: Cluster, body: 
         body()
 
     with pytest.raises(quorate.TaskFailedError) as failure:
-        run(cluster, body if asyncio.iscoroutinefunction(body) else sync_body)
+        run(cluster, body if inspect.iscoroutinefunction(body) else sync_body)
     assert advice in failure.value.message
 
 

@@ -203,6 +203,8 @@ async def test_blocking_one_direction_affects_connections_opened_by_either_peer(
     await links.apply("a", "b")
     assert await by_a.receive(6) == b"FROM A"
     assert await by_b.receive(6) == b"FROM B"
+    by_a.writer.close()
+    by_b.writer.close()
     await links.close()
     a.close()
     b.close()
