@@ -81,7 +81,7 @@ class ClientBase(ABC):
 
 @contextmanager
 def retrying_tasks() -> Iterator[None]:
-    """Make the handles of unsuccessful tasks read their outcome again after the block, even if its own is unknown."""
+    """Invalidate the failures that handles have cached. A retry that raises an error may still have taken effect."""
     try:
         yield
     finally:

@@ -70,7 +70,8 @@ def add_to_history(store: Store, task: Task, payload: int) -> None:
 def _retain_blobs(store: Store, task: Task) -> None:
     handled = task.runtime and task.runtime.handled
     values = [all_arguments(task), task.result or b"", handled or b""]
-    if (journal := store.workflows.records.get(task.id)) is not None:
+    # A journal can be large, so it is searched only in a cluster that has blobs.
+    if store.blobs.records and (journal := store.workflows.records.get(task.id)) is not None:
         values += [store.journal_chunks.records[task.id, number].data for number in range(journal.chunks)]
     if (checkpoints := store.checkpoints.records.get(task.id)) is not None:
         values += [saved.state for saved in checkpoints.saved]

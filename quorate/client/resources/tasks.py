@@ -69,6 +69,8 @@ class AsyncBulk(AsyncResource):
     async def retry(self, **filters: Unpack[BulkFilters]) -> BulkReport:
         """Retry the matching failed tasks, oldest first.
 
+        A task that failed while its workflow waited for it is skipped, unless `ids` or `parent` selects it.
+
         Args:
             **filters: See `BulkFilters`.
 
