@@ -4,7 +4,7 @@
 
 import inspect
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Annotated, Any, TypeVar
 
 import msgspec
@@ -159,6 +159,26 @@ def _keep_bytes(data: Any) -> Any:
     return data if isinstance(data, bytes) else sys.modules["pydantic_core"].to_jsonable_python(data)
 
 
+def _sort_sets(value: Any, data: Any) -> None:
+    """Sort the lists in `data` that Pydantic has made of the value's sets, whose order differs between processes."""
+    if type(data) in SCALARS:
+        return
+    pairs: Iterable[tuple[Any, Any]] = ()
+    if getattr(value, "__pydantic_root_model__", False):
+        pairs = [(value.root, data)]
+    elif isinstance(value, Collection) and isinstance(data, list | dict) and len(value) == len(data):
+        parts = value.values() if isinstance(value, Mapping) else value
+        pairs = zip(parts, data.values() if isinstance(data, dict) else data, strict=False)
+    elif isinstance(data, dict):
+        fields = getattr(type(value), "__pydantic_fields__", {})
+        aliases = {name: field.serialization_alias or field.alias for name, field in fields.items()}
+        pairs = [(part, data.get(aliases.get(key), data.get(key))) for key, part in (list_parts(value) or {}).items()]
+    for part, item in pairs:
+        _sort_sets(part, item)
+    if isinstance(value, set | frozenset) and isinstance(data, list):
+        data.sort(key=encode_json)
+
+
 class PydanticCodec(Codec):
     """Converts a type with Pydantic 2, so that its validators, aliases and serializers apply."""
 
@@ -194,6 +214,7 @@ class PydanticCodec(Codec):
             data = _keep_bytes(dumped) if keeps_bytes else msgspec.json.decode(dumped)
         except (ValueError, TypeError, AttributeError):
             raise ConversionError(f"Pydantic cannot serialize this {type(value).__name__} as {self.name}") from None
+        _sort_sets(value, data)
         if keeps_bytes or TAG_BYTES in encode_json(data):
             data = encode_untyped(data)
         if change := find_change(value, self.decode(data)):
