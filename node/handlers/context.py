@@ -277,7 +277,9 @@ class Context:
     @property
     def random(self) -> Random:
         """A random number generator. In the body of a workflow, it returns the same values in every replay."""
-        return SystemRandom() if self.workflow is None else self.workflow.random
+        # A step can reach this context through a closure, but does not run in a replay.
+        is_step = (caller := current_or_none()) is not None and caller.origin is not None
+        return SystemRandom() if self.workflow is None or is_step else self.workflow.random
 
     def uuid(self) -> UUID:
         """Create a version 4 UUID from `random`."""

@@ -94,6 +94,7 @@ def enter_saga() -> None:
         (lambda: list(quorate.as_completed([double.submit(1), double(1)])), "got 2, expected a handle"),
         (lambda: double.submit(1).signal(approval, True), "pass `handle.id` to a @quorate.step"),
         (lambda: double.submit(1).state, "pass `handle.id` to a @quorate.step"),
+        (lambda: getattr(double.submit(1), "add_done_callback")(print), "quorate.as_completed"),  # noqa: B009
         (call_from_thread, "another thread"),
         (enter_saga, "undo(refund, id)"),
     ],

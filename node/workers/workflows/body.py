@@ -35,7 +35,7 @@ from quorate.node.handlers.effects import StagedHandle
 from quorate.node.handlers.values import NoRoomError, ValueLostError
 from quorate.node.workers.errors import flatten_group, to_task_error
 from quorate.node.workers.workflows.driver import Driver, StepPayload
-from quorate.node.workers.workflows.loop import SAGAS, WorkflowLoop, end_tasks, find_source_line
+from quorate.node.workers.workflows.loop import SAGAS, WorkflowLoop, end_tasks, find_source_line, reject_step
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.journal import CallKind, Released, Suspend
 from quorate.scheduling.model.outcomes import Cancelled, RestartRequested
@@ -120,6 +120,8 @@ class ChildHandle(_HandleInBody):
         return self.result()
 
     def add_done_callback(self, callback: Callable[["ChildHandle"], object]) -> None:
+        if self._workflow.loop is None:
+            raise TypeError("a synchronous workflow cannot use `add_done_callback`; use `quorate.as_completed`")
         self._call.on_fire(functools.partial(self._notify, callback))
 
     def remove_done_callback(self, callback: Callable[["ChildHandle"], object]) -> None:
@@ -193,6 +195,7 @@ class Body:
         return self.is_in_body and (self.driver.outcome is not None or self.replay.position <= self.replayed)
 
     def check_active(self) -> None:
+        reject_step()
         if threading.get_ident() != self._thread:
             raise RuntimeError(
                 "a workflow cannot make calls from another thread, because a replay could order them differently; "

@@ -70,6 +70,7 @@ class _Loop:
 
     def call_soon(self, callback: Callable[..., object], *args: Any, context: Any = None) -> asyncio.Handle:
         self.ready.append(handle := asyncio.Handle(callback, args, self._loop, context))
+        reject_step()  # The callback is queued first, because its task could otherwise never end.
         return handle
 
     def call_later(self, delay: float, callback: Callable[..., object], *args: Any, context: Any = None) -> Any:
@@ -94,7 +95,8 @@ class _Loop:
         return future
 
     def create_task(self, coro: Any, *, name: str | None = None, context: Any = None, **_: Any) -> asyncio.Task[Any]:
-        task = _Task(next(self._numbers), coro, loop=self, name=name, context=context)
+        number = next(self._numbers)  # The default name would count the tasks of the whole process.
+        task = _Task(number, coro, loop=self, name=name or f"Task-{number}", context=context)
         self.tasks[task] = None
         task.add_done_callback(self.tasks.pop, context=contextvars.Context())
         for started in SAGAS.get():
@@ -141,6 +143,15 @@ _REJECTED = {name: functools.partialmethod(_reject, name) for name in vars(async
 
 class WorkflowLoop(_Loop, type("_Rejecting", (asyncio.AbstractEventLoop,), _REJECTED)):  # type: ignore[misc]
     """An event loop whose other methods raise an error."""
+
+
+def reject_step() -> None:
+    """Raise an error if the caller is an inline step, which can reach its workflow through a closure."""
+    if (context := current_or_none()) is not None and context.origin is not None:
+        raise RuntimeError(
+            f"step {context.handler} cannot use the handles, sagas, context or asyncio objects of its workflow, "
+            "because a replay does not run the step again; pass it arguments, and act on its result in the body"
+        )
 
 
 def watch_task(task: asyncio.Task[Any]) -> Trigger:
