@@ -231,5 +231,5 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False):
     """Whether the workflow was asked to clean up and end. Its deadline then no longer applies."""
     unread_signals: Count = 0
     """The number of signals that the workflow had not read when it ended."""
-    has_failed_call: bool = False
+    failed_while_awaited: bool = False
     """Whether the task has failed while a workflow waited for it, so that the workflow may have acted on the error."""

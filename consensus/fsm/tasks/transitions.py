@@ -370,7 +370,7 @@ def _end(store: Store, task: Task, state: State, detail: str) -> None:
         journals.close(store, task, has_succeeded=state is SUCCEEDED)
         if task.lineage is not None:
             if state is FAILED and (parent := journals.find_open(store, task.lineage.parent)) is not None:
-                runtime_of(task).has_failed_call |= task.id in parent.children
+                runtime_of(task).failed_while_awaited |= task.id in parent.children
             end_call(store, task.lineage.parent, outcome_of(task))
     if store.checkpoints.records:
         start_retention(store, task.id, state)

@@ -198,7 +198,7 @@ class _BulkAction:
         skips_calls = self.body.action == "retry" and self.filter.ids is None and self.filter.parent is None
         while (found := await self._find_matches(limit)) and skips_calls:
             # The workflow may have compensated the call, or made another one instead.
-            if kept := [task for task in found if task.runtime is None or not task.runtime.has_failed_call]:
+            if kept := [task for task in found if task.runtime is None or not task.runtime.failed_while_awaited]:
                 return kept
             self.window = self.window.after(found[-1].seq)
             await self.service.admission.background.yield_to_others()
