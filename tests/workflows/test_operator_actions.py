@@ -143,3 +143,38 @@ def test_journals_of_ended_workflows_leave_room_for_large_values(cluster: Cluste
     cluster.kill(*cluster.peers, for_s=1)
     cluster.run(10)
     assert [cluster.run(workflow, number) for number in range(8)] == [100_000] * 8
+
+
+def test_bulk_cancellation_counts_and_reports_a_workflow_within_its_limit(cluster: Cluster, style: Style) -> None:
+    def flow() -> None:
+        try:
+            quorate.gather([work.options(delay=DAY).submit(name) for name in "ab"])
+        finally:
+            quorate.sleep(600)
+
+    async def flow_async() -> None:
+        try:
+            await asyncio.wait([asyncio.ensure_future(work.options(delay=DAY).submit(name)) for name in "ab"])
+        finally:
+            await asyncio.sleep(600)
+
+    handle = style.deploy(flow, flow_async).submit()
+    cluster.run(60)
+    first = cluster.bulk.cancel(namespace="default", limit=1)
+    assert (first.done, [task.state for task in cluster.tasks(parent=handle.id)]) == (1, ["scheduled"] * 2)
+    assert first.cursor is not None
+    assert cluster.bulk.cancel(namespace="default", cursor=first.cursor).matched == 2
+    assert isinstance(handle.exception(), quorate.TaskCancelledError)
+
+
+@pytest.mark.usefixtures("batch_size")
+def test_bulk_cancellation_reaches_dependents_before_their_workflow(cluster: Cluster, style: Style) -> None:
+    async def flow_async() -> None:
+        await work.options(delay=DAY).submit("late")
+
+    workflow = style.deploy(lambda: work.options(delay=DAY).submit("late").result(), flow_async)
+    work.options(after=[workflow.options(delay=10).submit()]).submit("next")
+    cluster.run(60)
+    assert cluster.bulk.cancel(namespace="default").done == 3
+    cluster.run(60)
+    assert [task.state for task in cluster.tasks()] == ["cancelled"] * 3

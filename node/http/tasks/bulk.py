@@ -152,6 +152,8 @@ class _BulkAction:
     window: SeqRange
     """The sequence numbers of the tasks that have not been processed yet."""
     timeout_s: float
+    obstacle: str = ""
+    """The problem that kept a workflow from being cancelled before its children, if any."""
 
     @property
     def _cursor(self) -> str:
@@ -189,20 +191,27 @@ class _BulkAction:
             return "stopping"
         if processed >= self.body.limit:
             return "limit"
+        if self.obstacle:
+            return self.obstacle
         if all(line.status in (503, 504) for line in lines):
             return lines[-1].kind.rpartition(":")[2]  # The next batch would fail in the same way.
         return ""
 
     async def _fetch_page(self, limit: int) -> list[Task]:
         """Return the next tasks to process."""
-        skips_calls = self.body.action == "retry" and self.filter.ids is None and self.filter.parent is None
-        while (found := await self._find_matches(limit)) and skips_calls:
-            # The workflow may have compensated the call, or made another one instead.
-            if kept := [task for task in found if task.runtime is None or not task.runtime.failed_while_awaited]:
+        while found := await self._find_matches(limit):
+            if kept := [task for task in found if not self._is_skipped(task)]:
                 return kept
             self.window = self.window.after(found[-1].seq)
             await self.service.admission.background.yield_to_others()
         return found
+
+    def _is_skipped(self, task: Task) -> bool:
+        if task.runtime is None:
+            return False
+        if self.body.action == "retry" and self.filter.ids is None and self.filter.parent is None:
+            return task.runtime.failed_while_awaited  # The workflow may have compensated the call, or made another one.
+        return self.body.action == "cancel" and task.runtime.is_cancelling
 
     async def _find_matches(self, limit: int) -> list[Task]:
         service, task_filter, window, states = self.service, self.filter, self.window, ACTIONS[self.body.action].states
@@ -222,31 +231,47 @@ class _BulkAction:
         index = await self.service.gateway.read_index(self.timeout_s)
         if not (tasks := await self._fetch_page(limit)):
             return []
+        early = self._find_early_cancellations(tasks, limit) if self.body.action == "cancel" else []
+        tasks = early or tasks
         async with self.service.admission.admit_work(len(tasks) * WORK_PER_TASK, self.timeout_s / 2):
-            if self.body.action == "cancel":  # A workflow would fail if it saw the cancellation of a child first.
-                await asyncio.gather(*map(self._change, self._find_waiting_workflows(tasks)))
             is_purge = self.body.action == "purge"
             results = await (self._purge(tasks, index) if is_purge else asyncio.gather(*map(self._change, tasks)))
         lines = []
         for task, problem in zip(tasks, results, strict=True):
-            self.window = self.window.after(task.seq)
+            if not early:
+                self.window = self.window.after(task.seq)
+            elif problem is not None and problem.kind not in ("already_ended", "not_found"):
+                self.obstacle = problem.kind
             if problem is None:
                 lines.append(BulkResultInfo(task.id, 200, "done", self._cursor))
             else:
                 lines.append(copy_fields(BulkResultInfo, problem.to_info(), id=task.id, cursor=self._cursor))
         return lines
 
-    def _find_waiting_workflows(self, tasks: Sequence[Task]) -> list[Task]:
-        """Return the matching workflows that wait for one of the tasks, directly or through other workflows."""
-        machine, ids, found = self.service.peer.machine, self.filter.ids, dict[str, Task]()
-        children = list(tasks)
-        while children:
-            child = children.pop()
-            record = None if child.lineage is None else machine.workflows.get(child.lineage.parent)
-            if record is not None and record.task not in found and child.id in record.children:
-                children.append(found.setdefault(record.task, machine.tasks[record.task]))
-        selected = [task for task in found.values() if ids is None or task.id in ids]
-        return [task for task in selected if matches_filter(self.service, self.filter, task)]
+    def _find_early_cancellations(self, batch: Sequence[Task], limit: int) -> list[Task]:
+        """Return the matching tasks to cancel ahead of a batch, in order. They no longer match when their turn comes.
+
+        A workflow would fail if it saw the cancellation of a child first, and so would the workflow's own dependents.
+        """
+        machine, ids, seen, found = self.service.peer.machine, self.filter.ids, set[str](), list[Task]()
+        stack = [(parent, False) for task in batch for parent in self._find_waiting_workflow(task)]
+        while stack and len(found) < limit:
+            task, is_next = stack.pop()
+            if is_next:
+                found.append(task)
+            elif task.id not in seen and task.seq < self.window.below:
+                seen.add(task.id)
+                is_selected = (ids is None or task.id in ids) and not self._is_skipped(task)
+                if is_selected and matches_filter(self.service, self.filter, task):
+                    stack += [(task, True), *[(dependent, False) for dependent in machine.dependents_of(task.id)]]
+                stack += [(parent, False) for parent in self._find_waiting_workflow(task)]
+        return found
+
+    def _find_waiting_workflow(self, task: Task) -> list[Task]:
+        """Return the workflow that waits for a task, if there is one."""
+        machine = self.service.peer.machine
+        record = None if task.lineage is None else machine.workflows.get(task.lineage.parent)
+        return [machine.tasks[record.task]] if record is not None and task.id in record.children else []
 
     async def _change(self, task: Task) -> ActionResult:
         peer, body = self.service.peer, self.body

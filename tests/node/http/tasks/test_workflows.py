@@ -13,6 +13,7 @@ from quorate.consensus.protocol.commands import (
     Finish,
     OpenSession,
     PeerDescriptor,
+    Refused,
     SetLimits,
     SetResult,
     StageTasks,
@@ -29,6 +30,7 @@ from quorate.scheduling.model.task import NewTask, Retry, TaskError, TaskId
 from quorate.scheduling.model.types import RaisedError
 from tests.node.http.conftest import OpenSite, Site
 from tests.node.http.fake_peer import HANDLERS, ME, SESSION_MS, START_MS
+from tests.node.http.tasks.test_bulk import post_bulk
 
 FAKE_PROBLEMS = {"peer_unreachable", "clock_implausible"}
 """The fake peer never reaches its neighbour, and its own clock does not advance."""
@@ -268,3 +270,18 @@ async def test_cancellation_of_a_started_workflow_is_reported_as_a_request(site:
     assert (info["state"], info["workflow"]["cancel_requested"]) == ("running", True)
     assert info["workflow"]["progress"] == {"done": 1, "total": 4, "message": "packing"}
     assert "asked to cancel" in await explain(site, task)
+
+
+async def test_bulk_cancellation_stops_before_the_children_if_their_workflow_is_not_cancelled(site: Site) -> None:
+    task = site.peer.put(handler=FLOW)
+    called, child = journal.Called(CALL, "task", "shop.charge"), NewTask(CALL, "shop.charge", b"{}")
+    site.peer._apply(AppendJournal(task, site.peer.start(task), 0, WorkflowStatus(1), (called,), StageTasks((child,))))
+    site.peer.rejection = Refused("overloaded", "too many proposals")
+    lines, summary = await post_bulk(site, action="cancel", all=True)
+    assert ([(line["id"], line["outcome"]) for line in lines], summary["stopped"]) == (
+        [(task, "refused")],
+        "overloaded",
+    )
+    site.peer.rejection = None
+    lines, _ = await post_bulk(site, action="cancel", all=True, cursor=summary["cursor"])
+    assert [(line["id"], line["outcome"]) for line in lines] == [(task, "done"), (CALL, "done")]
