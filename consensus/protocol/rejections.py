@@ -128,6 +128,9 @@ MESSAGES: Final[Mapping[str, str]] = {
         "passes"
     ),
     "not_paused": "{target} is not paused",
+    "not_retryable.dependency": (
+        "cannot retry task {task} because its dependency {dependency} is no longer retained; submit the task again"
+    ),
     "not_retryable.journal": "cannot retry workflow {task} because its journal is no longer retained; submit it again",
     "not_retryable.obstacle": "cannot retry workflow {task}: {obstacle}",
     "not_sharded": ("this cluster has no shards"),

@@ -10,7 +10,7 @@ from typing import Annotated, Any, Literal
 import msgspec
 from msgspec.structs import astuple
 
-from quorate.scheduling.model.types import Count, HlcTimestamp, Instant, Ms, Priority, TaskError
+from quorate.scheduling.model.types import Count, HlcTimestamp, Instant, Ms, Priority, TaskError, TaskId
 
 Amount = Annotated[int, msgspec.Meta(ge=0, le=1 << 56)]
 """A resource amount in thousandths of a unit: `{"cpu": 1500}` is 1.5 CPUs. The unit of memory is the byte."""
@@ -233,3 +233,5 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False):
     """The number of signals that the workflow had not read when it ended."""
     failed_while_awaited: bool = False
     """Whether the task has failed while a workflow waited for it, so that the workflow may have acted on the error."""
+    dependency_results: tuple[tuple[TaskId, bytes | None, tuple[str, str] | None], ...] = ()
+    """The ID, result and producer of a failed task's dependencies, for a retry after they have left the history."""

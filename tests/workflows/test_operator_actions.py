@@ -178,3 +178,36 @@ def test_bulk_cancellation_reaches_dependents_before_their_workflow(cluster: Clu
     assert cluster.bulk.cancel(namespace="default").done == 3
     cluster.run(60)
     assert [task.state for task in cluster.tasks()] == ["cancelled"] * 3
+
+
+def test_workflow_is_retried_after_its_dependency_has_left_the_history(cluster: Cluster, style: Style) -> None:
+    def flow(name: str) -> str:
+        quorate.sleep(30 * DAY)
+        return work(name)
+
+    async def flow_async(name: str) -> str:
+        await asyncio.sleep(30 * DAY)
+        return await work.submit(name)
+
+    Outside.broken = {"A"}
+    handle = style.deploy(flow, flow_async).submit(work.submit("a").output)
+    for _ in range(2):
+        assert handle.exception() is not None
+        cluster.run(DAY)
+        cluster.retry(handle.id)
+    assert retry(cluster, handle).result() == "A"
+
+
+@pytest.mark.parametrize("style", ["sync"], indirect=True)
+@pytest.mark.parametrize("size", [1, 10_000])
+@pytest.mark.usefixtures("style")
+def test_retry_needs_a_purged_dependency_only_if_its_result_is_large(cluster: Cluster, size: int) -> None:
+    Outside.broken = {"A" * size}
+    handle = work.submit(work.submit("a" * size).output)
+    assert handle.exception() is not None
+    assert cluster.bulk.purge(state="succeeded").done == 1
+    if size == 1:
+        assert retry(cluster, handle).result() == "A"
+    else:
+        with pytest.raises(quorate.errors.ConflictError, match="submit the task again"):
+            retry(cluster, handle)

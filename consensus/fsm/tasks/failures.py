@@ -161,7 +161,7 @@ def reset_for_retry(task: Task) -> None:
     if runtime is not None:
         runtime.failing, runtime.snoozes = False, 0
         runtime.handled = runtime.handling_error = runtime.throttle = None
-        runtime.is_cancelling, runtime.unread_signals = False, 0
+        runtime.is_cancelling, runtime.unread_signals, runtime.dependency_results = False, 0, ()
         runtime.island_stamp = runtime.expires_at_ms = runtime.expires_at_age = 0
 
 

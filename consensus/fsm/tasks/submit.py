@@ -395,8 +395,14 @@ def retry(store: Store, command: RetryTask) -> Done:
     _check_unique_key(store, task)
     workflows.check_retry(store, task)
     plan = SubmissionPlan(new={task.id: NewTask(task.id, task.handler, task.args, task.namespace)})
-    found = {finished.id: finished for finished in command.found}
+    found = {
+        dependency: FinishedDependency(dependency, FAILED if result is None else State.SUCCEEDED, result, producer)
+        for dependency, result, producer in (task.runtime.dependency_results if task.runtime else ())
+    } | {finished.id: finished for finished in command.found}
     for dependency in task.after:
+        if not (dependency in found or dependency in store.tasks.records or dependency in store.tombstones.records):
+            store.check_lookup(command.lookup_index)
+            raise Rejection("not_retryable.dependency", task=task.id, dependency=dependency)
         _resolve_dependency(store, plan, found.get(dependency), dependency, command.lookup_index)
     _check_limits(store, plan)
     namespaces.consume_tokens(store, plan.new.values())

@@ -10,6 +10,8 @@ Invariants:
   cancellation, timeout or lease expiry, its commands are rejected with `stale_fence`.
 """
 
+from collections.abc import Iterator
+
 import msgspec
 
 from quorate.consensus.fsm.records.coordination import attempt_lease
@@ -39,6 +41,7 @@ from quorate.consensus.fsm.tasks.tombstones import TOMBSTONE_MS, drop_if_unused
 from quorate.consensus.protocol.commands import Rejection
 from quorate.consensus.protocol.commands.entry import AttemptCommand
 from quorate.consensus.protocol.events import TaskEvent
+from quorate.conversion.blobs import find_blobs
 from quorate.scheduling.model.journal import TEXT_MAX, Ended, JournalEvent
 from quorate.scheduling.model.lifecycle import DIVERGED, RETRYING
 from quorate.scheduling.model.task import (
@@ -58,6 +61,9 @@ NEEDS_INTERVENTION = "needs_intervention"
 """The `reason` of a task that a recovery strategy has held for an operator."""
 CUSTOM_EVENT = "event"
 """Event kind of the custom events that handlers emit."""
+KEPT_RESULTS_BYTES = 8_192
+"""The total size of the results of its dependencies that a failed task keeps."""
+KEPT_RESULT_OVERHEAD_BYTES = 64
 TOMBSTONE_STEP_MS = 1_000
 """The removal times of ended tasks are rounded up to this interval, so that one log entry removes many tasks."""
 
@@ -349,7 +355,21 @@ def fail(store: Store, task: Task, error: TaskError, reason: str) -> None:
     """Fail an unfinished task permanently, whether it is running or waiting."""
     stop(store, task)
     task.error, task.reason = error, reason
+    if task.after and (kept := tuple(_select_kept_results(store, task))):
+        runtime_of(task).dependency_results = kept
     _end(store, task, FAILED, reason or error.type)
+
+
+def _select_kept_results(store: Store, task: Task) -> Iterator[tuple[TaskId, bytes | None, tuple[str, str] | None]]:
+    """Yield the outcomes of a task's dependencies that let it run, as far as they are small and need no blob."""
+    room_bytes = KEPT_RESULTS_BYTES
+    for ended in filter(None, map(store.tombstones.records.get, task.after)):
+        size = KEPT_RESULT_OVERHEAD_BYTES + len(ended.result or b"")
+        is_satisfied = ended.state is SUCCEEDED or task.run_after_failure
+        if is_satisfied and size <= room_bytes and not find_blobs(ended.result or b""):
+            room_bytes -= size
+            producer = ended.producer if (record := ended.record) is None else record.producer
+            yield ended.id, ended.result, producer
 
 
 def cancel(store: Store, task: Task, reason: str, *, has_stopped: bool = False) -> None:
