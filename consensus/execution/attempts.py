@@ -87,6 +87,7 @@ def can_run_offline(task: NewTask) -> bool:
 def build_attempt(machine: StateMachine, task: Task, fence: int, now: float) -> Attempt:
     """Build the description that the workers need to run a task whose claim was applied at the monotonic time `now`."""
     options, runtime = task.options or DEFAULT_OPTIONS, task.runtime
+    workflow = machine.workflows.get(task.id) if runtime is not None and runtime.has_journal else None
     return Attempt(
         task=task.id,
         handler=task.current_handler,
@@ -117,6 +118,7 @@ def build_attempt(machine: StateMachine, task: Task, fence: int, now: float) -> 
         timeline=task.timeline,
         event_count=task.event_count,
         lineage=task.lineage,
+        needs_replay=workflow is not None and workflow.seen > 0,
         producers=_find_producers(machine, task) if task.after and b'"$result' in task.current_args else {},
     )
 

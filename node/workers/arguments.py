@@ -44,6 +44,9 @@ HandlerFinder = Callable[[str, str], Handler | None]
 def prepare_arguments(handler: Handler, context: Context) -> TaskError | None:
     """Set the context's handler, and the arguments with which to call it."""
     context.definition = handler
+    if context.assignment.needs_replay and not handler.is_workflow and not context.origin and context.phase == "main":
+        problem = f"{handler.name} started as a workflow, but is now a plain task; restore @quorate.workflow"
+        return _make_error("UnknownHandler", problem)  # The workflow diverges, as if its code were missing.
     try:
         context.args = _decode_arguments(context.assignment, handler, context.open_values(), context.find_handler)
     except ValueLostError:

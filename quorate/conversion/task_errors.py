@@ -11,6 +11,7 @@ import errno
 import functools
 import os
 import sys
+import traceback
 from collections.abc import Mapping, Sequence
 from typing import Any, NoReturn
 
@@ -79,6 +80,10 @@ def _find_classes(names: Sequence[str]) -> list[type[Exception]]:
     for name in reversed(names):
         module, _, qualified_name = name.partition(":")
         matches = [cls for cls in candidates if cls.__qualname__ == qualified_name and _is_defined_in(cls, module)]
+        if len(matches) > NAMESAKES_MAX:  # Each running call of a function has its own copy of a local class.
+            local = qualified_name.rpartition(".")[2]
+            visible = {id(frame.f_locals.get(local)) for frame, _ in traceback.walk_stack(sys._getframe())}
+            matches = [cls for cls in matches if id(cls) in visible] or matches
         for cls in matches[-NAMESAKES_MAX:]:
             if cls not in found and _may_match(cls):
                 found.insert(0, cls)

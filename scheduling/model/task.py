@@ -406,6 +406,8 @@ class Attempt(msgspec.Struct, frozen=True):
     """The task's encoded timeline up to the start of this attempt. It is empty if the attempt has no fencing token."""
     event_count: Count = 0
     lineage: Lineage | None = None
+    needs_replay: bool = False
+    """Whether the task has made progress as a workflow, which a plain handler would repeat."""
 
     @property
     def owner_id(self) -> str:

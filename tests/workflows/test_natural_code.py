@@ -427,3 +427,72 @@ def test_declaration_warns_of_time_sleep_in_the_body_but_not_in_its_steps() -> N
         with pytest.warns(RuntimeWarning, match=r"time\.sleep.*quorate\.sleep"):
             quorate.workflow("natural.flow")(body)
     quorate.workflow("natural.flow")(valid)
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_loop_that_catches_everything_still_suspends(cluster: Cluster, is_async: bool) -> None:
+    caught: list[int] = []
+
+    def body() -> bool:
+        while len(caught) < 10_000:
+            try:
+                with contextlib.nullcontext():
+                    return approval.get()
+            except:  # noqa: E722
+                caught.append(1)
+        return False
+
+    async def async_body() -> bool:
+        while len(caught) < 10_000:
+            with contextlib.suppress(BaseException):
+                return await approval
+            caught.append(1)
+        return False
+
+    function: Callable[[], Any] = async_body if is_async else body
+    cluster.register(workflow := quorate.workflow("natural.flow")(function))
+    handle = workflow.submit()
+    cluster.run(HOUR)
+    handle.signal(approval, True)
+    assert handle.result() is True
+
+
+def test_concurrent_workflows_catch_an_exception_class_of_their_own_body(cluster: Cluster) -> None:
+    @quorate.workflow("natural.flow")
+    def flow() -> bool:
+        class DeclinedError(Exception):
+            pass
+
+        @quorate.step
+        def charge() -> None:
+            quorate.current().sleep(1)
+            raise DeclinedError
+
+        with contextlib.suppress(DeclinedError):
+            charge()
+        return True
+
+    cluster.register(flow)
+    cluster.force_replays = False
+    assert all(quorate.gather([flow.submit() for _ in range(10)]))
+
+
+def test_workflow_that_is_redeployed_as_a_task_repeats_no_call(cluster: Cluster) -> None:
+    @quorate.step
+    def charge() -> None:
+        cluster.effect("charge")
+
+    def body() -> None:
+        charge()
+        quorate.sleep(60)
+
+    cluster.register(workflow := quorate.workflow("natural.flow")(body))
+    handle = workflow.submit()
+    cluster.run(10)
+    cluster.deploy(quorate.task("natural.flow")(lambda: charge()))  # noqa: PLW0108
+    cluster.run(HOUR)
+    assert (handle.info().state, handle.info().reason) == ("held", "diverged")
+    cluster.deploy(workflow)
+    cluster.ready(handle.id)
+    handle.result()
+    assert len(cluster.effects("charge")) == 1

@@ -8,11 +8,14 @@ Invariants:
 
 import asyncio
 import contextvars
+import dis
+import functools
 import itertools
 import sys
 from collections import deque
 from collections.abc import Sequence
-from typing import NamedTuple, NoReturn
+from types import FrameType
+from typing import Any, NamedTuple, NoReturn
 
 import msgspec
 
@@ -66,10 +69,47 @@ IDLE_YIELD = 0.1
 """After this fraction of its timeout, an attempt in which no step is running hands over to a new attempt."""
 BUSY_YIELD = 0.5
 """After this fraction, it starts no step, and hands over when the running ones have ended."""
+UNWIND_PATIENCE = 100
+"""After this many `Unwind` exceptions in one attempt, a function that keeps catching them is forced out of its loop."""
 
 
 class Unwind(BaseException):
     """Ends an attempt before the function has finished. Do not catch it."""
+
+
+class Unwinder:
+    """Creates `Unwind` exceptions, and breaks a loop that catches them all, which would otherwise spin forever."""
+
+    def __init__(self) -> None:
+        self._count = 0
+        self._last: Unwind | None = None
+        self._catcher: FrameType | None = None
+        self._trace = sys.gettrace()
+
+    def create(self) -> Unwind:
+        error, self._count = Unwind(), self._count + 1
+        if self._count < UNWIND_PATIENCE:
+            return error
+        # A traceback starts at the frame that has caught the exception.
+        catcher = self._last.__traceback__.tb_frame if self._last and self._last.__traceback__ else None
+        if catcher is not None and catcher is self._catcher:
+            catcher.f_trace = functools.partial(_raise_at_loop_start, catcher.f_lasti, catcher.f_lineno)
+            sys.settrace(lambda *_: None)  # Python calls `f_trace` only in a thread that has a trace function.
+        self._last, self._catcher = error, catcher
+        return error
+
+    def close(self) -> None:
+        self._last = self._catcher = None
+        if self._count >= UNWIND_PATIENCE:
+            sys.settrace(self._trace)
+
+
+def _raise_at_loop_start(call_offset: int, call_line: int, frame: FrameType, event: str, _argument: object) -> Any:
+    # The body of a `while True` loop ends with a jump, which may lead straight into the `try` block.
+    is_repeating = frame.f_lineno < call_line and dis.opname[frame.f_code.co_code[frame.f_lasti]] == "JUMP_BACKWARD"
+    if event == "line" and (is_repeating or frame.f_lasti < call_offset):
+        raise Unwind
+    return frame.f_trace
 
 
 class StepPayload(NamedTuple):
@@ -98,6 +138,7 @@ class Driver:
         self._running: dict[Call, asyncio.Task[AttemptOutcome]] = {}
         self._first_steps: Sequence[Call] = ()
         self._cancelled_steps: set[Call] = set()
+        self._unwinder = Unwinder()
         self._writes = 0
         self._reported = WorkflowStatus(0)
         self._batch_size = BATCH_RECORDS
@@ -110,7 +151,9 @@ class Driver:
 
     def unwind(self, outcome: AttemptOutcome) -> NoReturn:
         self.outcome = self.outcome or outcome
-        raise GeneratorExit if isinstance(sys.exception(), GeneratorExit) else Unwind  # Python would report an error.
+        if isinstance(sys.exception(), GeneratorExit):
+            raise GeneratorExit  # Python would report any other exception as an error.
+        raise self._unwinder.create()
 
     def check_active(self) -> None:
         if self.outcome is not None or (reason := self._context.find_stop_reason()):
@@ -411,6 +454,7 @@ class Driver:
         self._running.clear()
 
     def close(self) -> None:
+        self._unwinder.close()
         try:
             self.stop_steps()
         finally:
