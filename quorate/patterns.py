@@ -54,8 +54,8 @@ def pipelined(
     """Pass each item through the stages, and return the last stage's results as `parallel` does."""
     if not stages:
         raise ValueError("stages: got none, expected at least one task")
-    args = {"items": (encoded := _encode(items, stages[0])), "stages": [_describe(stage) for stage in stages]}
-    return _Call("pipelined", {**args, **settings}, _decode_each([stages[-1]] * len(encoded)))
+    args = {"items": _encode(items, stages[0]), "stages": [_describe(stage) for stage in stages]}
+    return _Call("pipelined", {**args, **settings}, _decode_each(stages[-1:]))
 
 
 @overload
@@ -68,8 +68,8 @@ def worker_pool(
 ) -> ConfiguredTask[[], list[R]]: ...
 def worker_pool(items: Iterable[Any], worker: Task, **settings: Unpack[Settings]) -> ConfiguredTask[[], list[Any]]:
     """Run `worker` for each item, four at a time by default, and return the results as `parallel` does."""
-    args = {"items": (encoded := _encode(items, worker)), "worker": _describe(worker), **settings}
-    return _Call("worker_pool", args, _decode_each([worker] * len(encoded)))
+    args = {"items": _encode(items, worker), "worker": _describe(worker), **settings}
+    return _Call("worker_pool", args, _decode_each([worker]))
 
 
 def map_reduce(
@@ -142,6 +142,9 @@ def _find_decoder(task: Task) -> Callable[[Any], Any]:
 
 
 def _decode_each(tasks: Sequence[Task]) -> Callable[[list[Any]], list[Any]]:
+    """The last task also decodes any further results, because a call with the same key may have a longer input."""
+    decoders = [_find_decoder(task) for task in tasks] or [decode_untyped]
     return lambda results: [
-        None if data is None else _find_decoder(task)(data) for task, data in zip(tasks, results, strict=True)
+        None if data is None else decoders[min(position, len(decoders) - 1)](data)
+        for position, data in enumerate(results)
     ]

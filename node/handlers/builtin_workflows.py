@@ -8,11 +8,12 @@ Invariants:
 
 import asyncio
 from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from inspect import Parameter, signature
 from typing import Annotated, Any, TypedDict, Unpack
 
-from msgspec import Meta
+from msgspec import Meta, convert
 
 from quorate.conversion.converter import split_arguments
 from quorate.errors import TaskCancelledError, TaskFailedError
@@ -94,7 +95,8 @@ async def map_reduce(
 ) -> Any:
     job = _configure(Job([map], combine, chunk), items, settings)
     outcome = await _run(job, items, share=99)
-    result = await _submit(job, reduce, [outcome.results])
+    with _reporting_failure(99, len(items), len(items), len(outcome.failed)):
+        result = await _submit(job, reduce, [outcome.results])
     _report(100, len(items), len(items), len(outcome.failed))
     return result
 
@@ -102,8 +104,9 @@ async def map_reduce(
 def _configure(job: Job, items: Sequence[Any], settings: Settings) -> Job:
     stated = {name: value for name, value in settings.items() if value is not None}
     given: dict[str, Any] = (settings.get("config") or {}) | stated
+    convert(given, Settings)  # A submitter can pass `config` too, and its values have not been checked.
     job.max_parallel = given.get("max_parallel", job.max_parallel)
-    job.allowed_failures = int(len(items) * given.get("failure_tolerance", 0) / 100)
+    job.allowed_failures = int(round(len(items) * given.get("failure_tolerance", 0) / 100, 9))
     job.fail_fast = given.get("fail_fast", False)
     job.defaults = given.get("defaults", {})
     return job
@@ -118,11 +121,8 @@ async def _run(job: Job, items: list[Any], share: float = 100) -> Outcome:
     for start in range(0, len(items), size):
         _report(share, start, len(items), len(whole.failed))
         batch = {"handler": "builtin.batch", "args": [vars(job), items[start:][:size]]}
-        try:
+        with _reporting_failure(share, start, len(items), len(whole.failed) + job.allowed_failures + 1):
             part = Outcome(**await _submit(job, batch))
-        except TaskFailedError:
-            _report(share, start, len(items), len(whole.failed) + job.allowed_failures + 1, is_failing=True)
-            raise
         whole.results += part.results
         whole.failed += [start + position for position in part.failed]
         job.allowed_failures -= len(part.failed)
@@ -163,7 +163,8 @@ async def run_batch(job: Job, items: list[Any], share: float = 100) -> Outcome:
     if job.combine is not None:
         chunks = [values[start : start + job.chunk] for start in range(0, len(values), job.chunk)]
         combining = replace(job, stages=[job.combine], combine=None, allowed_failures=0)
-        values = (await run_batch(combining, chunks, 0)).results
+        with _reporting_failure(share, len(items), len(items), len(errors)):
+            values = (await run_batch(combining, chunks, 0)).results
     return Outcome(values if job.previous is None else values[-1:], sorted(errors))
 
 
@@ -191,6 +192,15 @@ def _report(share: float, done: int, total: int, failed: int, *, is_failing: boo
     if share:
         message = f"{health}: {done} of {total} ended, {failed} failed"
         current().progress(share * done / total if total else share, 100, message)
+
+
+@contextmanager
+def _reporting_failure(share: float, done: int, total: int, failed: int) -> Iterator[None]:
+    try:
+        yield
+    except (TaskFailedError, TaskCancelledError):
+        _report(share, done, total, failed, is_failing=True)
+        raise
 
 
 def ready_made_workflows() -> Iterator[Handler]:

@@ -273,3 +273,39 @@ def test_patterns_nest_and_run_inside_a_workflow(cluster: Cluster) -> None:
 def test_map_reduce_survives_a_crash_at_every_point(work: Work, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(builtin_workflows, "BATCH_TASKS", 2)
     assert patterns.map_reduce([0, 10, 20], work.task, total).submit().result() == 30
+
+
+@pytest.mark.usefixtures("work")
+def test_handle_decodes_the_results_of_a_debounced_input_of_another_length() -> None:
+    one, two = Money(Decimal(1)), Money(Decimal(2))
+    calls = [
+        [patterns.worker_pool([one] * size, double) for size in (1, 2)],
+        [patterns.pipelined([one] * size, [double]) for size in (1, 2)],
+        [patterns.parallel([double.request(one)] * size) for size in (1, 2)],
+    ]
+    for pair in calls:
+        handles = [call.options(unique_key="k", debounce=5).submit() for call in pair]
+        assert quorate.gather(handles) == [[two, two]] * 2
+
+
+def test_tolerance_is_not_lowered_by_rounding() -> None:
+    job = builtin_workflows._configure(builtin_workflows.Job(), range(1_500), {"failure_tolerance": 4.6})
+    assert job.allowed_failures == 69
+
+
+@pytest.mark.usefixtures("work")
+def test_invalid_setting_in_the_config_argument_does_not_skip_items(cluster: Cluster) -> None:
+    handle = cluster.submit("builtin.worker_pool", items=[1], worker="t.work", config={"max_parallel": -1})
+    assert "max_parallel" in str(handle.exception())
+
+
+@pytest.mark.usefixtures("work")
+@pytest.mark.parametrize("failing", ["reduce", "combine"])
+def test_failed_aggregation_is_not_reported_as_healthy(cluster: Cluster, failing: str) -> None:
+    tasks: dict[str, Any] = {"map": "t.work", "reduce": "t.total", failing: "t.count"}
+    handle = cluster.submit("builtin.map_reduce", items=[1], **tasks)
+    assert handle.exception() is not None
+    workflow = handle.info().workflow
+    assert workflow is not None
+    assert workflow.progress is not None
+    assert workflow.progress.message.startswith("failing: ")
