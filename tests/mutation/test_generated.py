@@ -72,6 +72,7 @@ def test_explanations_name_existing_modules() -> None:
 def test_runner_kills_failing_and_endless_mutants_without_changing_the_file(tmp_path: Path) -> None:
     module = tmp_path / "quorum.py"
     module.write_text(SOURCE)
+    (tmp_path / "conftest.py").write_text("import gc\nimport quorum\ngc.freeze()\n")  # As this test suite does.
     (tmp_path / "test_quorum.py").write_text(
         "from quorum import Quorum\ndef test_votes():\n    assert Quorum().is_reached(2) > Quorum().is_reached(0)\n"
     )

@@ -46,6 +46,7 @@ class MutantRunner:
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtestloop(self, session: pytest.Session) -> bool:
+        gc.unfreeze()  # `gc.get_objects` omits the objects that the test suite has frozen.
         functions = {
             (Path(item.__code__.co_filename), item.__code__.co_qualname, item.__code__.co_firstlineno): item
             for item in gc.get_objects()
