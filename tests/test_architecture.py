@@ -47,6 +47,7 @@ VIRTUAL_SLEEPS: dict[str, str] = {
     "tests/quorate/testing/test_locks.py": "handlers of a simulated cluster",
     "tests/quorate/testing/test_workflows.py": "handlers of a simulated cluster",
     "tests/workflows/test_branches.py": "handlers of a simulated cluster",
+    "tests/workflows/test_closures.py": "handlers of a simulated cluster",
     "tests/workflows/test_interactions.py": "handlers of a simulated cluster",
     "tests/workflows/test_natural_code.py": "handlers of a simulated cluster",
     "tests/workflows/test_operator_actions.py": "handlers of a simulated cluster",
