@@ -56,8 +56,13 @@ class BlobGateway:
         self._decoder_thread.shutdown(wait=False)
 
     def check_capacity(self, namespace: str, size_bytes: int) -> None:
-        if (rejection := self._peer.blobs.check_capacity(namespace, size_bytes)) is not None:
-            raise problem_from_outcome(rejection)
+        if (rejection := self._peer.blobs.check_capacity(namespace, size_bytes)) is None:
+            return
+        if size_bytes > (limit := int(rejection.arguments.get("limit", size_bytes))):  # A retry cannot succeed.
+            quota = "`limits.blob_bytes`" if rejection.reason == "blobs_full" else f"namespace {namespace!r}"
+            detail = f"a value of {size_bytes:,} bytes is larger than the whole quota of {limit:,} bytes ({quota})"
+            raise ProblemError(413, "quota_burst", f"{detail}; split it, or raise the quota", field=rejection.field)
+        raise problem_from_outcome(rejection)
 
     async def receive(self, request: HttpRequest, namespace: str, limit_bytes: int) -> BlobId:
         """Write the body of a request to a local file."""

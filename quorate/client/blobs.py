@@ -48,7 +48,7 @@ async def _upload(
                 UPLOAD_BLOB, body=content, content_type=BINARY, query=query, transfer_bytes=len(content)
             )
         except RequestRejectedError as error:
-            if error.status != HTTPStatus.TOO_MANY_REQUESTS:
+            if error.status != HTTPStatus.TOO_MANY_REQUESTS and error.kind != "quota_burst":
                 raise
             return error
     return None

@@ -175,3 +175,15 @@ def test_results_of_medium_size_do_not_fill_a_journal(cluster: Cluster) -> None:
 
     cluster.register(measure_journal)
     assert cluster.run(measure_journal) < 1 / 1_000
+
+
+def test_value_above_the_whole_quota_is_rejected_at_once(cluster: Cluster) -> None:
+    client = cluster.connect()
+    first = client.options(key="k", held=True).submit(reverse, SCAN)
+    client.namespaces.set("default", blob_bytes=1_000)
+    started = cluster.now
+    with pytest.raises(RequestRejectedError, match="larger than the whole quota") as raised:
+        client.submit(reverse, SCAN[1:])
+    assert (raised.value.status, raised.value.kind) == (413, "quota_burst")
+    assert client.options(key="k", held=True).submit(reverse, SCAN).id == first.id
+    assert cluster.now - started < 5
