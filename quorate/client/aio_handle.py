@@ -57,7 +57,10 @@ class AsyncHandle(HandleBase[R]):
 
     async def info(self, consistency: Consistency = "linearizable") -> TaskInfo:
         """Return the current details of the task. See `Handle.info`."""
-        return self._find_ended() or await self._call(lambda core, task: core.deadlock_guard.read(task, consistency))
+        if (ended := self._find_ended()) is not None and not self._needs_confirmation(self._core):
+            return ended
+        info = await self._call(lambda core, task: core.deadlock_guard.read(task, consistency))
+        return info if consistency == "stale" else self._update(info)
 
     async def cancel(self, reason: str = "", *, force: bool = False) -> bool:
         """Cancel the task. See `Handle.cancel`."""
@@ -84,6 +87,8 @@ class AsyncHandle(HandleBase[R]):
         return self.id
 
     async def _wait(self, timeout: float | None) -> TaskInfo:  # noqa: ASYNC109
+        if (self._info or self._future) and self._needs_confirmation(self._core):
+            await self._call(lambda core, _: self._confirm_failure(core, timeout))
         limit = asyncio.timeout(timeout)
         try:
             async with limit:
@@ -117,6 +122,8 @@ async def _start_waiting(handles: Iterable[AsyncHandle[R]]) -> list[AsyncHandle[
     pending = list(handles)
     for handle in pending:
         await handle._await_id()
+        if handle._needs_confirmation(handle._core):
+            handle._forget()
     watch_all(pending)
     return pending
 

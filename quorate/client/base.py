@@ -3,11 +3,11 @@
 import os
 import weakref
 from abc import ABC, abstractmethod
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
-from typing import Any, ClassVar, Self, TypeVar
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from typing import Any, Self, TypeVar
 
-from quorate.api.tasks import TaskInfo
+from quorate.api.tasks import GET, TaskInfo
 from quorate.client.core import ClientCore, PreparedTasks
 from quorate.client.pipelining import PendingTask
 from quorate.client.protocol.settings import resolve_settings
@@ -15,6 +15,7 @@ from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.conversion.references import HasOutput
 from quorate.conversion.requests import find_converter
+from quorate.errors import NotFoundError
 from quorate.scheduling.model.hooks import Hook
 from quorate.scheduling.model.task import State
 
@@ -79,22 +80,10 @@ class ClientBase(ABC):
         return f"<client of {', '.join(self.endpoints)}>"
 
 
-@contextmanager
-def retrying_tasks() -> Iterator[None]:
-    """Invalidate the failures that handles have cached. A retry that raises an error may still have taken effect."""
-    try:
-        yield
-    finally:
-        HandleBase._current_epoch += 1
-
-
 class HandleBase(HasOutput[R]):
     """The state of `Handle` and `AsyncHandle` that does not depend on how they wait."""
 
-    __slots__ = ("__weakref__", "_batch", "_converter", "_epoch", "_future", "_id", "_info", "_pending", "_pid", "key")
-
-    _current_epoch: ClassVar[int] = 0
-    """The number of manual retries in this process. A failure that a handle saw before the latest may be outdated."""
+    __slots__ = ("__weakref__", "_batch", "_converter", "_future", "_id", "_info", "_pending", "_pid", "key")
 
     def __init__(self, task: str, key: str, converter: Converter | None) -> None:
         self._id = task
@@ -102,7 +91,6 @@ class HandleBase(HasOutput[R]):
         self._converter = converter
         self._info: TaskInfo | None = None
         """The finished task."""
-        self._epoch = HandleBase._current_epoch
         self._future: Any = None
         self._pid = 0
         """The process that polls for the result."""
@@ -151,15 +139,30 @@ class HandleBase(HasOutput[R]):
         others = [other for reference in batch if type(other := reference()) is type(self)]
         return [self, *(other for other in others if other._pending is None or other._pending.submission.id)]
 
-    def _forget_outdated_failure(self) -> None:
-        if self._epoch != HandleBase._current_epoch:
-            self._epoch = HandleBase._current_epoch
-            if (ended := self._find_ended()) is not None and ended.state is not State.SUCCEEDED:
-                self._info, self._pid = None, 0
+    def _has_failure(self) -> bool:
+        """Return whether the handle has seen an unsuccessful end, after which any process may have retried the task."""
+        return (ended := self._find_ended()) is not None and ended.state is not State.SUCCEEDED
+
+    def _needs_confirmation(self, core: ClientCore) -> bool:
+        return self._has_failure() and not core.transport.backend.is_closed
+
+    def _forget(self) -> None:
+        self._info, self._pid = None, 0
+
+    def _update(self, info: TaskInfo) -> TaskInfo:
+        """Replace a cached failure with the current state of the task."""
+        if self._has_failure() and info != self._info:
+            self._forget()
+            self._info = info if info.has_ended else None
+        return info
+
+    async def _confirm_failure(self, core: ClientCore, timeout_s: float | None) -> None:
+        with suppress(NotFoundError):  # A task that has left the history cannot be retried.
+            async with core.backend.timeout(None if timeout_s is None else max(timeout_s, MIN_DIRECT_WAIT_S)):
+                self._update(await core.transport.call(GET, self.id))
 
     def _needs_watch(self) -> bool:
         """Return whether to start polling for the result: no poll has started in this process, or the last failed."""
-        self._forget_outdated_failure()
         future = self._future
         if future is None or self._pid != os.getpid():
             return True
@@ -167,8 +170,7 @@ class HandleBase(HasOutput[R]):
 
     def _find_ended(self) -> TaskInfo | None:
         """Return the task if it is known to have finished."""
-        self._forget_outdated_failure()
-        if self._info is None and not self._needs_watch() and self._future.done():
+        if self._info is None and self._future is not None and not self._needs_watch() and self._future.done():
             self._info = self._future.result()
         return self._info
 

@@ -216,7 +216,7 @@ def _check_handler(info: TaskInfo, converter: Converter | None) -> TaskInfo:
 class ThreadedHandle(AsyncHandle[T]):
     """The async form of a blocking handle. It works on any event loop."""
 
-    __slots__ = ("_handle",)
+    __slots__ = ("_handle", "_source")
 
     def __init__(self, handle: Handle[T]) -> None:
         super().__init__(handle._runner.core, handle._id, handle.key, handle._converter)
@@ -233,14 +233,24 @@ class ThreadedHandle(AsyncHandle[T]):
             return self._handle._wait(timeout)
         return _check_handler(await super()._wait(timeout), self._converter)
 
+    def _find_ended(self) -> TaskInfo | None:
+        return self._handle._find_ended()
+
+    def _forget(self) -> None:
+        self._handle._forget()
+
+    async def _confirm_failure(self, core: ClientCore, timeout_s: float | None) -> None:
+        await self._handle._confirm_failure(core, timeout_s)
+
     def _can_wait_directly(self, _timeout_s: float | None) -> bool:
         return False  # A poll of its own would need a thread.
 
     def _needs_watch(self) -> bool:
-        return super()._needs_watch() or self._future.get_loop() is not asyncio.get_running_loop()
+        is_outdated = super()._needs_watch() or self._source is not self._handle._future or self._handle._needs_watch()
+        return is_outdated or self._future.get_loop() is not asyncio.get_running_loop()
 
     def _watch(self) -> None:
-        source = self._handle.future()
+        source = self._source = self._handle.future()
         self._future, self._pid = _follow(source), os.getpid()
         if self._handle._runner.is_simulated:  # Virtual time advances only while a caller blocks.
             asyncio.get_running_loop().call_soon(source.exception)

@@ -1,8 +1,8 @@
 """Task handles for `Client`, and functions that wait for many of them.
 
 A handle holds a task ID and an idempotency key but no connection, so it works through any peer. It caches the final
-state of the task, and forgets a failure when this process retries tasks. If waiting fails, for example with a
-connection error, the caller can wait again.
+state of the task, but checks a cached failure again because the task may have been retried. If waiting fails, for
+example with a connection error, the caller can wait again.
 """
 
 import asyncio
@@ -98,7 +98,10 @@ class Handle(HandleBase[R]):
             NotFoundError: The task does not exist or has expired from history.
         """
         task = self.id
-        return self._find_ended() or self._runner.run(lambda core: core.deadlock_guard.read(task, consistency))
+        if (ended := self._find_ended()) is not None and not self._needs_confirmation(self._runner.core):
+            return ended
+        info = self._runner.run(lambda core: core.deadlock_guard.read(task, consistency))
+        return info if consistency == "stale" else self._update(info)
 
     def cancel(self, reason: str = "", *, force: bool = False) -> bool:
         """Cancel the task.
@@ -120,7 +123,8 @@ class Handle(HandleBase[R]):
     def future(self) -> "Future[TaskInfo]":
         """Return a future that resolves to the task's final details.
 
-        The first call starts one shared long poll for all tasks that were submitted in the same batch.
+        The first call starts one shared long poll for all tasks that were submitted in the same batch. A retry does
+        not change the future until another method of the handle has noticed that retry.
         """
         if self._needs_watch():
             watch_all(self._take_batch())
@@ -128,8 +132,10 @@ class Handle(HandleBase[R]):
 
     def __await__(self) -> Generator[Any, None, R]:
         """Wait for the result without blocking the event loop, as an async workflow does with `await f.submit()`."""
+        if self._needs_confirmation(self._runner.core):
+            self._forget()
         info = yield from asyncio.shield(asyncio.wrap_future(self.future())).__await__()
-        if has_blobs(info.result) and not self._runner.is_simulated:
+        if (self._has_failure() or has_blobs(info.result)) and not self._runner.is_simulated:
             return (yield from asyncio.to_thread(self.result).__await__())
         return self.result()
 
@@ -145,6 +151,8 @@ class Handle(HandleBase[R]):
         try:
             if (pending := self._pending) is not None and not pending.submission.is_settled:
                 self._runner.run(lambda core: pending.wait(core, timeout))
+            if (self._info or self._future) and self._needs_confirmation(self._runner.core):
+                self._runner.run(lambda core: self._confirm_failure(core, timeout))
             if self._can_wait_directly(timeout):
                 task, is_own = self.id, bool(self.key)
                 self._info = self._runner.run(lambda core: core.wait_directly(task, timeout, is_own=is_own))
@@ -227,6 +235,9 @@ def as_completed(handles: Iterable[Awaited], timeout: Duration | None = None) ->
     if (workflow := _find_workflow(pending)) is not None:
         yield from workflow.as_completed(pending, timeout)
         return
+    for handle in pending:
+        if isinstance(handle, Handle) and handle._needs_confirmation(handle._runner.core):
+            handle._forget()
     watch_all(pending)
     by_future = {handle.future(): handle for handle in pending}
     for future in futures_as_completed(by_future, to_seconds(timeout)):

@@ -22,6 +22,7 @@ from quorate.client.sessions.session import KeepaliveSession
 from quorate.client.transport.asyncio_backend import AsyncioBackend
 from quorate.client.transport.backend import BackgroundTask
 from quorate.client.transport.discovery import EndpointDiscovery
+from quorate.client.transport.frozen import FrozenPeerDetector
 from quorate.client.transport.http import STREAM_READ_TIMEOUT_S
 from quorate.connections import UnreachableError
 from quorate.errors import QuorateError
@@ -132,8 +133,8 @@ class TransportBackend(CallerBackend):
 
     def __init__(self, host: ClientHost, settings: ConnectionSettings) -> None:
         super().__init__(host, settings, next(host.client_numbers))
-        self._maintenance: dict[object, KeepaliveSession | EndpointDiscovery] = {}
-        """The tasks that renew a session or refresh the peer addresses, each with its owner."""
+        self._maintenance: dict[object, KeepaliveSession | EndpointDiscovery | FrozenPeerDetector] = {}
+        """The tasks that renew a session, refresh the peer addresses or probe peers, each with its owner."""
         self.caller = CallerBackend(host, settings, self._number)
         self.caller._tasks = self._tasks  # Closing the transport cancels the background tasks of both backends.
 
@@ -143,7 +144,9 @@ class TransportBackend(CallerBackend):
     def spawn(self, operation: Callable[[], Coroutine[Any, Any, None]]) -> BackgroundTask:
         task = super().spawn(operation)
         owner = getattr(operation, "__self__", None)
-        if isinstance(owner, KeepaliveSession | EndpointDiscovery) and isinstance(task, asyncio.Task):
+        if isinstance(owner, KeepaliveSession | EndpointDiscovery | FrozenPeerDetector) and isinstance(
+            task, asyncio.Task
+        ):
             self._maintenance[task] = owner
             task.add_done_callback(self._maintenance.pop)
         return task
@@ -169,12 +172,12 @@ class TransportBackend(CallerBackend):
         return self._periodic_timeout(seconds)
 
     @asynccontextmanager
-    async def _periodic_timeout(self, seconds: float) -> AsyncIterator[None]:
+    async def _periodic_timeout(self, seconds: float) -> AsyncIterator[asyncio.Timeout]:
         loop = self._host.loop
         async with asyncio.timeout(None) as timeout:
             with loop.periodic_timers():
                 timeout.reschedule(loop.time() + seconds)
-            yield
+            yield timeout
 
     async def resolve(self, host: str) -> set[str]:
         return {host}

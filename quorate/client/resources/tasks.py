@@ -17,7 +17,6 @@ from quorate.api.explain import AttemptLogInfo, ExplanationInfo, PlacementInfo, 
 from quorate.api.tasks import CheckpointInfo, CheckpointRestoreRequest, TaskCancelRequest, TaskInfo, TimelineEventInfo
 from quorate.api.types import MAX_PAGE_SIZE
 from quorate.api.workflows import JournalEntryInfo
-from quorate.client.base import retrying_tasks
 from quorate.client.core import AsyncResource
 from quorate.client.protocol.bulk import BulkFilters, BulkReport, build_bulk_request, decode_bulk_line
 from quorate.client.protocol.filters import Consistency, StreamFilters, TaskFilters, build_query
@@ -77,8 +76,7 @@ class AsyncBulk(AsyncResource):
         Returns:
             The number of tasks with each outcome.
         """
-        with retrying_tasks():
-            return await self._apply(build_bulk_request("retry", filters))
+        return await self._apply(build_bulk_request("retry", filters))
 
     async def ready(self, **filters: Unpack[BulkFilters]) -> BulkReport:
         """Allow the matching held tasks to run, as `client.ready` does for one task.
@@ -321,8 +319,7 @@ class AsyncTaskMethods(AsyncResource):
             NotFoundError: The task does not exist or has expired from history.
             ConflictError: The task has not failed, or it is a workflow that has compensated or lost its journal.
         """
-        with retrying_tasks():
-            return await self._transport.call(tasks_api.RETRY, task)
+        return await self._transport.call(tasks_api.RETRY, task)
 
     def events(self, after: str = "", **filters: Unpack[StreamFilters]) -> AsyncGenerator[Event, None]:
         """Stream cluster events. If a peer fails, the stream resumes on another without repeating events.

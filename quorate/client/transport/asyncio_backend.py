@@ -45,6 +45,10 @@ class AsyncioBackend(Backend):
     def timeout(self, seconds: float | None) -> asyncio.Timeout:
         return asyncio.timeout(seconds)
 
+    def expire(self, timeout: asyncio.Timeout) -> None:
+        if not timeout.expired():
+            timeout.reschedule(0)
+
     def signal(self) -> asyncio.Event:
         return asyncio.Event()
 

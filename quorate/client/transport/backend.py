@@ -102,6 +102,10 @@ class Backend(ABC):
         """Return whether the caller can safely wait for a background task to send its request."""
         return True
 
+    def spawn_optional(self, operation: Callable[[], Coroutine[Any, Any, None]]) -> BackgroundTask:
+        """Like `spawn`, for work that may be omitted if the process cannot start threads. The caller must cancel it."""
+        return self.spawn(operation)
+
     async def wait(self, signal: Signal, timeout_s: float | None) -> bool:
         """Wait for a signal, and return False if it was not set in time."""
         with suppress(TimeoutError):
@@ -130,6 +134,10 @@ class Backend(ABC):
     @abstractmethod
     def timeout(self, seconds: float | None) -> AbstractAsyncContextManager[object]:
         """Limit the duration of a block, like `asyncio.timeout`."""
+
+    @abstractmethod
+    def expire(self, timeout: Any) -> None:
+        """Make another coroutine's `timeout` block, given by the value of its `async with`, time out now."""
 
     @abstractmethod
     def signal(self) -> Signal:

@@ -307,8 +307,7 @@ class BlockingBackend(Backend):
         if self.is_closed or task.is_cancelled:
             exchange.interrupt()
         elif self._watchdog.is_cancelled or self._watchdog not in self._background:
-            self._watchdog = self.spawn(self._enforce_deadlines)
-            self._watchdog.is_helper = True
+            self._watchdog = self.spawn_optional(self._enforce_deadlines)
         try:
             return await _block(operation)
         finally:
@@ -336,6 +335,13 @@ class BlockingBackend(Backend):
     def timeout(self, seconds: float | None) -> "_Timeout":
         return _Timeout(self, math.inf if seconds is None else self.now() + seconds)
 
+    def expire(self, timeout: "_Timeout") -> None:
+        task = timeout._task
+        task.deadline = timeout._deadline = min(task.deadline, self.now())
+        task.wake()
+        if task.exchange is not None:
+            task.exchange.interrupt()
+
     def signal(self) -> Signal:
         return _Signal(self)
 
@@ -362,6 +368,11 @@ class BlockingBackend(Backend):
         self._unstarted[task] = run
         return task
 
+    def spawn_optional(self, operation: Callable[[], Coroutine[Any, Any, None]]) -> _Task:
+        task = self.spawn(operation)
+        task.is_helper = True
+        return task
+
     async def cancel(self, tasks: Iterable[BackgroundTask]) -> None:
         for task in list(tasks):
             task.cancel()
@@ -383,9 +394,7 @@ class BlockingBackend(Backend):
             if errors or len(results) == len(operations):
                 finished.set()
 
-        helpers = [self.spawn(work) for _ in range(min(len(operations), MAX_GATHER_THREADS) - 1)]
-        for helper in helpers:
-            helper.is_helper = True
+        helpers = [self.spawn_optional(work) for _ in range(min(len(operations), MAX_GATHER_THREADS) - 1)]
         try:
             await work()
             await finished.wait()
@@ -435,8 +444,9 @@ class _Timeout:
         self._deadline = deadline
         self._outer = self._task.deadline
 
-    async def __aenter__(self) -> None:
+    async def __aenter__(self) -> "_Timeout":
         self._task.deadline = min(self._outer, self._deadline)
+        return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         self._task.deadline = self._outer

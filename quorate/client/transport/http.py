@@ -17,8 +17,8 @@ from quorate.api import events as events_api
 from quorate.api.cluster import LIVEZ
 from quorate.api.endpoint import Endpoint, PathParameter
 from quorate.api.shards import SHARD_HEADER
-from quorate.api.tasks import LINKS_HEADER
-from quorate.client.protocol.failover import PEER_TIMEOUT_S, Failover
+from quorate.api.tasks import LINKS_HEADER, SHORT_STREAM_BYTES, SUBMIT
+from quorate.client.protocol.failover import PEER_TIMEOUT_S, EndpointPool, Failover
 from quorate.client.protocol.messages import (
     ClientRequest,
     ClientResponse,
@@ -146,16 +146,23 @@ class HttpTransport:
     ) -> AsyncGenerator[bytes, None]:
         """Yield the chunks of a streamed response, and close it. Raise `OSError` if it breaks off or times out."""
         assert head.stream is not None
-        deadline = self.backend.now() + limit_s
+        deadline, detector, pool = self.backend.now() + limit_s, self.router.detector, self.router.route(request)[1]
         try:
             while True:
-                async with self.backend.timeout(min(STREAM_READ_TIMEOUT_S, deadline - self.backend.now())):
-                    chunk = await head.stream.read()
+                async with self.backend.timeout(min(STREAM_READ_TIMEOUT_S, deadline - self.backend.now())) as wait:
+                    try:
+                        if request.wait_s and len(pool.order) > 1 and request.path.startswith(SUBMIT.path):
+                            detector.waits[wait] = head.endpoint, pool
+                            if detector.task is None:
+                                detector.start()
+                        chunk = await head.stream.read()
+                    finally:
+                        detector.waits.pop(wait, None)
                 if not chunk:
                     return
                 yield chunk
         except OSError:
-            self.router.route(request)[1].mark_failed(head.endpoint)
+            pool.mark_failed(head.endpoint)
             raise
         finally:
             head.stream.close()
@@ -207,7 +214,7 @@ class HttpTransport:
             if pause_s > 0:
                 await self.backend.sleep(pause_s)
             routed, sent_at = request._replace(shard=shard) if shard else request, now()
-            attempt = partial(self._send_to, endpoint, routed, timeout_s, is_streamed)
+            attempt = partial(self._send_to, endpoint, routed, timeout_s, is_streamed, failover.pool)
             if request.transfer_bytes:
                 probe = partial(self._send_to, endpoint, build_request(LIVEZ))
                 patience_s = timeout_s - request.wait_s
@@ -218,7 +225,7 @@ class HttpTransport:
                 if isinstance(error, UnreachableError):
                     failover.on_unreachable(endpoint, str(error), now())
                 else:
-                    reason = str(error) or f"timed out after {timeout_s:.1f} s"
+                    reason = str(error) or f"timed out after {min(timeout_s, now() - sent_at):.1f} s"
                     if self._settings.cert and endpoint in closed_by and not isinstance(error, TimeoutError):
                         reason += f"; {explain_rejected_client(self._settings.cert)}"
                     closed_by.add(endpoint)
@@ -234,25 +241,41 @@ class HttpTransport:
         raise failover.closed_error()
 
     async def _send_to(
-        self, endpoint: str, request: ClientRequest, timeout_s: float, is_streamed: bool = False
+        self,
+        endpoint: str,
+        request: ClientRequest,
+        timeout_s: float,
+        is_streamed: bool = False,
+        pool: EndpointPool | None = None,
     ) -> ClientResponse:
         """Send a request once, to one peer. Raise `OSError` if no response arrives."""
         margin_s = min(RESPONSE_MARGIN_S, timeout_s * 0.3)
         headers = {**request.headers, **self._headers, "Quorate-Timeout": f"{max(0.01, timeout_s - margin_s):.3f}"}
         if request.method != "GET":
             headers["Content-Type"] = request.content_type
-        async with self.backend.timeout(timeout_s + request.transfer_bytes / MIN_TRANSFER_BYTES_PER_S):
-            stream, body = await self.backend.open(endpoint, request._replace(headers=headers)), bytearray()
-            if is_streamed and (head := ClientResponse(stream.status, stream.headers, b"", endpoint)).is_success:
-                return head._replace(stream=stream)
+        # A lock request has a timeout of its own, and a large request may keep a healthy peer busy.
+        is_task_call = request.path.startswith(SUBMIT.path) if request.wait_s else request.path == SUBMIT.path
+        is_watched = is_task_call and not request.transfer_bytes and len(request.body) <= SHORT_STREAM_BYTES
+        detector = self.router.detector
+        async with self.backend.timeout(timeout_s + request.transfer_bytes / MIN_TRANSFER_BYTES_PER_S) as wait:
             try:
-                while chunk := await stream.read():
-                    body += chunk
-                    if len(body) > MAX_RESPONSE_BYTES:
-                        raise _oversized_error("response", endpoint, MAX_RESPONSE_BYTES)
+                if is_watched and pool is not None and len(pool.order) > 1:
+                    detector.waits[wait] = endpoint, pool
+                    if detector.task is None:
+                        detector.start()
+                stream, body = await self.backend.open(endpoint, request._replace(headers=headers)), bytearray()
+                if is_streamed and (head := ClientResponse(stream.status, stream.headers, b"", endpoint)).is_success:
+                    return head._replace(stream=stream)
+                try:
+                    while chunk := await stream.read():
+                        body += chunk
+                        if len(body) > MAX_RESPONSE_BYTES:
+                            raise _oversized_error("response", endpoint, MAX_RESPONSE_BYTES)
+                finally:
+                    stream.close()
+                return ClientResponse(stream.status, stream.headers, bytes(body), endpoint)
             finally:
-                stream.close()
-            return ClientResponse(stream.status, stream.headers, bytes(body), endpoint)
+                detector.waits.pop(wait, None)
 
 
 def _oversized_error(what: str, endpoint: str, limit_bytes: int) -> ConnectError:

@@ -30,6 +30,7 @@ from quorate.client.transport.discovery import (
     SendToPeer,
     ShardDiscovery,
 )
+from quorate.client.transport.frozen import FrozenPeerDetector
 from quorate.client.transport.leader import LeaderSearch
 from quorate.connections import CONNECT_S
 from quorate.errors import QuorateError
@@ -64,8 +65,10 @@ class ShardRouter:
         self._searches: dict[EndpointPool, tuple[float, Signal]] = {}
         self._leaders = defaultdict[str, LeaderSearch](partial(LeaderSearch, self._backend, self._send))
         self._next_fetch_at = 0.0
+        self.detector = FrozenPeerDetector(self._backend, self._send)
 
     async def close(self) -> None:
+        await self.detector.close()
         for discovery in [self._discovery, *self._shards.values()]:
             await discovery.close()
 
