@@ -148,6 +148,40 @@ def test_replay_command_finds_divergence_and_missing_versions(
     assert (code, "runs on version 1" in output) == (7, True), output
 
 
+@pytest.mark.parametrize(
+    ("module", "declaration", "expected"),
+    [
+        ("operated", "workflow('operated.renamed')", (7, "no workflow named operated.approve")),
+        ("operated", "task('operated.approve')", (7, "no workflow named operated.approve")),
+        ("one_of_several", "workflow('operated.renamed')", (0, "operated.approve was not checked")),
+    ],
+)
+def test_replay_command_reports_a_workflow_that_is_no_longer_declared(
+    client: quorate.Client,
+    cli: Cli,
+    monkeypatch: pytest.MonkeyPatch,
+    tmp_path: Path,
+    module: str,
+    declaration: str,
+    expected: tuple[int, str],
+) -> None:
+    monkeypatch.setattr("sys.path", [*sys.path])
+    monkeypatch.chdir(tmp_path)
+    kept = "import quorate\n@quorate.workflow('operated.kept')\ndef kept(): ...\n"
+    (tmp_path / f"{module}.py").write_text(f"{kept}@quorate.{declaration}\ndef approve(order: str): ...\n")
+    wait_until_waiting(client, client.options(namespace="renamed").submit(flows.approve, "o-1").id, "approval")
+    code, output = cli("task", "replay", module, "--namespace", "renamed")
+    del sys.modules[module]
+    assert (code, expected[1] in output) == (expected[0], True), output
+
+
+def test_signal_command_accepts_a_negative_number(client: quorate.Client, cli: Cli) -> None:
+    task = cli("submit", "operated.quote", "base=1")[1].strip()
+    assert cli("task", "signal", task, "price", "--kye")[0] == 1
+    assert cli("task", "signal", task, "price", "-1.5", "--key", "discount")[0] == 0
+    assert [entry.value for entry in client.journal(task) if entry.event == "signalled"] == [-1.5]
+
+
 def test_diverged_workflow_is_reported_and_continues_after_a_rollback(tmp_path: Path) -> None:
     with LiveCluster(tmp_path, "a", MODULES).running() as cluster, quorate.Client(cluster.url("a")) as client:
 

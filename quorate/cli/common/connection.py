@@ -11,6 +11,7 @@ Settings are taken from these sources, in order of precedence:
 
 from __future__ import annotations
 
+import re
 import warnings
 from collections.abc import Callable
 from functools import partial
@@ -70,6 +71,16 @@ class ClientCommand(click.Command):
                 param.show_default = param.show_default or True
         for option in COMMON_OPTIONS:
             option(self)
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Accept a negative number as an argument, which Click would take for an option."""
+        try:
+            return super().parse_args(ctx, [*args])
+        except click.NoSuchOption as error:
+            if not re.fullmatch(r"-\d", error.option_name):
+                raise
+        ctx.ignore_unknown_options = True
+        return super().parse_args(ctx, args)
 
     def invoke(self, ctx: click.Context) -> Any:
         assert self.callback is not None

@@ -20,6 +20,7 @@ from quorate.api.workflows import JournalEntryInfo
 from quorate.cli.common.connection import CliConnection, ClientCommand
 from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
+from quorate.cli.common.output import warn
 from quorate.client.blobs import load_value
 from quorate.client.sync import Client
 from quorate.conversion.blobs import find_blobs
@@ -44,7 +45,7 @@ def replay(connection: CliConnection, modules: tuple[str, ...], namespace: str |
     """Check unfinished workflows against local code.
 
     Run this before a deploy. It replays the workflows that MODULE declares, but runs no step and writes nothing. Exits
-    with code 7 if a workflow would diverge, or if MODULE lacks the version that it runs on.
+    with code 7 if a workflow would diverge, or if MODULE no longer has that workflow or the version that it runs on.
     """
     from quorate.node.handlers.registry import HandlerRegistry
     from quorate.node.workers.output import capture_log_records, copy_printed_lines
@@ -60,7 +61,18 @@ def replay(connection: CliConnection, modules: tuple[str, ...], namespace: str |
         names = sorted({handler.name for handler in registry if handler.is_workflow})
         if not names:
             raise click.BadParameter("it declares no workflow", param_hint="MODULE")
-        found = _list_unfinished(client, names, namespace)
+        # A workflow that was renamed or removed is only known to the cluster, by a name with a familiar prefix.
+        prefixes = {*modules, *(name.rpartition(".")[0] for name in names)} - {""}
+        filters = [{"handler": name} for name in names if "." not in name] + [{"search": f"{p}."} for p in prefixes]
+        found, unchecked = [], set()
+        for task, name in _list_unfinished(client, filters, namespace).items():
+            prefix = name.rpartition(".")[0]
+            if registry.get(name) or prefix in modules:
+                found.append(task)
+            elif prefix in prefixes:
+                unchecked.add(name)
+        for name in sorted(unchecked):
+            warn(f"Warning: {name} was not checked, because MODULE does not declare it. Was it renamed or removed?")
         rows = [row for task in found if (row := _check(client, registry, task))]
     problems = [row for row in rows if row["problem"]]
     if connection.output.is_json or problems:
@@ -71,14 +83,14 @@ def replay(connection: CliConnection, modules: tuple[str, ...], namespace: str |
     click.echo(f"Replayed {len(rows)} unfinished workflows, and none diverged.", err=connection.output.is_json)
 
 
-def _list_unfinished(client: Client, handlers: list[str], namespace: str | None) -> list[str]:
-    """Return the IDs of the unfinished tasks. Fail if a shard is unavailable, because its workflows may diverge."""
+def _list_unfinished(client: Client, filters: list[dict[str, Any]], namespace: str | None) -> dict[str, str]:
+    """Return the handlers of unfinished workflows by ID. Fail if a shard is unavailable, because it may hold some."""
     scope: dict[str, Any] = {"namespace": namespace}
     # A workflow that changes its state between two listings is found by the second pass.
-    listings = [client.tasks(handler=name, state=state, **scope) for name in handlers for state in _UNFINISHED * 2]
+    listings = [client.tasks(state=state, **match, **scope) for match in filters for state in _UNFINISHED * 2]
     try:
         with warnings.catch_warnings(action="error", category=IncompleteListWarning):
-            return list(dict.fromkeys(info.id for listing in listings for info in listing))
+            return {info.id: info.handler for listing in listings for info in listing if info.workflow}
     except IncompleteListWarning as incomplete:
         message = f"cannot check the workflows of these unavailable shards: {', '.join(incomplete.shards)}"
         hint = "Try again later, or select a shard with --shard."
@@ -100,7 +112,9 @@ def _check(client: Client, registry: "HandlerRegistry", task: str) -> dict[str, 
     if _fetch(client, workflows_api.JOURNAL, task, cursor=starts[0].number, limit=1).entries != starts[:1]:
         return _check(client, registry, task)  # It has restarted, so the journal may not belong to the arguments.
     handler = registry.get(info.handler, info.version)
-    if handler is None:
+    if not any(each.name == info.handler and each.is_workflow for each in registry):
+        problem = f"the local code has no workflow named {info.handler}"
+    elif handler is None or not handler.is_workflow:
         problem = f"the workflow runs on version {info.version}, which the local code does not have"
     else:
         try:
