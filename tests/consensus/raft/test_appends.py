@@ -361,3 +361,41 @@ def test_snapshot_does_not_lower_the_commit_index() -> None:
     solo.append("b", 1, (1, 0), [b"%d" % index for index in range(2, 7)], commit=6)
     solo.settle()
     assert (solo.installs, solo.raft.commit_index, len(solo.applied)) == (1, 6, 5)
+
+
+def after_other_entry(solo: SoloRaft, index: int, term: int = 1) -> AppendEntries:
+    """Return a heartbeat from a leader that has a different entry of term 1 at `index`."""
+    return replace(
+        HEARTBEAT, term=term, prev_index=index, prev_term=1, prev_checksum=solo.raft.log.checksum_at(index) + 1
+    )
+
+
+@pytest.mark.parametrize("index", [2, 3])
+def test_follower_is_contradicted_by_a_leader_with_another_committed_entry_of_the_same_term(index: int) -> None:
+    solo = follower(entries=3, commit=3)
+    assert replies_to(solo, after_other_entry(solo, index)) == []
+    assert "contradicted by the leader, b" in solo.raft.forks.contradiction
+
+
+def test_follower_acknowledges_nothing_uncommitted_after_its_leader_has_reused_a_term() -> None:
+    solo = follower(entries=3, commit=2)
+    [rejection] = replies_to(solo, after_other_entry(solo, 4))
+    assert (rejection.ok, rejection.match) == (False, 2)
+    [accepted] = replies_to(solo, replace(HEARTBEAT, epoch=1))
+    assert (accepted.ok, accepted.match) == (True, 2)
+
+
+def test_conflict_with_another_term_does_not_withdraw_verified_entries() -> None:
+    solo = follower(entries=3, commit=2)
+    [rejection] = replies_to(solo, replace(HEARTBEAT, prev_index=4, prev_term=0))
+    [accepted] = replies_to(solo, replace(HEARTBEAT, epoch=1))
+    assert (rejection.match, accepted.match) == (2, 4)
+
+
+def test_follower_follows_a_new_leader_whose_first_append_conflicts() -> None:
+    solo = follower(entries=3, commit=2)
+    solo.deliver("c", after_other_entry(solo, 4, term=2))
+    solo.settle()
+    assert (solo.raft.term, solo.raft.leader) == (2, "c")
+    [accepted] = replies_to(solo, replace(HEARTBEAT, term=2, epoch=1), "c")[-1:]
+    assert (accepted.ok, accepted.match) == (True, 1)

@@ -12,6 +12,7 @@ from quorate.consensus.protocol.messages import (
     SnapshotReply,
     TimeoutNow,
 )
+from quorate.consensus.raft.snapshot_send import STALLED_S
 from tests.consensus.raft.lab import SMALL
 from tests.consensus.raft.scripted import (
     CLUSTER_SIZES,
@@ -501,3 +502,63 @@ def test_follower_that_is_receiving_a_snapshot_confirms_reads_and_gets_heartbeat
     solo.now += SMALL.heartbeat_s
     solo.step()
     assert [chunk.data for chunk in solo.all(SnapshotChunk)] == [b""]
+
+
+def test_two_followers_receive_snapshots_at_the_same_time() -> None:
+    solo = elected(5, replace(SMALL, keep_entries=0))
+    solo.raft.disconnected("d")
+    solo.raft.disconnected("e")
+    propose(solo, 30)
+    run_leader(solo, 0.3, "b", "c")
+    solo.raft.compaction.request_snapshot()
+    run_leader(solo, 0.5, "b", "c")
+    connect(solo, "d")
+    connect(solo, "e")
+    acknowledge(solo, "d", "e", ok=False, match=1)
+    assert solo.raft.replication.snapshots_in_transfer() == [32, 32]
+
+
+def test_stalled_snapshot_transfer_restarts_with_the_newest_snapshot() -> None:
+    solo, answer = sending_snapshot()
+    acknowledge(solo, "b")
+    solo.raft.compaction.request_snapshot()
+    run_leader(solo, STALLED_S - 1, "b")
+    assert solo.raft.replication.snapshots_in_transfer() == [answer.index]
+    run_leader(solo, 2, "b")
+    assert solo.raft.replication.snapshots_in_transfer() == [solo.all(SnapshotChunk)[-1].index] == [33]
+
+
+def test_replication_lag_omits_a_follower_until_its_log_is_known() -> None:
+    solo = elected()
+    assert solo.raft.replication_lag() == {"a": 0}
+    acknowledge(solo, "b", match=1)
+    assert solo.raft.replication_lag() == {"a": 0, "b": 1}
+
+
+def test_replication_lag_includes_a_follower_that_has_received_part_of_a_snapshot() -> None:
+    solo, answer = sending_snapshot()
+    assert "c" not in solo.raft.replication_lag()
+    solo.deliver("c", replace(answer, received=1))
+    assert solo.raft.replication_lag()["c"] == solo.raft.last_index
+
+
+def test_appends_identify_the_previous_entry_until_the_follower_has_accepted_one() -> None:
+    solo = leader()
+    propose(solo, 1)
+    connect(solo, "b")
+    solo.settle()
+    first = solo.all(AppendEntries, "b")[-1]
+    assert first.prev_checksum == solo.raft.log.checksum_at(3) != 0
+    assert first.flushed == solo.raft.gate.flushed_position
+    acknowledge(solo, "b")
+    propose(solo, 1)
+    assert solo.all(AppendEntries, "b")[-1].prev_checksum == 0
+
+
+def test_outdated_append_replies_are_counted() -> None:
+    solo = leader()
+    connect(solo, "b")
+    for _ in range(2):
+        reply(solo, "b")
+        reply(solo, "c", term=0)
+    assert (solo.raft.counters.stale_epochs, solo.raft.counters.stale_terms) == (2, 2)

@@ -9,6 +9,7 @@ from tests.consensus.raft.scripted import (
     connect,
     elected,
     follower,
+    hello,
     leader,
     reply,
     snapshot,
@@ -233,3 +234,68 @@ def test_follower_is_caught_up_only_once_it_has_applied_the_leaders_commit_index
     states.append(solo.raft.is_caught_up)
     solo.deliver("b", snapshot(solo, 9))
     assert [*states, solo.raft.is_caught_up] == [True, False, True, False]
+
+
+def with_uncommitted_entry() -> SoloRaft:
+    """Return a leader that has sent an entry only to b. Both followers know the commit index."""
+    solo = quiet_leader()
+    solo.raft.expedite()
+    solo.settle()
+    assert solo.raft.propose(b"submission")
+    assert recipients(solo) == ["b"]
+    return solo
+
+
+def test_expedite_sends_an_uncommitted_entry_to_the_remaining_followers() -> None:
+    solo = with_uncommitted_entry()
+    solo.raft.expedite()
+    assert recipients(solo) == ["c"]
+
+
+def test_follower_that_starts_waiting_gets_the_commit_index_although_it_has_all_entries() -> None:
+    solo = with_deferred_commit()
+    reply(solo, "b", is_waiting=True)
+    assert recipients(solo) == ["b"]
+    assert solo.all(AppendEntries)[-1].commit == solo.raft.last_index
+
+
+def test_reconnected_follower_gets_an_append_before_the_next_heartbeat() -> None:
+    solo = quiet_leader()
+    solo.raft.disconnected("c")
+    assert recipients(solo) == []
+    assert solo.raft.on_hello(hello(solo, "c")) is None
+    solo.raft.connected("c")
+    assert recipients(solo) == ["c"]
+
+
+def test_committed_entry_is_not_sent_early_to_a_follower_that_replaces_another() -> None:
+    solo = with_deferred_commit()
+    solo.raft.disconnected("b")
+    assert recipients(solo) == []
+
+
+def test_read_index_round_carries_the_commit_index_and_is_sent_once() -> None:
+    solo = with_deferred_commit()
+    solo.raft.read_index(lambda _index: None)
+    assert recipients(solo) == ["b", "c"]
+    assert [append.commit for append in solo.all(AppendEntries)[-2:]] == [solo.raft.last_index] * 2
+    assert solo.raft.propose(b"completion")
+    assert recipients(solo) == ["b"]
+
+
+def test_commit_index_is_withheld_again_after_an_expedited_update() -> None:
+    solo = with_uncommitted_entry()
+    reply(solo, "b", is_waiting=False)
+    assert solo.raft.propose(b"completion")
+    assert recipients(solo) == ["b"]
+    assert solo.all(AppendEntries)[-1].commit < solo.raft.commit_index
+
+
+def test_follower_does_not_ask_a_new_leader_for_updates_before_its_first_acknowledgement() -> None:
+    solo = follower()
+    solo.raft.follower.is_waiting = lambda: False
+    solo.append("b", 1, (1, 0), [b"entry"])
+    solo.settle()
+    assert solo.raft.follower.is_deferred
+    solo.append("c", 2, (2, 1), [])
+    assert not solo.raft.follower.is_deferred
