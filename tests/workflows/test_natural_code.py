@@ -474,7 +474,7 @@ def test_concurrent_workflows_catch_an_exception_class_of_their_own_body(cluster
 
     cluster.register(flow)
     cluster.force_replays = False
-    assert all(quorate.gather([flow.submit() for _ in range(10)]))
+    assert quorate.gather([flow.submit() for _ in range(10)]) == [True] * 10
 
 
 def test_workflow_that_is_redeployed_as_a_task_repeats_no_call(cluster: Cluster) -> None:
