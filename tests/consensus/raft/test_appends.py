@@ -399,3 +399,11 @@ def test_follower_follows_a_new_leader_whose_first_append_conflicts() -> None:
     assert (solo.raft.term, solo.raft.leader) == (2, "c")
     [accepted] = replies_to(solo, replace(HEARTBEAT, term=2, epoch=1), "c")[-1:]
     assert (accepted.ok, accepted.match) == (True, 1)
+
+
+def test_append_that_starts_in_compacted_entries_does_not_skip_uncommitted_ones() -> None:
+    solo = follower(entries=5, commit=5, settings=replace(SMALL, keep_entries=0))
+    compact(solo)
+    solo.deliver("b", replace(HEARTBEAT, prev_index=2, prev_term=1))
+    solo.settle()
+    assert [(reply.ok, reply.match) for reply in solo.take(AppendEntriesReply)] == [(False, 5)]

@@ -562,3 +562,10 @@ def test_outdated_append_replies_are_counted() -> None:
         reply(solo, "b")
         reply(solo, "c", term=0)
     assert (solo.raft.counters.stale_epochs, solo.raft.counters.stale_terms) == (2, 2)
+
+
+def test_late_append_reply_does_not_abandon_a_snapshot_transfer() -> None:
+    solo, answer = sending_snapshot()
+    solo.acknowledge("c", 33, epoch=answer.epoch)
+    solo.now += SMALL.heartbeat_s
+    assert appends_during_step(solo, "c") == []

@@ -299,3 +299,12 @@ def test_follower_does_not_ask_a_new_leader_for_updates_before_its_first_acknowl
     assert solo.raft.follower.is_deferred
     solo.append("c", 2, (2, 1), [])
     assert not solo.raft.follower.is_deferred
+
+
+def test_next_follower_replaces_the_fastest_one_while_its_window_is_full() -> None:
+    solo = quiet_leader()
+    for _ in range(SMALL.inflight_messages):
+        assert solo.raft.propose(b"completion")
+        assert recipients(solo) == ["b"]
+    assert solo.raft.propose(b"completion")
+    assert recipients(solo) == ["c"]
