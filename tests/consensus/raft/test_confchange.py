@@ -179,6 +179,7 @@ def test_new_member_cannot_use_address_of_existing_member() -> None:
         result = leader.r.change(ConfChange("d", "voter", f"{peer}:7101"))
         assert isinstance(result, ConfChangeRejection), peer
         assert (result.reason, f"{peer} already uses {peer}:7101" in result.detail) == ("address_taken", True)
+        assert result.detail.endswith(f"give d another address, or remove {peer} first")
     assert not isinstance(leader.r.change(ConfChange("a", "voter", "a:7101")), ConfChangeRejection), (
         "a peer can keep its own address"
     )

@@ -308,3 +308,9 @@ def test_next_follower_replaces_the_fastest_one_while_its_window_is_full() -> No
         assert recipients(solo) == ["b"]
     assert solo.raft.propose(b"completion")
     assert recipients(solo) == ["c"]
+
+
+def test_leadership_transfer_sends_the_deferred_entries_to_its_target() -> None:
+    solo = with_deferred_commit()
+    assert solo.raft.transfer("c")
+    assert "c" in recipients(solo)

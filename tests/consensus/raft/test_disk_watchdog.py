@@ -146,3 +146,11 @@ def test_deposed_leader_names_no_successor() -> None:
     tick(solo, 1)
     assert not solo.raft.is_disk_hung
     assert successors(solo) == []
+
+
+def test_transfer_request_during_a_hung_write_does_not_cause_a_later_election() -> None:
+    solo = start_write(follower())
+    tick(solo, TWO_TIMEOUTS)
+    solo.deliver("b", TimeoutNow(1))
+    solo.settle()
+    assert (solo.raft.is_disk_hung, solo.raft.term) == (False, 1)

@@ -1,5 +1,7 @@
 """Tests for when the leader changes the configuration or transfers leadership."""
 
+from collections.abc import Mapping
+
 import pytest
 
 from quorate.consensus.protocol.members import ConfChange, ConfChangeRejection, RaftMember
@@ -64,6 +66,42 @@ def test_new_leader_waits_for_silent_voters_before_it_rejects_a_change() -> None
     solo = elected()
     acknowledge(solo, "b")
     assert solo.raft.change(ConfChange("b", None)) is None
+
+
+def veto_voters(solo: SoloRaft) -> list[Mapping[str, str]]:
+    """Reject every new set of voters, as a peer does while they lack large values. Return the rejected sets."""
+    rejected: list[Mapping[str, str]] = []
+
+    def reject(voters: Mapping[str, str]) -> bool:
+        rejected.append(voters)
+        return False
+
+    solo.raft.confchange.allows_voters = reject
+    return rejected
+
+
+def test_removal_of_a_voter_waits_until_the_remaining_voters_are_allowed() -> None:
+    solo = leader()
+    rejected = veto_voters(solo)
+    assert solo.raft.change(ConfChange("c", None)) is None
+    assert rejected == [{"a": solo.raft.disk_id, "b": "disk of b"}]
+    assert solo.raft.change(ConfChange("x", "nonvoter")) == 3
+
+
+def test_promotion_waits_until_the_new_voters_are_allowed() -> None:
+    solo = leader_with_learners("x")
+    rejected = veto_voters(solo)
+    run_leader(solo, 0.3, "b", "c", "x")
+    assert "x" not in solo.raft.voters
+    assert rejected[-1] == solo.raft.voters | {"x": "disk of x"}
+
+
+def test_voter_with_a_replaced_disk_is_demoted_without_waiting() -> None:
+    solo = leader()
+    veto_voters(solo)
+    connect(solo, "c", disk="new disk")
+    run_leader(solo, 0.3, "b", "c", voter=False)
+    assert solo.raft.config.members["c"].role == "learner"
 
 
 def test_change_that_keeps_the_voters_does_not_need_responsive_voters() -> None:

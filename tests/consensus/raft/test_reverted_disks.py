@@ -323,9 +323,9 @@ def test_power_loss_during_a_flush_is_not_a_rollback() -> None:
 def test_unknown_process_proves_a_rollback_unless_it_precedes_a_full_history(
     runs: int, offset: int, rejection: str | None
 ) -> None:
-    disk = follower().disk
+    solo = follower()
     for _ in range(runs - 1):
-        solo = SoloRaft(3, disk)
+        solo = SoloRaft(3, solo.disk)
     oldest = solo.raft.eligibility.identity.runs[0][0]
     assert show(solo, DiskMark(solo.raft.disk_id, oldest + offset, 0)) == rejection
 

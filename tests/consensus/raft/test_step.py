@@ -7,6 +7,7 @@ import pytest
 from quorate.consensus.protocol.members import RaftMember
 from quorate.consensus.protocol.messages import AppendEntries, AppendEntriesReply, RequestVoteReply
 from quorate.consensus.protocol.ports import Write
+from quorate.consensus.raft.core.flush_gate import RECENT_FLUSHES
 from tests.consensus.raft.lab import SMALL
 from tests.consensus.raft.scripted import acknowledge, append_config, campaign, elected, follower, leader, snapshot
 from tests.consensus.raft.solo import SoloRaft
@@ -135,3 +136,27 @@ def test_state_hashes_of_an_earlier_term_are_discarded() -> None:
     assert solo.hashes == []
     acknowledge(solo, "b", hash_index=2, state_hash=b"hash")
     assert [sorted(hashes) for _, hashes in solo.hashes] == [["a", "b", "c"]]
+
+
+def test_leadership_transfer_does_not_postpone_the_next_heartbeat() -> None:
+    solo = leader()
+    assert solo.raft.transfer("b")
+    assert solo.raft.wake_at() <= solo.now + SMALL.heartbeat_s
+
+
+def test_first_flush_of_a_new_directory_stores_its_identity() -> None:
+    solo = SoloRaft(settle=False)
+    solo.flush()
+    assert SoloRaft(disk=solo.disk).raft.disk_id == solo.raft.disk_id
+
+
+def test_disk_latency_is_sustained_only_after_several_slow_flushes() -> None:
+    solo = SoloRaft(settle=False)
+    latencies = []
+    for _ in range(RECENT_FLUSHES):
+        latencies.append(solo.raft.sustained_flush_ms)
+        solo.now += 0.5
+        solo.flush()
+        solo.raft.write_durably([Write("other", 0, b"data")], lambda: None)
+        solo.step()
+    assert [*latencies, solo.raft.sustained_flush_ms] == [0] * RECENT_FLUSHES + [500]
