@@ -6,7 +6,7 @@ import pytest
 
 from quorate.consensus.protocol.members import RaftMember
 from quorate.consensus.protocol.messages import AppendEntries, AppendEntriesReply, RequestVoteReply
-from quorate.consensus.protocol.ports import Write
+from quorate.consensus.protocol.ports import Sync, Write
 from quorate.consensus.raft.core.flush_gate import RECENT_FLUSHES
 from tests.consensus.raft.lab import SMALL
 from tests.consensus.raft.scripted import acknowledge, append_config, campaign, elected, follower, leader, snapshot
@@ -144,9 +144,12 @@ def test_leadership_transfer_does_not_postpone_the_next_heartbeat() -> None:
     assert solo.raft.wake_at() <= solo.now + SMALL.heartbeat_s
 
 
-def test_first_flush_of_a_new_directory_stores_its_identity() -> None:
+def test_new_directory_stores_its_identity_before_its_log() -> None:
     solo = SoloRaft(settle=False)
-    solo.flush()
+    ticket, ops = solo.disk.batches[0]
+    end = next(at for at, op in enumerate(ops) if isinstance(op, Sync) and op.name.startswith("wal-")) + 1
+    solo.disk.batches[0] = (ticket, ops[:end])
+    solo.disk.finish_batch()
     assert SoloRaft(disk=solo.disk).raft.disk_id == solo.raft.disk_id
 
 
