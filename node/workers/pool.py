@@ -125,6 +125,8 @@ CANCEL_GRACE_S = 2.0
 """At shutdown, handlers that have not finished in time are cancelled and have this long to react."""
 SIGNAL_GRACE_S = 1.0
 """Time for a stop signal that reached a worker to reach the peer too."""
+FAILURES_MAX = 1_000
+"""The number of failures, each with a truncated error, that may wait for a worker. The peer logs any others itself."""
 NO_ESTIMATE = HandlerEstimate()
 
 OnDone = Callable[[TaskId, int, AttemptOutcome | Stopping], None]
@@ -166,6 +168,8 @@ class WorkerPool:
         """Attempts that have no worker yet."""
         self._deliveries: deque[OutboxDelivery] = deque(maxlen=DELIVERIES_MAX)
         """Outbox deliveries that have not been sent to a worker yet."""
+        self._failures: deque[LogFailure] = deque()
+        """Failures that wait for a responsive worker to log them."""
         self._async_jobs = 0
         self._estimates: defaultdict[str, HandlerEstimate] = defaultdict(HandlerEstimate)
         self._overall = HandlerEstimate()
@@ -311,6 +315,8 @@ class WorkerPool:
         if self._deliveries and (receiver := _choose_shared(self.supervisor.serving(isolated=False))):
             while self._deliveries:
                 receiver.send(self._deliveries.popleft())
+        if self._failures:
+            self._send_failures()
         for worker in workers:
             worker.flush()
 
@@ -514,12 +520,22 @@ class WorkerPool:
         return Failed(error, ran_ms)
 
     def log_failure(self, failure: LogFailure) -> None:
-        """Log a failure that was detected outside the handler's worker, through a responsive worker if there is one."""
+        """Have a shared worker log a failure that the peer detected, so that the application's error tracker sees it."""
+        self._failures.append(failure)
+        self._log_failures_here(keep=FAILURES_MAX)
+        self._schedule_dispatch()
+
+    def _send_failures(self) -> None:
+        if self.problem or self.is_stopping or self.supervisor.is_backed_up:
+            self._log_failures_here()
+        # A silent worker may be stuck, and would then lose the messages. It may also be idle, and will then beat soon.
         workers = [worker for worker in self.supervisor.serving(isolated=False) if worker.silent_s < STALL_S / 2]
-        if workers:
-            workers[0].send(failure)
-            self._schedule_dispatch()
-        else:
+        while workers and self._failures:
+            workers[0].send(self._failures.popleft())
+
+    def _log_failures_here(self, keep: int = 0) -> None:
+        while len(self._failures) > keep:
+            failure = self._failures.popleft()
             error = f"{failure.error.type}: {failure.error.message}"
             fields = {"task": failure.task, "handler": failure.handler, "attempt": failure.attempt, "error": error}
             log.error("attempt_failed", **fields, **trace_log_fields(failure.trace))
@@ -625,6 +641,7 @@ class WorkerPool:
     async def close(self, timeout_s: float) -> None:
         """Stop the workers after `drain`, and allow their stop hooks `timeout_s` seconds."""
         self.is_stopping = True
+        self._log_failures_here()
         if self._check_timer is not None:
             self._check_timer.cancel()
         await self.supervisor.stop(timeout_s)

@@ -4,12 +4,14 @@ import os
 from collections.abc import Callable
 
 import pytest
+from structlog.testing import capture_logs
 
 from quorate.consensus.protocol.commands import Done, Refused, SaveCheckpoint
 from quorate.consensus.protocol.handler_rpc import GetValue, RpcRequest, RpcResponse, ValueReply
 from quorate.node.handlers.effects import StagingSettings
 from quorate.node.security.authorization import Permissions
 from quorate.node.system.clock import BOOT_CLOCK
+from quorate.node.workers.worker import STALL_S
 from quorate.scheduling.model.effects import CustomEvent, PutValue, SavedCheckpoint, checksum_of
 from quorate.scheduling.model.task import Failed, Returned, Succeeded
 from tests.node.workers.harness import error_type, is_alive, pool_harness, value_of
@@ -159,3 +161,21 @@ async def test_stop_kills_running_children() -> None:
 async def test_isolated_handler_runs_on_the_main_thread() -> None:
     async with pool_harness() as harness:
         assert value_of(await harness.run("t.main_thread")) is True
+
+
+async def test_crash_is_logged_by_the_replacement_if_no_shared_worker_serves(capfd: pytest.CaptureFixture[str]) -> None:
+    async with pool_harness(processes=True) as harness:
+        await harness.run("t.facts_isolated")
+        (shared,) = harness.pool.supervisor.serving(isolated=False)
+        shared.kill("the test replaces it")
+        assert error_type(await harness.run("t.segfault")) == "ProcessDied"
+        message = "Attempt 1 of t.segfault failed: ProcessDied"
+        await harness.wait_until(lambda: message in capfd.readouterr().err, "a worker has logged the crash")
+
+
+async def test_peer_logs_the_failures_that_still_wait_for_a_worker_when_it_stops() -> None:
+    with capture_logs() as events:
+        async with pool_harness() as harness:
+            harness.workers[0].silent_s = STALL_S / 2
+            assert error_type(await harness.run("t.segfault")) == "ProcessDied"
+    assert [event["handler"] for event in events if event["event"] == "attempt_failed"] == ["t.segfault"]
