@@ -520,7 +520,7 @@ class WorkerPool:
         return Failed(error, ran_ms)
 
     def log_failure(self, failure: LogFailure) -> None:
-        """Have a shared worker log a failure that the peer detected, so that the application's error tracker sees it."""
+        """Have a shared worker log a failure that the peer detected, so that error trackers receive it."""
         self._failures.append(failure)
         self._log_failures_here(keep=FAILURES_MAX)
         self._schedule_dispatch()
