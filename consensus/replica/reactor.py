@@ -19,6 +19,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from quorate.consensus.fsm.store.store import SUCCEEDED
 from quorate.consensus.protocol.events import Event, LockEvent, TaskEvent, ValueEvent
 from quorate.consensus.replica.waiters import Waiters
 from quorate.scheduling.model.task import TERMINAL_STATES, Task, TaskError, TaskId, TaskOptions
@@ -197,7 +198,8 @@ def _may_be_large(events: Sequence[Event]) -> bool:
 def _strip(item: IndexedEvent) -> IndexedEvent:
     """Replace the record of a task event with a copy of the fields that event filters read."""
     index, n, event = item
-    if type(event) is not TaskEvent:
+    # The record of a task that has succeeded no longer changes.
+    if type(event) is not TaskEvent or (event.record.state is SUCCEEDED and not _may_be_large((event,))):
         return item
     record = replace(event.record, args=b"null", result=None, timeline=b"", after=(), retry=None, runtime=None)
     if record.options is not None:

@@ -60,7 +60,7 @@ class WorkflowRecord(msgspec.Struct, array_like=True, gc=False):
         return max(0, self.signals - self.signals_read)
 
 
-class JournalChunk(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class JournalChunk(msgspec.Struct, array_like=True, gc=False):
     """The `count` entries from position `start`, as concatenated msgpack values."""
 
     task: TaskId

@@ -1,7 +1,7 @@
 """The storage and retention of workflow journals.
 
 Invariants:
-- Entries are stored encoded, in small chunks. An append replaces only the last chunk, so its cost, including that of
+- Entries are stored encoded, in small chunks. An append changes only the last chunk, so its cost, including that of
   the state hash and of a snapshot in progress, does not depend on the length of the journal.
 - An open journal counts towards `Limits.live_bytes`. Closed journals have a separate budget, and those of successful
   workflows are evicted first, because only the others are needed for a retry.
@@ -16,6 +16,7 @@ from quorate.consensus.fsm.records.workflows import AbandonedChildren, JournalCh
 from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import encode
+from quorate.conversion.blobs import REFERENCE_MARKER
 from quorate.scheduling.model.journal import JournalEntry, JournalEvent, Signalled
 from quorate.scheduling.model.task import Task, TaskId
 
@@ -52,11 +53,13 @@ def append(store: Store, record: WorkflowRecord, event: JournalEvent, at_ms: int
     last = store.journal_chunks.records.get((record.task, record.chunks - 1))
     if last is None or len(last.data) + len(data) > CHUNK_BYTES:
         # msgspec leaves spare capacity in its result, which the copy omits.
-        chunk = JournalChunk(record.task, record.chunks, record.length, 1, bytes(memoryview(data)))
+        store.journal_chunks.put(JournalChunk(record.task, record.chunks, record.length, 1, bytes(memoryview(data))))
         record.chunks += 1
     else:
-        chunk = JournalChunk(record.task, last.number, last.start, last.count + 1, last.data + data)
-    store.journal_chunks.put(chunk)
+        store.journal_chunks.touch((record.task, last.number))
+        last.count, last.data = last.count + 1, last.data + data
+        if REFERENCE_MARKER in data:
+            store.blob_index.count(data, 1)
     record.length += 1
     record.size_bytes += len(data)
     store.live_bytes += len(data)
