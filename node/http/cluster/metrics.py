@@ -96,7 +96,7 @@ class TaskMetrics(_RecordedMetrics):
 
     A task can finish without an attempt, or because its peer failed, so every peer counts all finished tasks, and all
     occurrences of schedules. Read these metrics from one peer instead of summing them.
-    The same pass over the events feeds `statistics`, which also counts replayed events.
+    The events also feed `statistics`, which counts replayed events too.
     """
 
     def __init__(self, peer_id: str, statistics: TaskStatistics, started_ms: Callable[[], int] = lambda: 0) -> None:
@@ -121,26 +121,29 @@ class TaskMetrics(_RecordedMetrics):
         self._series: set[Series] = set()
 
     def on_events(self, events: Sequence[IndexedEvent]) -> None:
-        peer_id, finished = self._peer_id, self._finished
+        """Count the events of one log entry. They share a timestamp."""
         since_stamp = 0 if self._started_ms is None else self._started_ms() << 16
         if not events:
             self._statistics.reset()
-        aggregate = self._statistics.observe
-        for _, _, event in events:
-            if type(event) is not TaskEvent:
-                if type(event) is OccurrenceEvent and event.stamp >= since_stamp:
-                    self._occurrences[event.kind] += event.count
-                continue
-            aggregate(event)
-            if event.stamp >= since_stamp:
+        task_events = [event for _, _, event in events if type(event) is TaskEvent]
+        for _, _, event in events if len(task_events) < len(events) else ():
+            if type(event) is OccurrenceEvent and event.stamp >= since_stamp:
+                self._occurrences[event.kind] += event.count
+        if task_events:
+            self._statistics.observe(task_events)
+            if task_events[0].stamp >= since_stamp:
                 self._started_ms = None
-                if event.kind in finished:
-                    finished[event.state] += 1
-                elif event.kind == "submitted" and (options := event.record.options) and options.schedule:
-                    self._occurrences["fired" if options.occurrence_ms else "triggered"] += 1
-                if event.peer == peer_id:
-                    self._observe(event)
-        self._statistics.observe_depth()
+                self._count(task_events)
+
+    def _count(self, events: Sequence[TaskEvent]) -> None:
+        peer_id, finished = self._peer_id, self._finished
+        for event in events:
+            if event.kind in finished:
+                finished[event.state] += 1
+            elif event.kind == "submitted" and (options := event.record.options) and options.schedule:
+                self._occurrences["fired" if options.occurrence_ms else "triggered"] += 1
+            if event.peer == peer_id:
+                self._observe(event)
 
     def _observe(self, event: TaskEvent) -> None:
         if event.kind == "running":

@@ -107,7 +107,7 @@ class ClusterTimeline:
 
     def on_events(self, batch: Sequence[IndexedEvent]) -> None:
         for _, _, event in batch:
-            if not isinstance(event, SessionEvent):
+            if type(event) is not SessionEvent:
                 continue
             kind = _SESSION_KINDS.get(event.kind)
             previous = self._incarnations.get(event.peer)

@@ -9,10 +9,11 @@ Invariants:
 
 from array import array
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from functools import reduce
-from itertools import accumulate
+from itertools import accumulate, groupby
+from operator import attrgetter
 from typing import Final
 
 from quorate.api.overview import DepthInfo, IntervalInfo, PercentilesInfo, StatisticsInfo, Window
@@ -36,6 +37,7 @@ _RUN_BINS: Final = _WAIT_BINS + len(_BOUNDS_MS)
 _COUNTERS: Final = _RUN_BINS + len(_BOUNDS_MS)
 _OUTCOME_COUNTERS: Final = {"succeeded": _SUCCEEDED, "failed": _FAILED, "retrying": _RETRIED}
 _MAX_COUNT: Final = 2**32 - 1
+_namespace_of = attrgetter("namespace")
 
 _Depth = tuple[int, int, int]
 """The fields of `DepthInfo`."""
@@ -91,42 +93,30 @@ class TaskStatistics:
         """The same for `_Interval.depths`. The key None stands for the cluster."""
         self._depths: dict[str | None, _Depth] = {}
         """The depth after the last log entry, of the cluster and of each namespace that has unfinished tasks."""
-        self._changed: set[str] = set()
-        """The namespaces that have events in the current log entry."""
         self._pending_ms = 0
         self._next_stamp = 0
 
-    def observe(self, event: TaskEvent) -> None:
-        """Count an event. This runs for every task event on every peer, so it only increments pending counters."""
-        stamp = event.stamp
+    def observe(self, events: Sequence[TaskEvent]) -> None:
+        """Count the events of one log entry, which share a timestamp, and then measure the unfinished tasks."""
+        stamp = events[0].stamp
         if not self._pending_ms << 16 <= stamp < self._next_stamp:
             self._begin_interval(stamp >> 16)
-        counters = self._pending.get(event.namespace)
-        if counters is None:
-            if len(self._pending) >= MAX_NAMESPACES:
-                self._flush()
-            counters = self._pending[event.namespace] = [0] * _COUNTERS
-        self._changed.add(event.namespace)
-        kind = event.kind
-        if kind == "submitted":
-            counters[_SUBMITTED] += 1
-        elif kind == "running":
-            # The search starts at 1, so that a negative duration falls into the first bin.
-            counters[_WAIT_BINS - 1 + bisect_right(_BOUNDS_MS, (stamp - event.record.ready_stamp) >> 16, 1)] += 1
-        elif kind in _OUTCOME_COUNTERS and not (kind == "failed" and is_skipped(event.state, event.detail)):
-            counters[_OUTCOME_COUNTERS[kind]] += 1
-            if event.peer and (started := event.record.started_stamp):
-                counters[_RUN_BINS - 1 + bisect_right(_BOUNDS_MS, (stamp - started) >> 16, 1)] += 1
+        changed = set()
+        for namespace, adjacent in groupby(events, _namespace_of):
+            if namespace not in self._pending:
+                if len(self._pending) >= MAX_NAMESPACES:
+                    self._flush()
+                self._pending[namespace] = [0] * _COUNTERS
+            _count_events(self._pending[namespace], adjacent, stamp)
+            changed.add(namespace)
+        self._observe_depth(changed)
 
-    def observe_depth(self) -> None:
-        """Measure the unfinished tasks. Call this once per log entry, after observing its events."""
-        if not self._changed:
-            return
+    def _observe_depth(self, changed: Iterable[str]) -> None:
         machine = self._machine()
         if not self._depths:  # The depth before the first entry is unknown.
             self._depths = {name: _measure_depth(machine, name) for name in (None, *machine.live_namespaces)}
         depths, (ready, running, deferred) = self._depths, self._depths[None]
-        for name in self._changed:
+        for name in changed:
             old, new = depths.pop(name, _EMPTY), _measure_depth(machine, name)
             if new != _EMPTY:
                 depths[name] = new
@@ -136,7 +126,6 @@ class TaskStatistics:
             deferred += new[2] - old[2]
         self._raise_peak(None, depths[None], (ready, running, deferred))
         depths[None] = ready, running, deferred
-        self._changed.clear()
 
     def _raise_peak(self, namespace: str | None, old: _Depth, new: _Depth) -> None:
         opening, peak = self._pending_depths.get(namespace) or (old, old)
@@ -200,6 +189,20 @@ class TaskStatistics:
             dropped = self._namespaces.pop(next(iter(self._namespaces)))
             self._dropped_until_ms = max(self._dropped_until_ms, dropped.updated_ms)
         return series
+
+
+def _count_events(counters: list[int], events: Iterable[TaskEvent], stamp: int) -> None:
+    for event in events:
+        kind = event.kind
+        if kind == "submitted":
+            counters[_SUBMITTED] += 1
+        elif kind == "running":
+            # The search starts at 1, so that a negative duration falls into the first bin.
+            counters[_WAIT_BINS - 1 + bisect_right(_BOUNDS_MS, (stamp - event.record.ready_stamp) >> 16, 1)] += 1
+        elif kind in _OUTCOME_COUNTERS and not (kind == "failed" and is_skipped(event.state, event.detail)):
+            counters[_OUTCOME_COUNTERS[kind]] += 1
+            if event.peer and (started := event.record.started_stamp):
+                counters[_RUN_BINS - 1 + bisect_right(_BOUNDS_MS, (stamp - started) >> 16, 1)] += 1
 
 
 def _measure_depth(machine: StateMachine, namespace: str | None) -> _Depth:

@@ -26,7 +26,7 @@ class Recorder:
         began = (at_ms - took_ms) << 16
         task = msgspec.structs.replace(row(1), ready_stamp=began, started_stamp=began)
         self.statistics.observe(
-            TaskEvent(kind, task.id, namespace, "mail", task.handler, task.state, at_ms << 16, 1, 1, "b", 1, "", task)
+            [TaskEvent(kind, task.id, namespace, "mail", task.handler, task.state, at_ms << 16, 1, 1, "b", 1, "", task)]
         )
 
     def report(self, namespace: str | None = None, window: Window = "5m") -> StatisticsInfo:
