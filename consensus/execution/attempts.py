@@ -396,7 +396,7 @@ class AttemptManager(Tickable):
         """Start the attempts that were granted to this peer, and cancel those that were revoked."""
         me, incarnation, held = self._settings.me, self._replica.proposer.incarnation, self._held
         for event in events:
-            if not isinstance(event, TaskEvent):
+            if type(event) is not TaskEvent:
                 continue
             if event.kind == "running" and event.record.delegated:
                 self.delegated.on_granted(event.record, event.fence, event.peer, event.incarnation)

@@ -89,14 +89,17 @@ def raise_level(store: Store, command: RaiseLevel) -> Done:
 DONE = Done()
 ROUTINE = frozenset({Submit, Claim, Finish, AppendJournal, ChangeValue, Acquire, Release, IdempotentCommand})
 """The frequent commands, which a follower may apply late. All others, such as a purge, reach every peer at once."""
+CHANGES_OWNERS = frozenset({commands.ActivateShard, commands.RecordOwners})
 
 
 def _apply(store: Store, command: Command) -> Done:
-    store.is_routine &= type(command) in ROUTINE
+    kind = type(command)
+    if kind not in ROUTINE:
+        store.is_routine = False
     if store.shard.records:
         check_owned(store, _namespaces_created_in(command))
-    result = APPLY[type(command)](store, command)
-    if type(command) in (commands.ActivateShard, commands.RecordOwners):
+    result = APPLY[kind](store, command)
+    if kind in CHANGES_OWNERS:
         schedules.declare_withheld(store)
     return result or DONE
 

@@ -62,12 +62,12 @@ class ProposalDedup:
         peer, incarnation, number = op.peer, op.incarnation, op.number
         cache = self._caches.get(peer)
         session = self._store.sessions.records.get(peer)
-        newest = max(cache.record.incarnation if cache else 0, session.incarnation if session else 0)
-        if incarnation < newest:
-            return reject("superseded", incarnation=incarnation, peer=peer, current=newest)
-        if cache is None and len(self._caches) >= MAX_PROPOSERS:
-            return reject("too_many_proposers", limit=MAX_PROPOSERS)
-        if cache is None or cache.record.incarnation != incarnation:
+        if cache is None or cache.record.incarnation != incarnation or (session and session.incarnation > incarnation):
+            newest = max(cache.record.incarnation if cache else 0, session.incarnation if session else 0)
+            if incarnation < newest:
+                return reject("superseded", incarnation=incarnation, peer=peer, current=newest)
+            if cache is None and len(self._caches) >= MAX_PROPOSERS:
+                return reject("too_many_proposers", limit=MAX_PROPOSERS)
             cache = self._register(op)
         proposer = cache.record
         if proposer.floor < op.floor:

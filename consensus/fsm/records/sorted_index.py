@@ -19,8 +19,8 @@ from sortedcontainers import SortedList
 
 from quorate.scheduling.model.task import TaskId
 
-MAX_HEAD_SIZE = 1_000
-"""Maximum length of the head list. At this size an insertion or removal takes about 0.1 microseconds."""
+MAX_HEAD_SIZE = 4_000
+"""Maximum length of the head list. Up to this size, an insertion or removal is faster than in a `SortedList`."""
 REFILL_SIZE = 100
 """Number of values moved from the overflow `SortedList` to the `head` list when `head` becomes empty."""
 

@@ -60,14 +60,17 @@ class TaskTimers:
 
     def expect(self, elapsed: int) -> None:
         """Make housekeeping check the timers no later than cluster monotonic time `elapsed`."""
-        self.quiet_until = min(self.quiet_until, elapsed)
+        if elapsed < self.quiet_until:  # noqa: PLR1730 - `min` takes several times as long
+            self.quiet_until = elapsed
 
     def adjust(self, task: Task, change: int) -> None:
         """Add or remove the timer of a scheduled task or of a running attempt that has a timeout."""
         timers = self.attempts if task.state is RUNNING else self.delays if task.due_by_age else self.starts
-        timers.adjust(task.due_ms << SEQ_BITS | task.seq, change)
         if change > 0:
+            timers.add(task.due_ms << SEQ_BITS | task.seq)
             self.expect(task.due_ms)
+        else:
+            timers.remove(task.due_ms << SEQ_BITS | task.seq)
 
     def adjust_limits(self, task: Task, change: int) -> None:
         """Add or remove the timers for an unfinished task's deadline, total timeout and expiry."""
@@ -145,8 +148,7 @@ class KeyIndex:
 
     def discard_hash(self, task: Task) -> None:
         """Remove the hash of an ended task's key, if it was packed. The task's tombstone adds the full key again."""
-        key = (task.namespace, task.key)
-        if self._by_key.get(key) != task.id:
+        if self._by_hash.size and self._by_key.get(key := (task.namespace, task.key)) != task.id:
             self._by_hash.discard(hash(key), task.id)
 
 

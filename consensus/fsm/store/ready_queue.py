@@ -92,7 +92,10 @@ class ReadyQueue:
         """Add a task if `change` is 1, or remove it if `change` is -1."""
         key = (task.namespace, task.queue, task.handler) if task.options is None else _class_key(task)
         task_class = self._classes.get(key) or self._open(key, task)
-        (task_class.keys.add if change > 0 else task_class.keys.remove)(order_key(task))
+        if change > 0:
+            task_class.keys.add(order_key(task))
+        else:
+            task_class.keys.remove(order_key(task))
         queue = task_class.queue
         parent = queue.parent
         if not queue.count:

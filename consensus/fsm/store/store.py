@@ -78,14 +78,15 @@ from quorate.scheduling.model.lifecycle import DIVERGED
 from quorate.scheduling.model.task import State, Task, TaskId, UniqueKey, all_arguments, live_bytes_of, unique_key_of
 
 HELD, SCHEDULED, BLOCKED, READY, RUNNING, SUCCEEDED, FAILED, CANCELLED = State
+PENDING, COMPLETE = NotifyState.PENDING, NotifyState.COMPLETE
 """Reading a global is several times faster than reading a member of an enum."""
 ResultsKey = tuple[str, int, int]
 ChunkKey = tuple[TaskId, int]
-MAX_UNHASHED = 1_000
+MAX_UNHASHED = 4_096
 """The state hash is updated once a table has more than this many changed records.
 
 Deferring the update saves work, because a task that is created and deleted between two updates is never hashed. The
-limit keeps the backlog small, so that reading the hash stays fast.
+limit is the work of two full log entries, so that an update takes no longer than applying one.
 """
 PARKED_REASONS = frozenset({"needs_intervention", "quarantined", DIVERGED, "journal_full"})
 """The reasons for which the cluster, rather than a client, holds a task."""
@@ -459,8 +460,10 @@ class Store(Tables):
             del counts.by_queue[name]
         if state is READY:
             counts.ready += change
-            is_plain = task.options is None and not self.stopping_counts
-            (self.ready.adjust if is_plain else self._index_ready)(task, change)
+            if task.options is None and not self.stopping_counts:
+                self.ready.adjust(task, change)
+            else:
+                self._index_ready(task, change)
         elif state is RUNNING:
             counts.running += change
             _adjust_nested(self.running, task.peer, task.id, task if change > 0 else None)
@@ -506,7 +509,7 @@ class Store(Tables):
             self.blob_index.count(tombstone.result, change)
         self.live_bytes += change * tombstone.size
         self.tombstone_bytes += change * tombstone.payload_bytes
-        if tombstone.notify_state is NotifyState.PENDING:
+        if tombstone.notify_state is PENDING:
             self.notify_queue.adjust((tombstone.end_seq, tombstone.id), change)
         if change < 0:
             if tombstone.key:
@@ -588,5 +591,5 @@ def _adjust_nested(index: dict[str, dict[TaskId, Any]], group: str, task: TaskId
     """Set a task's value in a group, or remove it if `value` is None. Empty groups are deleted."""
     if value is not None:
         index.setdefault(group, {})[task] = value
-    elif index.get(group, {}).pop(task, None) is not None and not index[group]:
+    elif (tasks := index.get(group)) and tasks.pop(task, None) is not None and not tasks:
         del index[group]

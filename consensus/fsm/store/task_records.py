@@ -73,9 +73,13 @@ class TaskRecords(MutableMapping[TaskId, Task]):
         self.seqs.add(task.seq, key)
 
     def __delitem__(self, key: TaskId) -> None:
-        seq = self[key].seq
-        del self.stored[key], self.by_seq[seq]
-        self.seqs.discard(seq, key)
+        self.pop(key)
+
+    def pop(self, key: TaskId) -> Task:  # type: ignore[override]
+        task = self[key]
+        del self.stored[key], self.by_seq[task.seq]
+        self.seqs.discard(task.seq, key)
+        return task
 
     def _unpack(self, key: TaskId, packed: bytes) -> Task:
         task = unpack_task(packed)

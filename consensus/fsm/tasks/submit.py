@@ -27,7 +27,7 @@ from quorate.consensus.fsm.resources.priority import propagate_urgency, update_b
 from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.ownership import check_owned
 from quorate.consensus.fsm.store.retention import is_purged, is_retained, mark_purged
-from quorate.consensus.fsm.store.store import FAILED, Store
+from quorate.consensus.fsm.store.store import FAILED, HELD, Store
 from quorate.consensus.fsm.tasks import transitions, workflows
 from quorate.consensus.fsm.tasks.checkpoint_retention import cancel_retention
 from quorate.consensus.fsm.tasks.deadlines import start_expiry, start_total_timeout
@@ -326,7 +326,7 @@ def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ..
         new.principal,
         new.trace,
         store.now.stamp,
-        State.HELD,
+        HELD,
         options=new.options,
         runtime=TaskRuntime(delay_until_age=store.age + new.delay_ms) if new.delay_ms else None,
         lineage=lineage,
@@ -467,9 +467,7 @@ def is_replaceable(task: Task | NewTask) -> bool:
     """Return whether a task is debounced and still waits for its first attempt."""
     if task.options is None or not task.options.debounce_ms:
         return False
-    return isinstance(task, NewTask) or not (
-        task.started_attempts or task.state is State.HELD or is_in_failure_handler(task)
-    )
+    return isinstance(task, NewTask) or not (task.started_attempts or task.state is HELD or is_in_failure_handler(task))
 
 
 def is_outdated(store: Store, new: NewTask, task: Task | NewTask) -> bool:

@@ -26,8 +26,10 @@ from quorate.consensus.fsm.store.retention import add_to_history, payload_bytes
 from quorate.consensus.fsm.store.store import (
     BLOCKED,
     CANCELLED,
+    COMPLETE,
     FAILED,
     HELD,
+    PENDING,
     READY,
     RUNNING,
     SCHEDULED,
@@ -398,7 +400,7 @@ def _end(store: Store, task: Task, state: State, detail: str) -> None:
         record_recovery(store, task)
     store.tasks.drop(task.id)
     store.detach(task)
-    record_end(store, task, NotifyState.PENDING if task.id in store.dependents else NotifyState.COMPLETE)
+    record_end(store, task, PENDING if task.id in store.dependents else COMPLETE)
     for dependency in task.after:
         store.stale_priorities[dependency] = None
         drop_if_unused(store, dependency)
