@@ -170,7 +170,7 @@ def _to_columns(row: Task) -> tuple[int | str | bytes, ...]:
         row.namespace,
         row.queue,
         row.handler,
-        row.state.value,
+        str(row.state),
         row.key,
         row.ended_stamp >> 16,
         row.ended_age,

@@ -4,7 +4,6 @@ Invariant: a dictionary is sent as a reference only if a handle produced it, or 
 listed the task in `after`. In all other data, a `$result` key is escaped, and the worker restores it.
 """
 
-import contextlib
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any, Generic, NoReturn, Self, TypeVar, cast
 
@@ -82,10 +81,11 @@ def is_reference(value: object) -> bool:
 
 def may_have_references(data: object) -> bool:
     """Search JSON data quickly for the text that all references and escaped keys contain."""
-    with contextlib.suppress(TypeError, ValueError, OverflowError, RecursionError):  # Sending the data reports these.
+    try:
         encoded = msgspec.json.encode(data)
-        return b"$" in encoded and b"$result" in encoded  # A search for one byte is much faster on large values.
-    return False
+    except (TypeError, ValueError, OverflowError, RecursionError):
+        return False  # Sending the data reports the error.
+    return ord("$") in encoded and b"$result" in encoded  # A search for one byte is much faster on large values.
 
 
 def find_handles(data: object) -> Iterator[str]:

@@ -196,10 +196,9 @@ def find_mismatch(
 
     `budget` limits the work of checking types, and can be shared by the tasks of one request.
     """
-    if isinstance(args, Mapping) and "$result" in args:
-        return None  # The arguments are another task's result, which is not known yet.
-    if isinstance(args, Mapping) and (needs_blobs(args) or needs_blobs(args.get(POSITIONAL_KEY))):
-        return None  # Only a worker reads such a long list of arguments.
+    # Only a worker knows arguments that are another task's result, or reads a list of them that needs a blob.
+    if isinstance(args, Mapping) and ("$result" in args or needs_blobs(args) or needs_blobs(args.get(POSITIONAL_KEY))):
+        return None
     positions, keywords = split_arguments(args)
     mismatch = _find_binding_mismatch(signature, len(positions), keywords)
     if mismatch is not None or not signature.schema:

@@ -5,6 +5,8 @@ machine changes the runtime state. A simple task has neither, so unused features
 name and can be extended with fields that have defaults.
 """
 
+from itertools import compress
+from operator import ne
 from typing import Annotated, Any, Literal
 
 import msgspec
@@ -149,8 +151,8 @@ class TaskOptions(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
 
 def non_default_fields(struct: msgspec.Struct, defaults: msgspec.Struct) -> dict[str, Any]:
     """Return the fields in which a struct differs from another of the same type."""
-    fields = zip(struct.__struct_fields__, astuple(struct), astuple(defaults), strict=True)
-    return {name: value for name, value, default in fields if value is not default and value != default}
+    values = astuple(struct)
+    return dict(compress(zip(struct.__struct_fields__, values, strict=True), map(ne, values, astuple(defaults))))
 
 
 class RecoveryPlan(msgspec.Struct, frozen=True, array_like=True, gc=False):

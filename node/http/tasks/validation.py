@@ -64,7 +64,7 @@ def _check_task(service: HttpService, task: TaskRequest, budget: Budget) -> None
         _check_handler(service, task, f"{prefix}handler", handler)
         if (mismatch := check_signatures(handler, service.find_signatures(handler), args, budget)) is not None:
             raise invalid_field(f"{prefix}args{mismatch[0]}", mismatch[1])
-    for field, member in _list_members(task):
+    for field, member in _list_members(task) if task.handler in MODE_BY_HANDLER else ():
         _check_handler(service, task, field, member.get("handler") if isinstance(member, dict) else member)
         if isinstance(member, dict):
             _check_member_options(field, member)
@@ -84,7 +84,7 @@ def _check_handler(service: HttpService, task: TaskRequest, field: str, name: ob
 
 def _list_members(task: TaskRequest) -> Iterator[tuple[str, Any]]:
     """Yield the field and the handler name or request of each task that a ready-made workflow will submit."""
-    args = task.args if task.handler in MODE_BY_HANDLER and isinstance(task.args, Mapping) else {}
+    args = task.args if isinstance(task.args, Mapping) else {}
     for field in ("steps", "tasks", "stages", "map", "combine", "reduce", "worker"):
         is_list = isinstance(value := args.get(field), list)
         members: Any = value if is_list else [] if value is None else [value]
