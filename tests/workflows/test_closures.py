@@ -1,7 +1,10 @@
 """A step may be a closure, but it cannot act on its workflow, because a replay does not run the step again."""
 
 import asyncio
+import contextlib
+from collections import defaultdict
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from typing import Any
 
 import pytest
@@ -62,3 +65,150 @@ def test_asyncio_tasks_have_the_same_names_in_every_replay(cluster: Cluster) -> 
 
     run(cluster, body)
     assert len(names) == 1
+
+
+@dataclass
+class Order:
+    state: str = "new"
+    lines: list[int] = field(default_factory=list)
+    cache: dict[str, int] = field(default_factory=dict)
+
+    def total(self) -> int:
+        return self.cache.setdefault("total", sum(self.lines))
+
+
+def assign_variable() -> int:
+    changed: int
+
+    @quorate.step
+    def count() -> None:
+        nonlocal changed
+        changed = 1
+
+    count()
+    return changed  # noqa: F821
+
+
+def append_to_long_list() -> None:
+    changed = list(range(10_000))
+    quorate.step(lambda: changed.append(1))()
+
+
+def replace_nested_value() -> None:
+    changed = {"order": {"state": "new"}}
+    quorate.step(lambda: changed["order"].update(state="paid"))()
+
+
+def count_in_default_dictionary() -> None:
+    changed = defaultdict[str, list[int]](list)
+    quorate.step(lambda: changed["a"].append(1))()
+
+
+def assign_field() -> None:
+    changed = Order()
+
+    @quorate.step
+    def pay() -> None:
+        changed.state = "paid"
+
+    pay()
+
+
+def change_through_local_function() -> None:
+    changed = set[int]()
+
+    def remember() -> None:
+        changed.add(1)
+
+    quorate.step(lambda: remember())()  # noqa: PLW0108
+
+
+def change_in_helper() -> None:
+    append_to_long_list()
+
+
+async def collect_from_branches() -> None:
+    changed: dict[int, int] = {}
+
+    @quorate.step
+    async def fetch(n: int) -> None:
+        await asyncio.sleep(n)
+        changed[n] = n
+
+    async def branch(n: int) -> None:
+        await fetch(n)
+
+    await asyncio.gather(branch(1), branch(2))
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        assign_variable,
+        append_to_long_list,
+        replace_nested_value,
+        count_in_default_dictionary,
+        assign_field,
+        change_through_local_function,
+        change_in_helper,
+        collect_from_branches,
+    ],
+)
+def test_step_cannot_change_a_variable_of_the_body(cluster: Cluster, body: Callable[[], Any]) -> None:
+    cluster.force_replays = False
+    with pytest.raises(quorate.TaskFailedError, match="cannot change the variable `changed`"):
+        run(cluster, body)
+
+
+@pytest.mark.quorate(crash_everywhere=True)
+def test_body_that_catches_the_error_does_not_see_the_change(cluster: Cluster) -> None:
+    def body() -> list[int]:
+        items = [1]
+        with contextlib.suppress(RuntimeError):
+            quorate.step(lambda: items.append(2))()
+        return items
+
+    cluster.force_replays = False
+    assert run(cluster, body) == [1]
+
+
+def test_step_may_change_objects_from_outside_the_body(cluster: Cluster) -> None:
+    calls: list[str] = []
+    notes: list[str] = []
+
+    def record(target: list[str]) -> None:
+        quorate.step(lambda: target.append("argument"))()
+        quorate.step(lambda: notes.append("helper"))()
+
+    def body() -> None:
+        quorate.step(lambda: calls.append("body"))()
+        record(calls)
+
+    run(cluster, body)
+    assert (calls, notes) == (["body", "argument"], ["helper"])
+
+
+def test_step_may_read_variables_that_change_when_they_are_read(cluster: Cluster) -> None:
+    def body() -> int:
+        order, counts = Order(lines=[1, 2]), defaultdict[str, int](int)
+        return quorate.step(lambda: order.total() + counts["missing"])()
+
+    assert run(cluster, body) == 3
+
+
+def test_body_may_change_a_variable_while_a_step_that_reads_it_runs(cluster: Cluster) -> None:
+    async def body() -> list[int]:
+        results: list[int] = []
+
+        @quorate.step
+        async def fetch(n: int) -> int:
+            await asyncio.sleep(n)
+            return n + 0 * len(results)
+
+        async def branch(n: int) -> None:
+            results.append(await fetch(n))
+
+        await asyncio.gather(branch(3), branch(1), branch(2))
+        return results
+
+    assert run(cluster, body) == [1, 2, 3]

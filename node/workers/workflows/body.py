@@ -34,6 +34,7 @@ from quorate.errors import TaskCancelledError, TaskFailedError
 from quorate.node.handlers.effects import StagedHandle
 from quorate.node.handlers.values import NoRoomError, ValueLostError
 from quorate.node.workers.errors import flatten_group, to_task_error
+from quorate.node.workers.workflows.closures import find_variables
 from quorate.node.workers.workflows.driver import Driver, StepPayload
 from quorate.node.workers.workflows.loop import SAGAS, WorkflowLoop, end_tasks, find_source_line, reject_step
 from quorate.scheduling.model.handler import Handler
@@ -345,7 +346,11 @@ class Body:
         line, converter = find_source_line(), find_converter(request)
         args = encode_json(normalize_request(request).get("args") or {})
         identity = msgspec.json.encode(_decode_with_exact_numbers(args), order="sorted")
-        payload: Any = copy.deepcopy(request) if step is None else StepPayload(step, args, contextvars.copy_context())
+        if step is None:
+            payload: Any = copy.deepcopy(request)
+        else:
+            closure = find_variables(step.function, self.handler.function)
+            payload = StepPayload(step, args, contextvars.copy_context(), closure)
 
         def start() -> ChildHandle | StagedHandle:
             self.check_active()

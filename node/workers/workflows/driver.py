@@ -4,16 +4,18 @@ Invariants:
 - Nothing is written or run until every committed entry has been delivered, so a divergent replay starts nothing.
 - A write is repeated with the same number until its outcome is known.
 - The attempt suspends only while no step is running, and early enough that a step gets most of the attempt's timeout.
+  The exception is a step that has changed a variable of the body, because only a replay restores the variable.
 """
 
 import asyncio
+import contextlib
 import contextvars
 import dis
 import functools
 import itertools
 import sys
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from types import FrameType
 from typing import Any, NamedTuple, NoReturn
 
@@ -27,7 +29,8 @@ from quorate.node.handlers.context import Context
 from quorate.node.handlers.effects import EffectBuffer
 from quorate.node.handlers.rpc import OperationTimeoutError, to_error
 from quorate.node.workers.errors import to_task_error
-from quorate.node.workers.invocation import CoroutineRunner, invoke_async_handler, invoke_handler
+from quorate.node.workers.invocation import CoroutineRunner, invoke_async_handler, invoke_handler, log_failure
+from quorate.node.workers.workflows.closures import Snapshot, Variable
 from quorate.scheduling.model.effects import Effect
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.hlc import to_datetime
@@ -116,6 +119,7 @@ class StepPayload(NamedTuple):
     handler: Handler
     args: bytes
     variables: contextvars.Context
+    closure: Sequence[Variable]
 
 
 class Driver:
@@ -381,15 +385,18 @@ class Driver:
         starting = list(itertools.islice(replay.steps.values(), window))
         if (call := next((call for call in starting if not call.payload.handler.is_async), None)) is not None:
             del replay.steps[call.id]
-            handler, _, variables = call.payload
-            self._record_step(call, variables.copy().run(invoke_handler, handler, self._step_context(call), self._run))
+            handler, variables = call.payload.handler, call.payload.variables.copy()
+            with self._reject_changes([call]):
+                outcome = variables.run(invoke_handler, handler, self._step_context(call), self._run)
+            self._record_step(call, outcome)
             self._append(())
             return
         for call in starting:
             del replay.steps[call.id]
         self._first_steps = self._first_steps or starting
         due_in_ms = STEP_POLL_MS if (due_ms := replay.next_due_ms) is None else due_ms - self._now_ms
-        self._run(self._await_steps(starting, max(1, min(due_in_ms, STEP_POLL_MS)) / 1000))
+        with self._reject_changes([*self._running, *starting]):
+            self._run(self._await_steps(starting, max(1, min(due_in_ms, STEP_POLL_MS)) / 1000))
         for call, task in list(self._running.items()):
             if task.done():
                 del self._running[call]
@@ -398,6 +405,22 @@ class Driver:
             self._append(())
         else:
             self._request(ReadJournal(self._attempt.task, len(replay.entries)))
+
+    @contextlib.contextmanager
+    def _reject_changes(self, calls: Sequence[Call]) -> Iterator[None]:
+        """Fail a step if its closure changes in the block, during which the body does not run."""
+        watched = {(id(each.cell), each.attributes): (call, each) for call in calls for each in call.payload.closure}
+        snapshots = [(call, variable.name, Snapshot(variable)) for call, variable in watched.values()]
+        yield
+        for call, name in ((call, name) for call, name, snapshot in snapshots if snapshot.is_outdated()):
+            self.check_active()
+            problem = RuntimeError(
+                f"step {call.record.name} cannot change the variable `{name}` of its workflow, because a replay does "
+                "not run the step again; return the new value from the step, and assign it in the body"
+            )
+            log_failure(self._step_context(call), error := to_task_error(problem), problem)
+            self._append([Ended(call.id, error=error)])
+            self._suspend(0, "continuing in a new attempt")  # A body that catches the error must not see the change.
 
     def _step_context(self, call: Call) -> Context:
         return self._context.for_step(call.id, call.payload.handler.name, call.payload.args, len(call.tries) + 1)
