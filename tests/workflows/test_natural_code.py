@@ -15,6 +15,7 @@ from datetime import datetime, timedelta
 from time import sleep
 from typing import Any
 
+import anyio
 import pytest
 
 import quorate
@@ -71,6 +72,14 @@ def enter_saga() -> None:
         undo(print)  # type: ignore[arg-type]
 
 
+async def wait_for_async_handle() -> None:
+    await asyncio.wait(list[Any]([await double.asubmit(1)]))
+
+
+async def gather_async_handle() -> None:
+    quorate.gather(list[Any]([await double.asubmit(1)]))
+
+
 @pytest.mark.parametrize(
     ("body", "advice"),
     [
@@ -81,6 +90,8 @@ def enter_saga() -> None:
         (in_async_body(lambda: quorate.gather([double.submit(1)])), "asyncio.gather"),
         (in_async_body(lambda: asyncio.wait([approval])), "asyncio.ensure_future"),
         (in_async_body(lambda: asyncio.gather(approval, approval)), "in a loop"),
+        (wait_for_async_handle, "use `f.submit(...)`"),
+        (gather_async_handle, "asyncio.gather"),
         (in_async_body(enter_saga), "async with"),
         (in_async_body(lambda: asyncio.to_thread(print)), "@quorate.step"),
         (in_async_body(lambda: asyncio.open_connection("localhost", 1)), "@quorate.step"),
@@ -106,6 +117,28 @@ def test_code_that_cannot_be_replayed_fails_with_advice(cluster: Cluster, body: 
     with pytest.raises(quorate.TaskFailedError) as failure:
         run(cluster, body if inspect.iscoroutinefunction(body) else sync_body)
     assert advice in failure.value.message
+
+
+def test_async_handles_have_the_same_order_in_every_replay(cluster: Cluster) -> None:
+    orders: set[tuple[str, ...]] = set()
+
+    async def body() -> list[int]:
+        handles = {await double.asubmit(n, 10 - n) for n in range(8)}
+        orders.add(tuple(handle.id for handle in handles))
+        return [await each for each in asyncio.as_completed(list[Any](handles))]
+
+    assert run(cluster, body) == [14, 12, 10, 8, 6, 4, 2, 0]
+    assert len(orders) == 1
+
+
+def test_task_group_of_anyio_fails_with_advice(cluster: Cluster) -> None:
+    async def body() -> None:
+        async with anyio.create_task_group() as group:
+            group.start_soon(asyncio.sleep, 1)
+
+    with pytest.raises(quorate.TaskFailedError) as failure:
+        run(cluster, body)
+    assert "use `asyncio.TaskGroup`" in failure.value.traceback
 
 
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")

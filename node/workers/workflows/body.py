@@ -53,6 +53,12 @@ log = logging.getLogger("quorate.workflow")  # A replay drops its records, unlik
 class _HandleInBody(HasOutput[Any]):
     __slots__ = ()
 
+    def __hash__(self) -> int:
+        return int(self.id[-12:], 36)  # The hash of a string differs between processes.
+
+    def __repr__(self) -> str:
+        return f"<child {self.id}>"
+
     def _reject_request(self) -> NoReturn:
         raise TypeError(
             "the body of a workflow cannot signal or inspect a child, because every replay would repeat the request; "
@@ -72,12 +78,6 @@ class ChildHandle(_HandleInBody):
         self._workflow = workflow
         self._call = call
         self._decode = decode
-
-    def __hash__(self) -> int:
-        return int(self.id[-12:], 36)  # The hash of a string differs between processes.
-
-    def __repr__(self) -> str:
-        return f"<child {self.id}>"
 
     def done(self) -> bool:
         if self._call.has_fired:
@@ -140,13 +140,14 @@ class AsyncChildHandle(_HandleInBody):
     def __init__(self, handle: ChildHandle) -> None:
         self.id = handle.id
         self._handle = handle
+        self._workflow = handle._workflow
 
     def __await__(self) -> Generator[Any, None, Any]:
         return self._handle.__await__()
 
     async def exception(self, timeout: Duration | None = None) -> TaskFailedError | TaskCancelledError | None:  # noqa: ASYNC109
         async with asyncio.timeout(to_seconds(timeout)):
-            await self._handle._workflow.until(self._handle._call)
+            await self._workflow.until(self._handle._call)
         return self._handle.exception()
 
     async def result(self, timeout: Duration | None = None) -> Any:  # noqa: ASYNC109
@@ -158,6 +159,13 @@ class AsyncChildHandle(_HandleInBody):
 
     async def cancel(self, reason: str = "") -> bool:
         return self._handle.cancel(reason)
+
+    def add_done_callback(self, _callback: object) -> NoReturn:
+        """Reject `asyncio.wait`, which would take the coroutine that `done` returns for True."""
+        raise TypeError(
+            "asyncio.wait does not accept the handles of `await f.asubmit(...)`; "
+            "use `f.submit(...)`, which does not block in a workflow"
+        )
 
 
 class Body:

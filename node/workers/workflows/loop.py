@@ -107,6 +107,10 @@ class _Loop:
         if not self._is_closing:
             self.create_task(generator.aclose())
 
+    def get_task_factory(self) -> NoReturn:
+        # Only anyio calls this. It cancels tasks in the order of memory addresses, which differs between replays.
+        raise RuntimeError("a workflow cannot use the task groups of anyio; use `asyncio.TaskGroup`, or a step")
+
     def get_debug(self) -> bool:
         return False
 
