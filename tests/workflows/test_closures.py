@@ -86,7 +86,7 @@ def assign_variable() -> int:
         changed = 1
 
     count()
-    return changed  # noqa: F821
+    return changed
 
 
 def append_to_long_list() -> None:

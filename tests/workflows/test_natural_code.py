@@ -154,6 +154,40 @@ def test_call_without_await_fails_before_the_next_one_starts(cluster: Cluster) -
     assert [task.handler for task in cluster.tasks()] == ["natural.flow"]
 
 
+def sleep_with_asyncio() -> None:
+    asyncio.sleep(HOUR)  # type: ignore[unused-coroutine]
+    double(1)
+
+
+def end_with_asyncio_sleep() -> None:
+    asyncio.sleep(HOUR)  # type: ignore[unused-coroutine]
+
+
+async def sleep_without_await() -> None:
+    asyncio.sleep(HOUR)  # type: ignore[unused-coroutine]
+    await double_async(1)
+
+
+async def submit_without_await() -> None:
+    double.asubmit(1)  # type: ignore[unused-coroutine]
+
+
+async def call_helper_without_await() -> None:
+    sleep_without_await()  # type: ignore[unused-coroutine]
+    await approval
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+@pytest.mark.parametrize(
+    "body",
+    [sleep_with_asyncio, end_with_asyncio_sleep, sleep_without_await, submit_without_await, call_helper_without_await],
+)
+def test_discarded_coroutine_fails_the_workflow(cluster: Cluster, body: Callable[[], Any]) -> None:
+    with pytest.raises(quorate.TaskFailedError, match=r"at test_natural_code.py:\d+ was never awaited"):
+        run(cluster, body)
+    assert [task.handler for task in cluster.tasks()] == ["natural.flow"]
+
+
 def test_time_random_values_and_uuids_are_the_same_in_every_replay(cluster: Cluster) -> None:
     seen: list[tuple[datetime, float, uuid.UUID]] = []
 

@@ -187,7 +187,7 @@ class Body:
         """The number of entries that earlier attempts have processed."""
         self.coroutines = weakref.WeakSet[Coroutine[Any, Any, Any]]()
         """The calls that may not have been awaited when the attempt unwinds."""
-        self._last_coroutine: tuple[weakref.ref[Any], str] | None = None
+        self._last_coroutine: tuple[Callable[[], object], str] | None = None
         """The latest call and its description, until it is awaited or the function is seen to have kept it."""
         self._thread = threading.get_ident()
 
@@ -404,11 +404,15 @@ class Body:
         if self._last_coroutine is not None and self._last_coroutine[0]() is not None:
             self._last_coroutine = None
 
+    def on_discarded(self, name: str) -> None:
+        self._last_coroutine = (lambda: None), f"{name} at {find_source_line()}"
+
     def check_awaited(self) -> None:
         """Raise an error if the function has discarded a call at once, for which Python would only print a warning."""
         last, self._last_coroutine = self._last_coroutine, None
         if last is not None and last[0]() is None:
-            raise TypeError(f"the call of {last[1]} was never awaited; use `await`, or `.submit(...)` to start a task")
+            advice = "an `async def` workflow, or `quorate.sleep` to sleep" if self.loop is None else "`await`"
+            raise TypeError(f"the call of {last[1]} was never awaited; use {advice}, or `.submit(...)` to start a task")
 
     # --- Signals and races ---
 

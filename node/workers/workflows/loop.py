@@ -7,12 +7,14 @@ and its futures hash by creation order, so that sets of them iterate alike in ev
 import asyncio
 import contextlib
 import contextvars
+import dis
 import functools
 import itertools
 import logging
 import math
 import sys
 import traceback
+import warnings
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Iterator
 from types import FrameType
@@ -24,6 +26,7 @@ from quorate.scheduling.workflows.replay import Call, Replay, Trigger
 CLOSE_ROUNDS = 100
 _NETWORK_EVENTS = frozenset({"socket.getaddrinfo", "socket.connect", "http.client.send", "smtplib.send"})
 _IO_EVENTS = _NETWORK_EVENTS | {"subprocess.Popen", "os.system", "quorate.client", "quorate.django.query"}
+_OWN_PACKAGES = ("quorate", "asyncio", "contextlib")
 _IO_ADVICE = "because every replay would repeat it; move it into a @quorate.step or a task"
 
 SAGAS = contextvars.ContextVar[tuple[list[Any], ...]]("quorate_sagas", default=())
@@ -187,12 +190,24 @@ def _reject_io(event: str, _arguments: object) -> None:
         raise RuntimeError(f"a workflow cannot perform I/O ({event}), {_IO_ADVICE}")
 
 
+def _report_unawaited(warn: Callable[[Any], None], coroutine: Any) -> None:
+    # Only a statement that discards its value counts, because the garbage collector runs at any time.
+    if (context := current_or_none()) is not None and (body := context.workflow) is not None and body.is_in_body:
+        frame = sys._getframe(1)
+        if dis.opname[frame.f_code.co_code[frame.f_lasti]] == "POP_TOP" and _package_of(frame) not in _OWN_PACKAGES:
+            body.on_discarded(coroutine.__qualname__)
+    warn(coroutine)
+
+
 @functools.cache
 def install_guards() -> None:
     """Change the process so that natural code in a body is deterministic or fails. Other code is not affected."""
     sys.addaudithook(_reject_io)
     # `asyncio.as_completed` puts its coroutines into a set, and would start them in the order of their addresses.
     vars(asyncio.tasks)["set"] = _create_set
+    # Python only warns of a missing `await`, after which a workflow would skip a sleep or a part of its work.
+    hooks = vars(warnings)
+    hooks["_warn_unawaited_coroutine"] = functools.partial(_report_unawaited, hooks["_warn_unawaited_coroutine"])
 
 
 def _package_of(frame: FrameType) -> str:
@@ -203,7 +218,7 @@ def find_source_line() -> str:
     """Return the innermost place in the application's code, as `file:line`, or "" if there is none."""
     frame: FrameType | None = sys._getframe(1)
     while frame is not None and frame.f_code.co_name != "call_interruptibly":
-        if _package_of(frame) not in ("quorate", "asyncio", "contextlib"):
+        if _package_of(frame) not in _OWN_PACKAGES:
             file = frame.f_code.co_filename.replace("\\", "/").rpartition("/")[2]
             return f"{file.encode(errors='replace').decode()}:{frame.f_lineno}"
         frame = frame.f_back

@@ -121,6 +121,7 @@ def _call(body: Body, context: Context) -> tuple[Any, BaseException | None]:
         if inspect.iscoroutine(value):
             value.close()
             raise TypeError(f"the workflow {body.handler.name} returned a coroutine; decorate an `async def` function")
+        body.check_awaited()
     except BaseException as exception:  # noqa: BLE001 - it becomes the outcome
         traceback.clear_frames(exception.__traceback__)  # Open generators must not clean up outside the workflow.
         return None, exception
