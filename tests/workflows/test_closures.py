@@ -123,7 +123,7 @@ def change_through_local_function() -> None:
     quorate.step(lambda: remember())()  # noqa: PLW0108
 
 
-def change_in_helper() -> None:
+def change_in_callee() -> None:
     append_to_long_list()
 
 
@@ -150,7 +150,7 @@ async def collect_from_branches() -> None:
         count_in_default_dictionary,
         assign_field,
         change_through_local_function,
-        change_in_helper,
+        change_in_callee,
         collect_from_branches,
     ],
 )

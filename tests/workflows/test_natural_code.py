@@ -172,7 +172,7 @@ async def submit_without_await() -> None:
     double.asubmit(1)  # type: ignore[unused-coroutine]
 
 
-async def call_helper_without_await() -> None:
+async def call_local_without_await() -> None:
     sleep_without_await()  # type: ignore[unused-coroutine]
     await approval
 
@@ -180,7 +180,7 @@ async def call_helper_without_await() -> None:
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 @pytest.mark.parametrize(
     "body",
-    [sleep_with_asyncio, end_with_asyncio_sleep, sleep_without_await, submit_without_await, call_helper_without_await],
+    [sleep_with_asyncio, end_with_asyncio_sleep, sleep_without_await, submit_without_await, call_local_without_await],
 )
 def test_discarded_coroutine_fails_the_workflow(cluster: Cluster, body: Callable[[], Any]) -> None:
     with pytest.raises(quorate.TaskFailedError, match=r"at test_natural_code.py:\d+ was never awaited"):
