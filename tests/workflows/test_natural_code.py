@@ -563,3 +563,11 @@ def test_workflow_that_is_redeployed_as_a_task_repeats_no_call(cluster: Cluster)
     cluster.ready(handle.id)
     handle.result()
     assert len(cluster.effects("charge")) == 1
+
+
+def test_warning_of_a_missing_await_outside_a_body_names_the_application(cluster: Cluster) -> None:
+    cluster.register(workflow := quorate.workflow("natural.flow")(lambda: None))
+    workflow.submit().result()
+    with pytest.warns(RuntimeWarning, match="coroutine 'sleep' was never awaited") as caught:
+        asyncio.sleep(0)  # type: ignore[unused-coroutine]
+    assert caught[0].filename == __file__

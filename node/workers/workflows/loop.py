@@ -196,7 +196,11 @@ def _report_unawaited(warn: Callable[[Any], None], coroutine: Any) -> None:
         frame = sys._getframe(1)
         if dis.opname[frame.f_code.co_code[frame.f_lasti]] == "POP_TOP" and _package_of(frame) not in _OWN_PACKAGES:
             body.on_discarded(coroutine.__qualname__)
-    warn(coroutine)
+    if coroutine.cr_origin is None:  # The original would attribute the warning to this function.
+        message = f"coroutine '{coroutine.__qualname__}' was never awaited"
+        warnings.warn(message, RuntimeWarning, stacklevel=2, source=coroutine)
+    else:
+        warn(coroutine)
 
 
 @functools.cache
@@ -206,8 +210,8 @@ def install_guards() -> None:
     # `asyncio.as_completed` puts its coroutines into a set, and would start them in the order of their addresses.
     vars(asyncio.tasks)["set"] = _create_set
     # Python only warns of a missing `await`, after which a workflow would skip a sleep or a part of its work.
-    hooks = vars(warnings)
-    hooks["_warn_unawaited_coroutine"] = functools.partial(_report_unawaited, hooks["_warn_unawaited_coroutine"])
+    if (warn := vars(warnings).get("_warn_unawaited_coroutine")) is not None:
+        vars(warnings)["_warn_unawaited_coroutine"] = functools.partial(_report_unawaited, warn)
 
 
 def _package_of(frame: FrameType) -> str:
