@@ -1,5 +1,6 @@
 """The asyncio client."""
 
+import operator
 from collections.abc import AsyncIterator, Coroutine, Iterable, Mapping
 from typing import Any, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
@@ -47,7 +48,7 @@ class AsyncSubmitter:
         """Submit a task, and return once a majority of the voters has stored it on disk. See `Client.submit`."""
         request, core = build_task_request(handler, args, kwargs, self._options), self._client._core
         if (pipeline := find_pipeline(is_async=True)) is not None:
-            pending = await pipeline.submit_async(core, lambda operation: operation(core), request)
+            pending = await pipeline.submit_async(core, lambda operation: operation(core), operator.call, request)
             return cast("AsyncHandle[Any]", AsyncHandle._for_pipeline(core, pending))
         return (await self._client._submit([request]))[0]
 

@@ -135,7 +135,7 @@ async def submit_async(request: Mapping[str, Any]) -> AsyncHandle[Any]:
     if (pipeline := find_pipeline(is_async=True)) is None:
         return ThreadedHandle(await _call_in_thread(runner, lambda: client._submit([request])[0]))
     pending = await pipeline.submit_async(
-        runner.core, lambda operation: _call_in_thread(runner, lambda: runner.run(operation)), request
+        runner.core, lambda operation: _call_in_thread(runner, lambda: runner.run(operation)), runner.call, request
     )
     return ThreadedHandle(Handle._for_pipeline(runner, pending))
 

@@ -30,6 +30,7 @@ MAX_FAILURES = 1_000
 HANDLES_PER_POLL = 1_000
 
 Operation = Callable[[ClientCore], Coroutine[Any, Any, None]]
+Call = Callable[[Callable[[], None]], None]
 
 ACTIVE: contextvars.ContextVar["Pipeline | None"] = contextvars.ContextVar("quorate.pipeline", default=None)
 
@@ -40,20 +41,23 @@ class PendingTask:
 
     Attributes:
         run: Runs an operation of the task's client. In an `async with` block, it returns an awaitable.
+        call: Calls a function that uses `core`, which is not thread-safe. The function must not wait.
         context: The context of the middleware, which keeps the tracing spans of consecutive tasks apart.
         siblings: The handles whose results are fetched with one shared poll.
     """
 
     request: Mapping[str, Any]
     submission: Submission
+    core: ClientCore
     run: Callable[[Operation], Any]
+    call: Call
     middleware: AbstractContextManager[PreparedTasks]
     context: contextvars.Context
     siblings: list[weakref.ref[Any]]
     pid: int
 
-    async def enqueue(self, core: ClientCore) -> None:
-        await core.sender.enqueue(self.submission)
+    def enqueue(self) -> None:
+        self.core.sender.enqueue(self.submission)
 
     async def wait(self, core: ClientCore, timeout_s: float | None = None) -> None:
         if self.pid != core.pid and not self.submission.is_settled:
@@ -97,29 +101,19 @@ class Pipeline:
         while self._collect() and not _is_interruption(error):
             yield self._pending[0]
 
-    def submit(self, core: ClientCore, run: Callable[[Operation], None], request: Mapping[str, Any]) -> PendingTask:
+    def submit(
+        self, core: ClientCore, run: Callable[[Operation], None], call: Call, request: Mapping[str, Any]
+    ) -> PendingTask:
         while self._is_full():
             self._pending[0].run(self._pending[0].wait)
-        task = self._add(core, run, request)
-        try:
-            run(task.enqueue)
-        except BaseException:
-            task.submission.settle()  # The block must not wait for a task that may never be sent.
-            raise
-        return task
+        return self._add(core, run, call, request)
 
     async def submit_async(
-        self, core: ClientCore, run: Callable[[Operation], Awaitable[None]], request: Mapping[str, Any]
+        self, core: ClientCore, run: Callable[[Operation], Awaitable[None]], call: Call, request: Mapping[str, Any]
     ) -> PendingTask:
         while self._is_full():
             await self._pending[0].run(self._pending[0].wait)
-        task = self._add(core, run, request)
-        try:
-            await run(task.enqueue)
-        except BaseException:
-            task.submission.settle()
-            raise
-        return task
+        return self._add(core, run, call, request)
 
     def _open(self, owner: object) -> None:
         if self._owner is not None:
@@ -127,7 +121,9 @@ class Pipeline:
         self._owner = os.getpid(), owner
         self._token = ACTIVE.set(self)
 
-    def _add(self, core: ClientCore, run: Callable[[Operation], Any], request: Mapping[str, Any]) -> PendingTask:
+    def _add(
+        self, core: ClientCore, run: Callable[[Operation], Any], call: Call, request: Mapping[str, Any]
+    ) -> PendingTask:
         if self._is_stopped:
             raise PipelineError(self._failures)
         middleware, context = core.prepare([request]), contextvars.copy_context()
@@ -136,9 +132,16 @@ class Pipeline:
         if len(self._siblings) >= HANDLES_PER_POLL:
             self._siblings = []
         submission = prepared.to_submission()
-        task = PendingTask(prepared.tasks[0], submission, run, middleware, context, self._siblings, os.getpid())
+        task = PendingTask(
+            prepared.tasks[0], submission, core, run, call, middleware, context, self._siblings, os.getpid()
+        )
         self._pending.append(task)
         self._pending_bytes += submission.size_bytes
+        try:
+            call(task.enqueue)
+        except BaseException:
+            submission.settle()  # The block must not wait for a task that may never be sent.
+            raise
         return task
 
     def _is_full(self) -> bool:

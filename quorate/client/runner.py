@@ -56,6 +56,14 @@ class BlockingRunner:
         self.core.detect_fork()
         return self._drive(operation(self.core))
 
+    def call(self, function: Callable[[], None]) -> None:
+        """Call a function that uses the core without waiting. This call does not block."""
+
+        async def call(_: ClientCore) -> None:
+            function()
+
+        self.run(call)
+
     def _drive(self, coroutine: Coroutine[Any, Any, T]) -> T:
         return self._backend.run(coroutine)
 

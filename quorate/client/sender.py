@@ -290,7 +290,7 @@ class Sender:
             raise
         submission.require_id()
 
-    async def enqueue(self, submission: Submission) -> None:
+    def enqueue(self, submission: Submission) -> None:
         """Send a pipelined task in the background."""
         self._start_flusher(self._find_lane(submission, "pipeline"), submission)
 

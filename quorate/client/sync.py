@@ -69,7 +69,8 @@ class Submitter:
         """
         request, runner = build_task_request(handler, args, kwargs, self._options), self._client._runner
         if (pipeline := find_pipeline(is_async=False)) is not None:
-            return cast("Handle[Any]", Handle._for_pipeline(runner, pipeline.submit(runner.core, runner.run, request)))
+            pending = pipeline.submit(runner.core, runner.run, runner.call, request)
+            return cast("Handle[Any]", Handle._for_pipeline(runner, pending))
         return self._client._submit([request])[0]
 
     @overload

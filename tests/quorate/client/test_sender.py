@@ -9,6 +9,7 @@ import pytest
 
 import quorate
 from quorate import AsyncClient, Client
+from quorate.client import default
 from tests.polling import eventually_async
 from tests.quorate.fake_cluster import FakeCluster, fake_cluster
 
@@ -129,3 +130,14 @@ async def test_runs_that_are_sent_separately_do_not_wait_for_each_other(cluster:
         client._core.sender._shared_until = math.inf  # All calls share the first request.
         assert await asyncio.gather(*(client.run("builtin.echo", n) for n in range(4))) == [[n] for n in range(4)]
     assert ["Prefer" in headers for method, *_, headers in peer.requests if method == "POST"] == [True] + [False] * 4
+
+
+async def test_cancellation_cannot_interrupt_a_pipelined_asubmit_that_has_room(
+    cluster: FakeCluster, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(default, "_configured", client)
+    async with quorate.pipeline():
+        for n in range(20):
+            async with asyncio.timeout(0):
+                await default.submit_async({"handler": "builtin.echo", "args": [n]})
+    assert len(cluster.tasks) == 20
