@@ -4,6 +4,7 @@ Invariants:
 - When the block ends without an exception, every task that it submitted is durable.
 - Every failed submission is reported when the block ends, even if the block has already seen and handled its error.
 - At most `MAX_PENDING_TASKS` tasks and about `MAX_PENDING_BYTES` are unacknowledged. A further submission waits.
+- An interrupted block withdraws the tasks that have not been sent.
 - Only the thread or asyncio task that entered the block is pipelined. Others that inherit its context are not.
 """
 
@@ -58,6 +59,9 @@ class PendingTask:
 
     def enqueue(self) -> None:
         self.core.sender.enqueue(self.submission)
+
+    def withdraw(self) -> None:
+        self.core.sender.withdraw(self.submission)
 
     async def wait(self, core: ClientCore, timeout_s: float | None = None) -> None:
         if self.pid != core.pid and not self.submission.is_settled:
@@ -179,6 +183,9 @@ class Pipeline:
         with suppress(ValueError):  # A block in a generator may end in another context.
             ACTIVE.reset(self._token)
         self._owner = 0, None
+        for task in reversed(self._pending):  # In this order, no task is sent after an earlier one was withdrawn.
+            with suppress(RuntimeError):  # A closed client sends nothing.
+                task.call(task.withdraw)
         while self._pending:
             submission = self._pending[0].submission
             unknown = OutcomeUnknownError("the block was interrupted before the cluster confirmed this task")

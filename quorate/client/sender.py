@@ -14,12 +14,12 @@ Invariants:
 """
 
 import copy
-from collections import deque
+from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from http import HTTPStatus
+from itertools import islice
 from typing import Any, Literal
 
 from quorate.api import tasks as tasks_api
@@ -220,7 +220,7 @@ class _Lane:
         self.key = namespace, mode
         self.is_ordered = mode == "pipeline"
         self.wait_s = LONG_POLL_S if mode == "run" else 0.0
-        self.queue: deque[Submission] = deque()
+        self.queue: OrderedDict[Submission, None] = OrderedDict()
         """Its length is limited by the number of blocked callers, or by the bounds of their pipelines."""
         self.has_flusher = False
         self.unacknowledged: set[Submission] = set()
@@ -236,19 +236,27 @@ class _Lane:
 
     def take_batch(self) -> list[Submission]:
         """Remove the next tasks from the queue."""
-        queue = self.queue
-        batch = [queue.popleft()]
-        size_bytes = len(batch[0].body) + 1
-        while queue and len(batch) < MAX_BATCH_TASKS and not (_goes_alone(batch[0]) or _goes_alone(queue[0])):
-            size_bytes += len(queue[0].body) + 1
-            if size_bytes > tasks_api.SHORT_STREAM_BYTES:
+        batch, size_bytes = list[Submission](), 0
+        for submission in islice(self.queue, MAX_BATCH_TASKS):
+            size_bytes += len(submission.body) + 1
+            if batch and (
+                size_bytes > tasks_api.SHORT_STREAM_BYTES or _goes_alone(batch[0]) or _goes_alone(submission)
+            ):
                 break
-            batch.append(queue.popleft())
+            batch.append(submission)
+        for submission in batch:
+            del self.queue[submission]
         return batch
 
     def fail_queue(self, reason: str) -> None:
-        while self.queue:
-            self.queue.popleft().settle(ConnectError(f"the task was not sent, because {reason}"))
+        for submission in list(self.queue):
+            self.withdraw(submission, reason)
+
+    def withdraw(self, submission: Submission, reason: str = "its caller was interrupted") -> None:
+        """Fail a task unless it has been sent."""
+        if submission in self.queue:
+            del self.queue[submission]
+            submission.settle(ConnectError(f"the task was not sent, because {reason}"))
 
 
 def _goes_alone(submission: Submission) -> bool:
@@ -285,14 +293,18 @@ class Sender:
             self._start_flusher(lane, submission)
             await self.wait(submission)
         except BaseException:
-            with suppress(ValueError):  # The task of an interrupted call is withdrawn unless it has been sent.
-                lane.queue.remove(submission)
+            lane.withdraw(submission)
             raise
         submission.require_id()
 
     def enqueue(self, submission: Submission) -> None:
         """Send a pipelined task in the background."""
         self._start_flusher(self._find_lane(submission, "pipeline"), submission)
+
+    def withdraw(self, submission: Submission) -> None:
+        """Fail a pipelined task unless it has been sent."""
+        if (lane := self._lanes.get((submission.namespace, "pipeline"))) is not None:
+            lane.withdraw(submission)
 
     async def wait(self, submission: Submission) -> None:
         """Wait until a queued submission is settled."""
@@ -311,7 +323,8 @@ class Sender:
         return self._lanes.get(key) or self._lanes.setdefault(key, _Lane(*key, self._backend))
 
     def _start_flusher(self, lane: _Lane, *added: Submission) -> None:
-        lane.queue += added
+        for submission in added:
+            lane.queue[submission] = None
         if lane.queue and not lane.has_flusher:
             self._backend.spawn(partial(self._flush, lane))
             lane.has_flusher = True
@@ -332,7 +345,7 @@ class Sender:
             if not await self._backend.wait(lane.acknowledged, None if lane.is_ordered else lane.held_until - now):
                 lane.unacknowledged.clear()
         lane.has_flusher = False
-        batch = lane.take_batch() if lane.queue else []
+        batch = lane.take_batch()
         lane.unacknowledged.update(batch)
         lane.held_until = self._backend.now() + HOLD_S
         self._start_flusher(lane)

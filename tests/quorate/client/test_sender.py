@@ -10,6 +10,7 @@ import pytest
 import quorate
 from quorate import AsyncClient, Client
 from quorate.client import default
+from quorate.client.aio import AsyncHandle
 from tests.polling import eventually_async
 from tests.quorate.fake_cluster import FakeCluster, fake_cluster
 
@@ -141,3 +142,18 @@ async def test_cancellation_cannot_interrupt_a_pipelined_asubmit_that_has_room(
             async with asyncio.timeout(0):
                 await default.submit_async({"handler": "builtin.echo", "args": [n]})
     assert len(cluster.tasks) == 20
+
+
+async def test_cancelled_pipeline_withdraws_only_its_own_unsent_tasks(cluster: FakeCluster) -> None:
+    async def submit(name: str) -> None:
+        async with quorate.pipeline():
+            handles[name] = await client.submit("builtin.echo", name)
+            if name == "cancelled":
+                raise asyncio.CancelledError
+
+    handles: dict[str, AsyncHandle[object]] = {}
+    async with AsyncClient(cluster.endpoints) as client:
+        await asyncio.gather(*map(submit, ["first", "cancelled", "last"]), return_exceptions=True)
+        with pytest.raises(quorate.ConnectError, match="not sent"):
+            await handles["cancelled"].result()
+    assert [task["args"] for task in cluster.tasks.values()] == [["first"], ["last"]]
