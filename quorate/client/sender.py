@@ -29,7 +29,7 @@ from quorate.client.blobs import send_with_blobs
 from quorate.client.protocol.failover import MAX_BACKOFF_S, MIN_ATTEMPT_S, TRANSIENT_STATUSES, UNKNOWN_STATUSES
 from quorate.client.protocol.messages import ClientRequest, build_request, namespace_of
 from quorate.client.protocol.responses import decode_submit_line, decode_wait_line, line_error
-from quorate.client.transport.backend import Backend, Signal
+from quorate.client.transport.backend import Backend, BackgroundTask, Signal
 from quorate.client.transport.http import LONG_POLL_S, REOPEN_PAUSE_S, HttpTransport
 from quorate.conversion.blobs import BlobId
 from quorate.errors import ConnectError, OutcomeUnknownError, QuorateError, RequestRejectedError
@@ -222,7 +222,8 @@ class _Lane:
         self.wait_s = LONG_POLL_S if mode == "run" else 0.0
         self.queue: OrderedDict[Submission, None] = OrderedDict()
         """Its length is limited by the number of blocked callers, or by the bounds of their pipelines."""
-        self.has_flusher = False
+        self.flusher: BackgroundTask | None = None
+        """The background task that will send the next batch."""
         self.unacknowledged: set[Submission] = set()
         self.held_until = 0.0
         self.acknowledged = backend.signal()
@@ -325,15 +326,20 @@ class Sender:
     def _start_flusher(self, lane: _Lane, *added: Submission) -> None:
         for submission in added:
             lane.queue[submission] = None
-        if lane.queue and not lane.has_flusher:
-            self._backend.spawn(partial(self._flush, lane))
-            lane.has_flusher = True
+        if lane.queue and lane.flusher is None:
+            flusher = lane.flusher = self._backend.spawn(partial(self._flush, lane))
+            self._backend.on_task_done(flusher, partial(self._on_flusher_done, lane, flusher))
+
+    def _on_flusher_done(self, lane: _Lane, flusher: BackgroundTask) -> None:
+        if lane.flusher is flusher and not self._backend.is_closed:  # An application may cancel all asyncio tasks.
+            lane.flusher = None
+            lane.fail_queue("the client's background task was cancelled")
 
     def _acknowledge(self, lane: _Lane, batch: Sequence[Submission]) -> None:
         lane.unacknowledged.difference_update(batch)
         if len(batch) > 1 and not lane.is_ordered:
             self._shared_until = self._backend.now() + HOLD_S
-        if lane.has_flusher:
+        if lane.flusher is not None:
             lane.acknowledged.set()
         elif not lane.unacknowledged and self._lanes.get(lane.key) is lane:
             del self._lanes[lane.key]
@@ -344,7 +350,7 @@ class Sender:
             lane.acknowledged.clear()
             if not await self._backend.wait(lane.acknowledged, None if lane.is_ordered else lane.held_until - now):
                 lane.unacknowledged.clear()
-        lane.has_flusher = False
+        lane.flusher = None
         batch = lane.take_batch()
         lane.unacknowledged.update(batch)
         lane.held_until = self._backend.now() + HOLD_S

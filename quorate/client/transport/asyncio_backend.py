@@ -62,6 +62,9 @@ class AsyncioBackend(Backend):
         task.add_done_callback(self._tasks.discard)
         return task
 
+    def on_task_done(self, task: BackgroundTask, callback: Callable[[], None]) -> None:
+        cast("asyncio.Task[None]", task).add_done_callback(lambda _: callback())
+
     async def cancel(self, tasks: Iterable[BackgroundTask]) -> None:
         running = cast("list[asyncio.Task[None]]", list(tasks))
         for task in running:

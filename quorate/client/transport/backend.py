@@ -106,6 +106,9 @@ class Backend(ABC):
         """Like `spawn`, for work that may be omitted if the process cannot start threads. The caller must cancel it."""
         return self.spawn(operation)
 
+    def on_task_done(self, task: BackgroundTask, callback: Callable[[], None]) -> None:  # noqa: B027
+        """Call a function when a task ends, if the application can cancel the tasks of this backend."""
+
     async def wait(self, signal: Signal, timeout_s: float | None) -> bool:
         """Wait for a signal, and return False if it was not set in time."""
         with suppress(TimeoutError):

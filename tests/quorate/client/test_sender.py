@@ -157,3 +157,19 @@ async def test_cancelled_pipeline_withdraws_only_its_own_unsent_tasks(cluster: F
         with pytest.raises(quorate.ConnectError, match="not sent"):
             await handles["cancelled"].result()
     assert [task["args"] for task in cluster.tasks.values()] == [["first"], ["last"]]
+
+
+async def test_client_works_after_the_application_has_cancelled_all_tasks(cluster: FakeCluster) -> None:
+    async def submit_and_cancel() -> None:
+        async with quorate.pipeline():
+            earlier = asyncio.all_tasks()
+            await client.submit("builtin.echo", 0)
+            for task in asyncio.all_tasks() - earlier:
+                task.cancel()
+
+    async with asyncio.timeout(20), AsyncClient(cluster.endpoints) as client:
+        with pytest.raises(quorate.PipelineError, match="not sent"):
+            await submit_and_cancel()
+        async with quorate.pipeline():
+            await client.submit("builtin.echo", 1)
+    assert [task["args"] for task in cluster.tasks.values()] == [[1]]
