@@ -9,6 +9,7 @@ Invariants:
 - A batch has tasks of one namespace, so a namespace that is over its quota or unreachable delays no other.
 - The pipelined tasks of a namespace are sent in order, one batch at a time.
 - Every queued submission is eventually settled, also if the client is closed.
+- A request that blocking calls share ends once all of them have been interrupted.
 - A task is sent again, with the same idempotency key, until it is accepted, permanently rejected or out of time.
 - A task that a peer may have accepted never ends with a temporary rejection or a connection error.
 """
@@ -224,6 +225,7 @@ class _Lane:
         """Its length is limited by the number of blocked callers, or by the bounds of their pipelines."""
         self.flusher: BackgroundTask | None = None
         """The background task that will send the next batch."""
+        self.in_flight: dict[BackgroundTask, list[Submission]] = {}
         self.unacknowledged: set[Submission] = set()
         self.held_until = 0.0
         self.acknowledged = backend.signal()
@@ -295,6 +297,10 @@ class Sender:
             await self.wait(submission)
         except BaseException:
             lane.withdraw(submission)
+            submission.settle()
+            for task, batch in list(lane.in_flight.items()):
+                if all(other.is_settled for other in batch):
+                    task.cancel()
             raise
         submission.require_id()
 
@@ -350,8 +356,9 @@ class Sender:
             lane.acknowledged.clear()
             if not await self._backend.wait(lane.acknowledged, None if lane.is_ordered else lane.held_until - now):
                 lane.unacknowledged.clear()
-        lane.flusher = None
-        batch = lane.take_batch()
+        task, lane.flusher = lane.flusher, None
+        assert task is not None
+        batch = lane.in_flight[task] = lane.take_batch()
         lane.unacknowledged.update(batch)
         lane.held_until = self._backend.now() + HOLD_S
         self._start_flusher(lane)
@@ -361,6 +368,7 @@ class Sender:
             for submission in batch:
                 submission.settle(error)
         finally:
+            del lane.in_flight[task]
             for submission in batch:
                 submission.is_in_doubt = True  # Only a cancellation leaves a submission unsettled.
                 submission.settle()

@@ -173,3 +173,25 @@ async def test_client_works_after_the_application_has_cancelled_all_tasks(cluste
         async with quorate.pipeline():
             await client.submit("builtin.echo", 1)
     assert [task["args"] for task in cluster.tasks.values()] == [[1]]
+
+
+@pytest.mark.parametrize("remaining", [0, 1])
+async def test_shared_request_is_retried_only_while_a_caller_waits(cluster: FakeCluster, remaining: int) -> None:
+    async def is_frozen() -> bool:
+        return bool(cluster.peers[0].requests)
+
+    async def has_ended() -> bool:
+        return not client._core.sender._lanes
+
+    cluster.peers[0].script.append("freeze")
+    async with AsyncClient(cluster.endpoints) as client:
+        client._core.sender._shared_until = math.inf  # All calls share the first request.
+        calls = [asyncio.create_task(client.submit("builtin.echo", n)) for n in range(3)]
+        await eventually_async(is_frozen, 10.0, "the request is frozen")
+        for call in calls[remaining:]:
+            call.cancel()
+        await asyncio.wait(calls[remaining:])
+        cluster.kill(cluster.peers[0])
+        await asyncio.gather(*calls[:remaining])
+        await eventually_async(has_ended, 20.0, "the request has ended")
+    assert bool(cluster.tasks) == bool(remaining)
