@@ -27,7 +27,8 @@ from quorate.errors import OutcomeUnknownError, PipelineError
 MAX_PENDING_TASKS = 2_000
 MAX_PENDING_BYTES = 8 * 1024 * 1024
 MAX_FAILURES = 1_000
-"""The number of rejected tasks after which a block accepts no more."""
+MAX_FAILED_BYTES = 64 * 1024 * 1024
+"""A block keeps the requests of its rejected tasks, so it accepts no more tasks once it reaches either limit."""
 HANDLES_PER_POLL = 1_000
 
 Operation = Callable[[ClientCore], Coroutine[Any, Any, None]]
@@ -76,7 +77,7 @@ class Pipeline:
     def __init__(self) -> None:
         self._owner: tuple[int, object] | None = None
         self._pending: deque[PendingTask] = deque()
-        self._pending_bytes = 0
+        self._pending_bytes = self._failed_bytes = 0
         self._failures: list[tuple[Mapping[str, Any], Exception]] = []
         self._is_stopped = False
         self._siblings: list[weakref.ref[Any]] = []
@@ -175,7 +176,9 @@ class Pipeline:
             error = raised
         if error is not None:
             self._failures.append((task.request, error))
-            self._is_stopped |= not is_permanent(error) or len(self._failures) >= MAX_FAILURES
+            self._failed_bytes += task.submission.size_bytes
+            is_at_limit = len(self._failures) >= MAX_FAILURES or self._failed_bytes >= MAX_FAILED_BYTES
+            self._is_stopped |= is_at_limit or not is_permanent(error)
         if task.submission.id:  # The caller may keep the handle, which must not keep the arguments.
             task.request, task.submission.body, task.submission.blobs = {}, b"", {}
 

@@ -239,3 +239,20 @@ def test_middleware_of_a_pipelined_task_sees_its_outcome_in_a_context_of_its_own
         for n in range(3):
             client.submit(echo(n, priority=999 if n == 1 else 0))
     assert seen == [([0], "accepted"), ([1], "rejected"), ([2], "accepted")]
+
+
+def test_pipeline_stops_once_its_rejected_tasks_are_too_large_to_keep(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(pipelining, "MAX_PENDING_TASKS", 1)
+    monkeypatch.setattr(pipelining, "MAX_FAILED_BYTES", 25_000)
+    client = cluster.connect()
+
+    def submit() -> None:
+        with quorate.pipeline():
+            for _ in range(10):
+                client.submit("batching.unknown", "x" * 10_000)
+
+    with pytest.raises(quorate.PipelineError) as caught:
+        submit()
+    assert len(caught.value.failures) == 3
