@@ -118,14 +118,18 @@ def watch_all(handles: Iterable[AsyncHandle[Any]]) -> None:
             handle._watch()
 
 
-async def _start_waiting(handles: Iterable[AsyncHandle[R]]) -> list[AsyncHandle[R]]:
+async def _start_waiting(
+    handles: Iterable[AsyncHandle[R]], timeout_s: float | None
+) -> tuple[list[AsyncHandle[R]], float | None]:
+    """Start polling once the pipelined tasks have their IDs. Return the handles and the deadline for their results."""
     pending = list(handles)
-    for handle in pending:
-        await handle._await_id()
-        if handle._needs_confirmation(handle._core):
-            handle._forget()
+    async with asyncio.timeout(timeout_s) as limit:
+        for handle in pending:
+            await handle._await_id()
+            if handle._needs_confirmation(handle._core):
+                handle._forget()
     watch_all(pending)
-    return pending
+    return pending, limit.when()
 
 
 async def as_completed(
@@ -133,11 +137,11 @@ async def as_completed(
     timeout: Duration | None = None,  # noqa: ASYNC109  # as in concurrent.futures
 ) -> AsyncIterator[AsyncHandle[R]]:
     """Iterate over handles in the order in which their tasks finish. See `quorate.as_completed`."""
-    pending, timeout = await _start_waiting(handles), to_seconds(timeout)
+    timeout = to_seconds(timeout)
+    pending, deadline = await _start_waiting(handles, timeout)
     done: asyncio.Queue[AsyncHandle[R]] = asyncio.Queue(maxsize=len(pending) or 1)
     for handle in pending:
         handle.future().add_done_callback(lambda _, handle=handle: done.put_nowait(handle))  # type: ignore[misc]
-    deadline = None if timeout is None else asyncio.get_running_loop().time() + timeout
     for left in range(len(pending), 0, -1):
         try:
             async with asyncio.timeout_at(deadline):
@@ -150,6 +154,6 @@ async def as_completed(
 
 async def gather(handles: Iterable[AsyncHandle[R]], timeout: Duration | None = None) -> list[R]:  # noqa: ASYNC109
     """Wait for several tasks and return their results in order. See `quorate.gather`."""
-    pending, loop = await _start_waiting(handles), asyncio.get_running_loop()
-    deadline = None if timeout is None else loop.time() + to_seconds(timeout)
+    pending, deadline = await _start_waiting(handles, to_seconds(timeout))
+    loop = asyncio.get_running_loop()
     return [await handle.result(None if deadline is None else max(0.0, deadline - loop.time())) for handle in pending]

@@ -10,6 +10,7 @@ import os
 from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from concurrent.futures import as_completed as futures_as_completed
+from functools import partial
 from typing import Any, TypeVar, cast
 
 from quorate.api.tasks import TaskInfo
@@ -134,6 +135,8 @@ class Handle(HandleBase[R]):
         """Wait for the result without blocking the event loop, as an async workflow does with `await f.submit()`."""
         if self._needs_confirmation(self._runner.core):
             self._forget()
+        if (pending := self._pending) and not (pending.submission.is_settled or self._runner.is_simulated):
+            yield from asyncio.to_thread(self._wait_for_id, pending).__await__()
         info = yield from asyncio.shield(asyncio.wrap_future(self.future())).__await__()
         if (self._has_failure() or has_blobs(info.result)) and not self._runner.is_simulated:
             return (yield from asyncio.to_thread(self.result).__await__())
@@ -149,17 +152,27 @@ class Handle(HandleBase[R]):
 
     def _wait(self, timeout: float | None) -> TaskInfo:
         try:
-            if (pending := self._pending) is not None and not pending.submission.is_settled:
-                self._runner.run(lambda core: pending.wait(core, timeout))
+            left_s = timeout if self._pending is None else _wait_for_ids([self], timeout)
             if (self._info or self._future) and self._needs_confirmation(self._runner.core):
-                self._runner.run(lambda core: self._confirm_failure(core, timeout))
-            if self._can_wait_directly(timeout):
+                self._runner.run(lambda core: self._confirm_failure(core, left_s))
+            if self._can_wait_directly(left_s):
                 task, is_own = self.id, bool(self.key)
-                self._info = self._runner.run(lambda core: core.wait_directly(task, timeout, is_own=is_own))
-            self._info = ended = self._info or self.future().result(timeout)
+                self._info = self._runner.run(lambda core: core.wait_directly(task, left_s, is_own=is_own))
+            self._info = ended = self._info or self.future().result(left_s)
         except TimeoutError:
             raise TimeoutError(f"task {self._id or self.key} did not finish within {timeout} s") from None
         return ended
+
+
+def _wait_for_ids(handles: Iterable[object], timeout_s: float | None) -> float | None:
+    """Wait for the submissions of pipelined tasks, and return what remains of the timeout."""
+    for handle in handles:
+        if isinstance(handle, Handle) and (pending := handle._pending) and not pending.submission.is_settled:
+            now = pending.core.backend.now
+            started_at = now()
+            handle._runner.run(partial(pending.wait, timeout_s=timeout_s))
+            timeout_s = timeout_s and max(0.0, timeout_s - (now() - started_at))
+    return timeout_s
 
 
 def watch_all(handles: Iterable[Handle[Any]]) -> None:
@@ -238,9 +251,10 @@ def as_completed(handles: Iterable[Awaited], timeout: Duration | None = None) ->
     for handle in pending:
         if isinstance(handle, Handle) and handle._needs_confirmation(handle._runner.core):
             handle._forget()
+    timeout = _wait_for_ids(pending, to_seconds(timeout))
     watch_all(pending)
     by_future = {handle.future(): handle for handle in pending}
-    for future in futures_as_completed(by_future, to_seconds(timeout)):
+    for future in futures_as_completed(by_future, timeout):
         future.result()
         yield by_future[future]
 
@@ -264,6 +278,7 @@ def gather(handles: Iterable[Handle[R]], timeout: Duration | None = None) -> lis
     pending = list(handles)
     if (workflow := _find_workflow(pending)) is not None:
         return cast(list[R], workflow.gather(pending, timeout))
+    timeout = _wait_for_ids(pending, timeout)
     watch_all(pending)
     if timeout is None or not pending:
         return [handle.result() for handle in pending]

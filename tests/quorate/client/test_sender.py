@@ -3,13 +3,15 @@
 import asyncio
 import contextvars
 import math
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from typing import Any
 
 import pytest
 
 import quorate
 from quorate import AsyncClient, Client
-from quorate.client import default
+from quorate.client import aio, default
 from quorate.client.aio import AsyncHandle
 from tests.polling import eventually_async
 from tests.quorate.fake_cluster import FakeCluster, fake_cluster
@@ -195,3 +197,37 @@ async def test_shared_request_is_retried_only_while_a_caller_waits(cluster: Fake
         await asyncio.gather(*calls[:remaining])
         await eventually_async(has_ended, 20.0, "the request has ended")
     assert bool(cluster.tasks) == bool(remaining)
+
+
+@pytest.mark.parametrize(
+    "wait",
+    [
+        lambda handle: quorate.gather([handle], 0.01),
+        lambda handle: next(quorate.as_completed([handle], 0.01)),
+    ],
+)
+def test_timeout_covers_the_wait_for_a_pipelined_submission(
+    cluster: FakeCluster, client: Client, wait: Callable[[Any], object]
+) -> None:
+    cluster.peers[0].script.append("freeze")
+    with quorate.pipeline():
+        handle = client.submit("builtin.noop")
+        with pytest.raises(TimeoutError):
+            wait(handle)
+        assert not cluster.tasks
+        cluster.kill(cluster.peers[0])
+
+
+async def test_async_timeouts_cover_the_wait_for_a_pipelined_submission(cluster: FakeCluster, client: Client) -> None:
+    cluster.peers[0].script.extend(["freeze"] * 2)
+    async with AsyncClient(cluster.endpoints) as async_client, quorate.pipeline():
+        handle = await async_client.submit("builtin.noop")
+        with quorate.pipeline():
+            blocking = client.submit("builtin.noop")
+            for wait in aio.gather([handle], 0.01), anext(aio.as_completed([handle], 0.01)):
+                with pytest.raises(TimeoutError):
+                    await wait
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(blocking, 0.01)
+            assert not cluster.tasks
+            cluster.kill(cluster.peers[0])
