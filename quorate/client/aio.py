@@ -6,7 +6,6 @@ from typing import Any, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
 from quorate.client.aio_handle import AsyncHandle, as_completed, gather
 from quorate.client.base import ClientBase
-from quorate.client.blobs import load_result
 from quorate.client.coordination.aio_barriers import AsyncBarrier
 from quorate.client.coordination.aio_locks import AsyncElection, AsyncLock, AsyncMembership
 from quorate.client.coordination.factories import CoordinationFactories
@@ -69,8 +68,7 @@ class AsyncSubmitter:
         await flush_pipeline_async()
         with core.prepare([request]) as prepared:
             submission = await core.submit_and_poll(prepared)
-        ended = submission.ended or await core.wait(submission.id)
-        return task_result(await load_result(core.transport, ended), find_converter(request))
+        return task_result(await core.fetch_result(submission), find_converter(request))
 
     @overload
     def map(self, handler: TypedHandler[[T], Coroutine[Any, Any, R]], items: Iterable[T], /) -> AsyncIterator[R]: ...

@@ -17,7 +17,7 @@ from typing import Any
 from quorate.api import tasks as tasks_api
 from quorate.api.tasks import TaskBatchInfo, TaskInfo
 from quorate.api.workflows import SIGNAL
-from quorate.client.blobs import send_with_blobs
+from quorate.client.blobs import load_result, send_with_blobs
 from quorate.client.protocol.messages import format_seconds, namespace_of
 from quorate.client.protocol.settings import ConnectionSettings
 from quorate.client.protocol.tasks import TypedSignal, encode_tasks, ensure_key, resolve_refs
@@ -32,7 +32,7 @@ from quorate.conversion.blobs import INLINE_BYTES
 from quorate.conversion.plain import convert_named, encode_json
 from quorate.conversion.untyped import encode_untyped
 from quorate.conversion.uploads import PendingBlobs
-from quorate.errors import ConflictError, OutcomeUnknownError, QuorateError, RequestRejectedError
+from quorate.errors import ConflictError, ConnectError, OutcomeUnknownError, QuorateError, RequestRejectedError
 from quorate.platforms import register_at_fork
 from quorate.scheduling.model.hooks import Hook, apply_submit_middleware
 from quorate.scheduling.model.shards import tag_of
@@ -194,6 +194,18 @@ class ClientCore:
         submission = prepared.to_submission()
         await self.sender.submit(submission, "run")
         return submission
+
+    async def fetch_result(self, submission: Submission) -> TaskInfo:
+        """Wait for the task of a `run` call. No error may suggest that the call had no effect."""
+        try:
+            return await load_result(self.transport, submission.ended or await self.wait(submission.id))
+        except (ConnectError, RequestRejectedError) as error:
+            if is_permanent(error):
+                raise
+            raise OutcomeUnknownError(
+                f"task {submission.id} was submitted, but its result could not be read ({error}); pass the ID to "
+                "`client.task` to wait again"
+            ) from error
 
     async def wait_directly(self, task: str, timeout_s: float | None, *, is_own: bool) -> TaskInfo | None:
         """Wait for one task with a long poll of its own, which avoids the cost of a background task.

@@ -4,6 +4,7 @@ from collections.abc import Coroutine, Iterable, Iterator, Mapping
 from typing import Any, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
 from quorate.client.base import ClientBase
+from quorate.client.blobs import has_blobs
 from quorate.client.blocking import Barrier, Resources, VoteHandle
 from quorate.client.coordination.aio_barriers import AsyncBarrier
 from quorate.client.coordination.aio_locks import AsyncElection, AsyncLock, AsyncMembership
@@ -99,14 +100,16 @@ class Submitter:
             TypeError: The arguments do not match the handler's signature or annotations, or would change in JSON.
             TaskFailedError: The task failed.
             TaskCancelledError: The task was cancelled.
+            OutcomeUnknownError: The cluster became unavailable after the task had been, or may have been, accepted.
         """
         request = build_task_request(handler, args, kwargs, self._options)
         runner = self._client._runner
         flush_pipeline()
         with runner.core.prepare([request]) as prepared:
             submission = runner.run(lambda core: core.submit_and_poll(prepared))
-        ended = submission.ended or runner.run(lambda core: core.wait(submission.id))
-        return task_result(runner.load_result(ended), find_converter(request))
+        if (ended := submission.ended) is None or has_blobs(ended.result):
+            ended = runner.run(lambda core: core.fetch_result(submission))
+        return task_result(ended, find_converter(request))
 
     @overload
     def map(self, handler: TypedHandler[[T], Coroutine[Any, Any, R]], items: Iterable[T], /) -> Iterator[R]: ...

@@ -14,7 +14,7 @@ from quorate import AsyncClient, Client
 from quorate.client import aio, default
 from quorate.client.aio import AsyncHandle
 from tests.polling import eventually_async
-from tests.quorate.fake_cluster import FakeCluster, fake_cluster
+from tests.quorate.fake_cluster import NO_QUORUM, FakeCluster, fake_cluster
 
 NO_QUORUM_LINE = {"status": 503, "type": "urn:quorate:problem:no_quorum", "detail": "no majority"}
 
@@ -231,3 +231,12 @@ async def test_async_timeouts_cover_the_wait_for_a_pipelined_submission(cluster:
                 await asyncio.wait_for(blocking, 0.01)
             assert not cluster.tasks
             cluster.kill(cluster.peers[0])
+
+
+@pytest.mark.usefixtures("skipped_pauses")
+def test_run_does_not_report_an_accepted_task_as_rejected() -> None:
+    with fake_cluster(1) as cluster, Client(cluster.endpoints) as client:
+        task = client.submit({"handler": "builtin.noop", "held": True}).id
+        cluster.peers[0].script.extend([(201, {}, cluster.tasks[task]), *[NO_QUORUM] * 1_000])
+        with pytest.raises(quorate.OutcomeUnknownError, match=f"task {task} was submitted"):
+            client.run("builtin.noop")
