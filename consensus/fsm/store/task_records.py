@@ -17,8 +17,11 @@ from quorate.consensus.fsm.records.core import unpack_task
 from quorate.consensus.fsm.records.sorted_index import IdIndex
 from quorate.scheduling.model.task import Task, TaskId
 
-MAX_CACHED = 2_000
-"""Number of tasks that stay unpacked after a read. The planner reads the head of the ready queue again and again."""
+MAX_CACHED = 5_000
+"""Number of tasks that stay unpacked after a read. The planner reads the head of the ready queue again and again.
+
+Changed tasks count until they are hashed, so this must exceed `store.MAX_UNHASHED`.
+"""
 
 
 class TasksBySeq(dict[int, Task]):

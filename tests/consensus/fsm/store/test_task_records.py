@@ -9,6 +9,7 @@ import pytest
 
 from quorate.consensus.fsm import SnapshotRestore, StateMachine
 from quorate.consensus.fsm.store import indexes, tables, task_records
+from quorate.consensus.fsm.store.store import MAX_UNHASHED
 from quorate.scheduling.model.options import Throttle
 from quorate.scheduling.model.task import NewTask, Retry, TaskOptions
 from tests.consensus.fsm.harness import START_MS, LogHarness, check_invariants, copy_of, id_of, new
@@ -112,6 +113,19 @@ def test_reading_all_tasks_unpacks_a_bounded_number(monkeypatch: pytest.MonkeyPa
     assert count_packed(log.machine) == 15
     log.entry([])
     assert count_packed(log.machine) == 20
+
+
+def test_unhashed_changes_leave_room_in_the_cache(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(tables, "PACK_ABOVE", 0)
+    log, changed = LogHarness(), MAX_UNHASHED - 1
+    log.submit(*[new(number) for number in range(changed + 1)])
+    assert log.machine.state_hash
+    store = log.machine._store
+    store.begin_entry()
+    for number in range(changed):
+        store.tasks.touch(log.task(number).id)
+    store.end_entry()
+    assert log.task(changed) is log.task(changed)
 
 
 @pytest.mark.usefixtures("_always_pack")
