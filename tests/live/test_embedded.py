@@ -14,8 +14,11 @@ import pytest
 import structlog
 
 import quorate
+from quorate.consensus.execution.proctor import Proctor
 from quorate.node.config import ConfigError
 from quorate.node.disk.directory import DirectoryLock
+from quorate.node.http.service import HttpService
+from quorate.node.http.tasks import validation
 from tests.live.processes import ROOT, LiveCluster
 from tests.polling import eventually, eventually_async
 
@@ -145,6 +148,36 @@ async def test_two_clusters_on_one_event_loop_are_independent(tmp_path: Path) ->
         with pytest.raises(quorate.NotFoundError):
             await other.task(handle.id).info()
         assert (await other.cluster()).cluster == "two"
+
+
+@pytest.mark.parametrize("is_streamed", [False, True])
+async def test_submission_waits_for_the_handlers_of_a_peer_that_is_starting(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_streamed: bool
+) -> None:
+    @quorate.task("embedded.late", priority=7)
+    def late(_item: int) -> None: ...
+
+    def check_starting(service: HttpService, peer: str) -> bool:
+        held.clear()
+        return is_starting(service, peer)
+
+    def step(proctor: Proctor, now: float) -> None:
+        if proctor._settings.me not in held:
+            original_step(proctor, now)
+
+    held, original_step, is_starting = {"a"}, Proctor.step, validation._is_starting
+    monkeypatch.setattr(Proctor, "step", step)  # The peer registers its handlers only after the first check has failed.
+    monkeypatch.setattr(validation, "_is_starting", check_starting)
+    monkeypatch.setattr(validation, "REGISTRATION_WAIT_S", 30.0)
+    file = LiveCluster(tmp_path, "ab").file
+    async with (
+        quorate.Peer(file, "a", [late]),
+        quorate.Peer(file, "b") as other,
+        quorate.AsyncClient([other.url]) as client,
+    ):
+        async with quorate.pipeline():
+            handles = [await client.submit("embedded.late", n) for n in range(2 if is_streamed else 1)]
+        assert {(await handle.info()).priority for handle in handles} == {7}
 
 
 async def test_shared_peer_retries_a_failed_takeover(tmp_path: Path) -> None:

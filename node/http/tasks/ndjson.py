@@ -11,9 +11,10 @@ Invariant: memory use is bounded by one batch plus the response buffer.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from itertools import repeat
 from typing import Final
 
 from aiohttp import web
@@ -30,7 +31,7 @@ from quorate.node.http.serialization import copy_fields, encode
 from quorate.node.http.service import HttpService
 from quorate.node.http.shards.streams import StreamPart, forward_lines
 from quorate.node.http.tasks.large_values import admit_task_blobs, may_have_blobs
-from quorate.node.http.tasks.validation import find_invalid_tasks, refresh_configs
+from quorate.node.http.tasks.validation import find_invalid_tasks, refresh_configs, wait_for_registrations
 from quorate.node.http.tasks.wait import TaskWaitStream
 from quorate.scheduling.model.task import NewTask, TaskId
 
@@ -248,12 +249,15 @@ class _SubmitStream:
                 line.problem = None if line.body.config is None else no_quorum()
         for line in _valid(lines):
             try:
-                key = f"{self.key}/{line.number}" if self.key else ""
-                line.task = admit_task(line.body, key, self.context, self._refs, self.service.peer.new_id)
+                self._build_task(line, self.service.peer.new_id)
                 if line.body.ref is not None:
                     self._register_ref(line.body.ref, line.task.id)
             except ProblemError as problem:
                 line.problem = problem
+
+    def _build_task(self, line: _InputLine, new_id: Callable[[], TaskId]) -> None:
+        key = f"{self.key}/{line.number}" if self.key else ""
+        line.task = admit_task(line.body, key, self.context, self._refs, new_id)
 
     def _register_ref(self, ref: str, task: TaskId) -> None:
         if ref in self._refs:
@@ -265,15 +269,20 @@ class _SubmitStream:
 
     async def _reject_invalid_tasks(self, lines: Sequence[_InputLine]) -> None:
         bodies = [line.body for line in lines]
-        if not find_invalid_tasks(self.service, bodies):
+        if not (suspects := find_invalid_tasks(self.service, bodies)):
             return
         try:
-            await self.service.gateway.read_index(self.timeout_s)
+            await wait_for_registrations(self.service, self.timeout_s)
             problems = find_invalid_tasks(self.service, bodies)
         except ProblemError:
             problems = dict.fromkeys(range(len(lines)), no_quorum())
         for position, problem in problems.items():
             lines[position].problem = problem
+        for line in _valid([lines[position] for position in suspects]):
+            try:  # The task lacks the options that its handler has declared meanwhile.
+                self._build_task(line, repeat(line.task.id).__next__)
+            except ProblemError as problem:
+                line.problem = problem
 
     async def _admit_blobs(self, lines: Sequence[_InputLine]) -> None:
         for line in lines:

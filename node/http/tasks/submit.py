@@ -112,18 +112,13 @@ async def _commit(
     service: HttpService, request: HttpRequest, submission: Submission, timeout_s: float, *, is_awaited: bool
 ) -> list[TaskId]:
     """Validate and replicate the tasks. Only their IDs outlive the call, so a long poll holds no decoded batch."""
-    seed, body, prefix = request.headers.get(SEED_HEADER), submission.body, submission.prefix
+    body, prefix = submission.body, submission.prefix
     async with service.admission.admit_submission(count_tasks(body), len(body), timeout_s):
         requests = submission.decode(service)
         await refresh_configs(service, requests, timeout_s)
-        if seed is None:
-            tasks = await submission.build(requests, service.peer.new_id)
-        elif request.is_from_peer and is_task_id(seed):  # The tasks get the IDs that their outbox has reported.
-            new_id = derive_ids(TaskId(seed), service.shards.tag)
-            tasks = [with_delivery_key(task) for task in await submission.build(requests, new_id)]
-        else:
-            raise invalid_field(SEED_HEADER, "this header is reserved for the peers of the cluster; remove it")
-        await check_handlers(service, requests, prefix, timeout_s)
+        tasks = await _build_tasks(service, request, submission, requests)
+        if await check_handlers(service, requests, prefix, timeout_s):
+            tasks = await _build_tasks(service, request, submission, requests)
         await admit_task_blobs(service, request, tasks, prefix)
         if is_awaited:
             service.waiters.require_capacity(len(tasks))
@@ -132,6 +127,17 @@ async def _commit(
     if ids != [task.id for task in tasks]:
         request.response_headers[REPLAYED_HEADER] = "true"
     return ids
+
+
+async def _build_tasks(
+    service: HttpService, request: HttpRequest, submission: Submission, requests: Sequence[TaskRequest]
+) -> list[NewTask]:
+    if (seed := request.headers.get(SEED_HEADER)) is None:
+        return await submission.build(requests, service.peer.new_id)
+    if not (request.is_from_peer and is_task_id(seed)):
+        raise invalid_field(SEED_HEADER, "this header is reserved for the peers of the cluster; remove it")
+    new_id = derive_ids(TaskId(seed), service.shards.tag)  # The tasks get the IDs that their outbox has reported.
+    return [with_delivery_key(task) for task in await submission.build(requests, new_id)]
 
 
 async def _store_in_outbox(service: HttpService, request: HttpRequest, submission: Submission) -> web.StreamResponse:

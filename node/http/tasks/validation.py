@@ -5,6 +5,7 @@ peers are all offline is accepted, and the task waits. The arguments must fit th
 latest declaration. They are checked against the actual function again when an attempt starts.
 """
 
+import asyncio
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
@@ -22,16 +23,35 @@ BUILTIN_HANDLERS: Final = frozenset({"builtin.echo", "builtin.sleep", "builtin.f
 """Handlers that every peer provides. `builtin.shell` is excluded because it is disabled by default."""
 TYPE_CHECK_STEPS: Final = 50_000
 """Limit for the type checks of one request, which run on the event loop. Workers check the remaining values."""
+REGISTRATION_WAIT_S: Final = 2.0
+REGISTRATION_POLL_S: Final = 0.02
 
 
-async def check_handlers(service: HttpService, tasks: Sequence[TaskRequest], prefix: str, timeout_s: float) -> None:
+async def check_handlers(service: HttpService, tasks: Sequence[TaskRequest], prefix: str, timeout_s: float) -> bool:
     """Check the handler name and arguments of each task, and raise `ProblemError` for the first invalid one.
 
-    Before rejecting a task, catch up with the leader, in case the handler was registered only recently.
+    Return whether a handler was registered meanwhile. Tasks that were built earlier lack its declared options.
     """
-    if find_invalid_tasks(service, tasks):
-        await service.gateway.read_index(timeout_s)
-        require_valid_tasks(service, tasks, prefix)
+    if not find_invalid_tasks(service, tasks):
+        return False
+    await wait_for_registrations(service, timeout_s)
+    require_valid_tasks(service, tasks, prefix)
+    return True
+
+
+async def wait_for_registrations(service: HttpService, timeout_s: float) -> None:
+    """Catch up with the leader, and wait briefly for peers that have just started to register their handlers."""
+    await service.gateway.read_index(timeout_s)
+    for _ in range(int(min(REGISTRATION_WAIT_S, timeout_s / 2) / REGISTRATION_POLL_S)):
+        if not any(_is_starting(service, peer) for peer in service.peer.raft.config.members):
+            return
+        await asyncio.sleep(REGISTRATION_POLL_S)
+
+
+def _is_starting(service: HttpService, peer: str) -> bool:
+    raft, session = service.peer.raft, service.peer.machine.sessions.get(peer)
+    _, incarnation = raft.eligibility.identities.get(peer, ("", 0))
+    return raft.is_reachable(peer) and (session is None or session.incarnation < incarnation)
 
 
 def require_valid_tasks(service: HttpService, tasks: Sequence[TaskRequest], prefix: str) -> None:

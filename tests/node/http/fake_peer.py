@@ -230,6 +230,7 @@ class FakeRaft:
     removed = False
     is_replaying = False
     lineage = Lineage()
+    eligibility = SimpleNamespace(identities={})
 
     def __init__(self, membership: FakeMembership) -> None:
         self._membership = membership
@@ -241,6 +242,9 @@ class FakeRaft:
     @property
     def contacts(self) -> SimpleNamespace:
         return SimpleNamespace(committed=self._membership.config)
+
+    def is_reachable(self, _peer: str) -> bool:
+        return False
 
     def when_members_change(self, listener: Callable[[], object]) -> None:
         self._membership.listeners.append(listener)
