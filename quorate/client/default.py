@@ -27,6 +27,7 @@ from quorate.client.pipelining import find_pipeline
 from quorate.client.protocol.filters import Consistency
 from quorate.client.runner import BlockingRunner
 from quorate.client.sync import Client
+from quorate.client.transport.blocking_backend import Cancellation
 from quorate.connections.callers import EMBEDDED_PEERS
 from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration
@@ -133,11 +134,30 @@ async def submit_async(request: Mapping[str, Any]) -> AsyncHandle[Any]:
     client, fields = find_client()
     runner, request = client._runner, {**fields, **request}
     if (pipeline := find_pipeline(is_async=True)) is None:
-        return ThreadedHandle(await _call_in_thread(runner, lambda: client._submit([request])[0]))
+        return ThreadedHandle(await _submit_in_thread(client, request))
     pending = await pipeline.submit_async(
         runner.core, lambda operation: _call_in_thread(runner, lambda: runner.run(operation)), runner.call, request
     )
     return ThreadedHandle(Handle._for_pipeline(runner, pending))
+
+
+async def _submit_in_thread(client: Client, request: Mapping[str, Any]) -> Handle[Any]:
+    """Submit a task, and stop retrying it if the caller is cancelled."""
+    runner, cancellation = client._runner, Cancellation()
+    if runner.is_simulated:
+        return client._submit([request])[0]
+
+    def send() -> Handle[Any]:
+        with runner.core.prepare([request]) as prepared:
+            ids = runner.run(lambda core: cancellation.run(core.backend, lambda: core.submit(prepared, is_atomic=True)))
+        return cast("Handle[Any]", Handle._for_batch(runner, ids, prepared)[0])
+
+    try:
+        return await _call_in_thread(runner, send)
+    except asyncio.CancelledError:
+        with contextlib.suppress(RuntimeError):  # A closed client sends nothing.
+            runner.call(cancellation.cancel)
+        raise
 
 
 async def _call_in_thread(runner: BlockingRunner, function: Callable[[], T]) -> T:
@@ -164,7 +184,8 @@ async def _call_in_thread(runner: BlockingRunner, function: Callable[[], T]) -> 
         _thread.start_new_thread(contextvars.copy_context().run, (call,))
     except RuntimeError:  # Python 3.12 starts no threads in exit handlers.
         call()
-    return await asyncio.shield(outcome)
+    await asyncio.wait([outcome])  # Newer versions of `shield` log the error of a call that was cancelled.
+    return outcome.result()
 
 
 def _follow(source: Future[T]) -> "asyncio.Future[T]":

@@ -137,6 +137,22 @@ class _Task:
             self.exchange.interrupt()
 
 
+class Cancellation:
+    """Lets one thread cancel the operation of another, even before it has started. Use it under the backend's lock."""
+
+    def __init__(self) -> None:
+        self._task = _Task()
+
+    async def run(self, backend: Backend, operation: Callable[[], Awaitable[T]]) -> T:
+        if self._task.is_cancelled:
+            raise _Cancelled
+        self._task = cast(BlockingBackend, backend)._current
+        return await operation()
+
+    def cancel(self) -> None:
+        self._task.cancel()
+
+
 @types.coroutine
 def _block(function: Callable[[], T]) -> Generator[Callable[[], T], T, T]:
     return (yield function)

@@ -3,7 +3,8 @@
 import asyncio
 import contextvars
 import math
-from collections.abc import Callable
+import threading
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -240,3 +241,34 @@ def test_run_does_not_report_an_accepted_task_as_rejected() -> None:
         cluster.peers[0].script.extend([(201, {}, cluster.tasks[task]), *[NO_QUORUM] * 1_000])
         with pytest.raises(quorate.OutcomeUnknownError, match=f"task {task} was submitted"):
             client.run("builtin.noop")
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+async def test_cancelled_asubmit_is_not_retried(
+    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch, is_shared: bool
+) -> None:
+    @quorate.submit_middleware
+    def observe(_tasks: object) -> Iterator[None]:
+        try:
+            yield
+        finally:
+            ended.set()
+
+    async def is_frozen() -> bool:
+        return bool(cluster.peers[0].requests)
+
+    async def has_ended() -> bool:
+        return ended.is_set() and not client._core.sender._lanes
+
+    ended = threading.Event()
+    cluster.peers[0].script.append("freeze")
+    with Client(cluster.endpoints, middleware=[observe]) as client:
+        monkeypatch.setattr(default, "_configured", client)
+        client._core.sender._shared_until = math.inf if is_shared else 0.0
+        call = asyncio.create_task(default.submit_async({"handler": "builtin.noop"}))
+        await eventually_async(is_frozen, 10.0, "the request is frozen")
+        call.cancel()
+        await asyncio.wait([call])
+        cluster.kill(cluster.peers[0])
+        await eventually_async(has_ended, 20.0, "the request has ended")
+    assert not cluster.tasks
