@@ -59,6 +59,8 @@ class HttpService:
     """Fetches task logs and progress. A simulated peer has none."""
     shard_probes: dict[str, asyncio.Task[ShardStatusInfo]] = field(default_factory=dict)
     """The latest request for the status of each other shard."""
+    starting_peers: dict[str, tuple[int, float]] = field(default_factory=dict)
+    """For each peer that had no session, its incarnation and the time until which submissions may wait for it."""
     ndjson_streams: int = 0
     event_streams: int = 0
     event_stream_bytes: int = 0

@@ -43,15 +43,21 @@ async def wait_for_registrations(service: HttpService, timeout_s: float) -> None
     """Catch up with the leader, and wait briefly for peers that have just started to register their handlers."""
     await service.gateway.read_index(timeout_s)
     for _ in range(int(min(REGISTRATION_WAIT_S, timeout_s / 2) / REGISTRATION_POLL_S)):
-        if not any(_is_starting(service, peer) for peer in service.peer.raft.config.members):
+        if not [peer for peer in service.peer.raft.config.members if _is_starting(service, peer)]:
             return
         await asyncio.sleep(REGISTRATION_POLL_S)
 
 
 def _is_starting(service: HttpService, peer: str) -> bool:
+    """Return whether to wait for a peer. The time is limited for each start, because its workers may never load."""
     raft, session = service.peer.raft, service.peer.machine.sessions.get(peer)
     _, incarnation = raft.eligibility.identities.get(peer, ("", 0))
-    return raft.is_reachable(peer) and (session is None or session.incarnation < incarnation)
+    if not raft.is_reachable(peer) or (session is not None and session.incarnation >= incarnation):
+        return False
+    now, starting = asyncio.get_running_loop().time(), service.starting_peers
+    if peer not in starting or starting[peer][0] != incarnation:
+        starting[peer] = incarnation, now + REGISTRATION_WAIT_S
+    return now < starting[peer][1]
 
 
 def require_valid_tasks(service: HttpService, tasks: Sequence[TaskRequest], prefix: str) -> None:

@@ -2,12 +2,14 @@
 
 import asyncio
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from quorate.consensus.protocol.commands import Refused
 from quorate.node.admission.errors import _REJECTIONS
 from quorate.node.http import HttpSettings
+from quorate.node.http.tasks import validation
 from quorate.scheduling.model.declaration import ClusterDefaults, Declaration, Signature
 from quorate.scheduling.model.islands import PartitionRule
 from quorate.scheduling.model.task import Retry, State
@@ -247,6 +249,27 @@ async def test_unknown_handler_is_rejected_unless_allowed(site: Site) -> None:
     assert site.peer.reads == 1, "the replica catches up before rejecting"
     status, data = await site.post("/v1/tasks", {"handler": "shop.shpi", "allow_unknown_handler": True})
     assert (status, data["state"], data["reason"]) == (201, "ready", "no_suitable_peer")
+
+
+async def test_member_without_a_session_delays_rejections_once_per_start(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def count_pauses() -> int:
+        sleep.reset_mock()
+        assert (await site.post("/v1/tasks", {"handler": "shop.shpi"}))[0] == 400
+        return sleep.call_count
+
+    def skip(_seconds: float) -> None:
+        clock.time.return_value += validation.REGISTRATION_WAIT_S
+
+    clock, sleep, identities = Mock(**{"time.return_value": 0.0}), AsyncMock(side_effect=skip), {"a": ("disk", 1_000)}
+    monkeypatch.setattr(validation, "asyncio", Mock(sleep=sleep, get_running_loop=lambda: clock))
+    monkeypatch.setattr(site.peer.raft, "is_reachable", lambda _peer: True)
+    monkeypatch.setattr(site.peer.raft, "eligibility", Mock(identities=identities))
+    assert await count_pauses() > 0
+    assert await count_pauses() == 0
+    identities["a"] = "disk", 1_001
+    assert await count_pauses() > 0
 
 
 async def test_disabled_shell_handler_error_names_the_setting(site: Site) -> None:
