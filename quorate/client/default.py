@@ -135,6 +135,7 @@ async def submit_async(request: Mapping[str, Any]) -> AsyncHandle[Any]:
     runner, request = client._runner, {**fields, **request}
     if (pipeline := find_pipeline(is_async=True)) is None:
         return ThreadedHandle(await _submit_in_thread(client, request))
+    await asyncio.sleep(0)  # If the sender's thread keeps up, nothing else in the block lets the event loop run.
     pending = await pipeline.submit_async(
         runner.core, lambda operation: _call_in_thread(runner, lambda: runner.run(operation)), runner.call, request
     )

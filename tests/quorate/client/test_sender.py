@@ -136,15 +136,17 @@ async def test_runs_that_are_sent_separately_do_not_wait_for_each_other(cluster:
     assert ["Prefer" in headers for method, *_, headers in peer.requests if method == "POST"] == [True] + [False] * 4
 
 
-async def test_cancellation_cannot_interrupt_a_pipelined_asubmit_that_has_room(
+async def test_pipelined_asubmit_lets_the_loop_run_and_submits_nothing_if_cancelled(
     cluster: FakeCluster, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(default, "_configured", client)
     async with quorate.pipeline():
         for n in range(20):
-            async with asyncio.timeout(0):
-                await default.submit_async({"handler": "builtin.echo", "args": [n]})
-    assert len(cluster.tasks) == 20
+            with pytest.raises(TimeoutError):
+                async with asyncio.timeout(0):
+                    await default.submit_async({"handler": "builtin.echo", "args": ["cancelled"]})
+            await default.submit_async({"handler": "builtin.echo", "args": [n]})
+    assert [task["args"] for task in cluster.tasks.values()] == [[n] for n in range(20)]
 
 
 async def test_cancelled_pipeline_withdraws_only_its_own_unsent_tasks(cluster: FakeCluster) -> None:
