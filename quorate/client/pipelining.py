@@ -57,9 +57,11 @@ class PendingTask:
     context: contextvars.Context
     siblings: list[weakref.ref[Any]]
     pid: int
+    is_enqueued: bool = False
 
     def enqueue(self) -> None:
         self.core.sender.enqueue(self.submission)
+        self.is_enqueued = True
 
     def withdraw(self) -> None:
         self.core.sender.withdraw(self.submission)
@@ -145,7 +147,8 @@ class Pipeline:
         try:
             call(task.enqueue)
         except BaseException:
-            submission.settle()  # The block must not wait for a task that may never be sent.
+            if not task.is_enqueued:  # The block must not wait for a task that may never be sent.
+                submission.settle()
             raise
         return task
 

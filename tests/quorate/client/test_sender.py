@@ -14,7 +14,7 @@ import quorate
 from quorate import AsyncClient, Client
 from quorate.client import aio, default
 from quorate.client.aio import AsyncHandle
-from tests.polling import eventually_async
+from tests.polling import eventually, eventually_async
 from tests.quorate.fake_cluster import NO_QUORUM, FakeCluster, fake_cluster
 
 NO_QUORUM_LINE = {"status": 503, "type": "urn:quorate:problem:no_quorum", "detail": "no majority"}
@@ -274,3 +274,22 @@ async def test_cancelled_asubmit_is_not_retried(
         cluster.kill(cluster.peers[0])
         await eventually_async(has_ended, 20.0, "the request has ended")
     assert not cluster.tasks
+
+
+def test_interrupted_submit_does_not_fail_the_tasks_of_another_pipeline(
+    cluster: FakeCluster, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def interrupt() -> None:  # Ctrl-C arrives after the task has been queued.
+        hooks.clear()
+        eventually(lambda: bool(cluster.peers[0].requests), 10.0, "the request is frozen")
+        raise KeyboardInterrupt
+
+    hooks = [interrupt]
+    monkeypatch.setattr("quorate.client.transport.blocking_backend.RETURN_HOOKS", hooks)
+    cluster.peers[0].script.append("freeze")
+    with pytest.raises(KeyboardInterrupt), quorate.pipeline():
+        client.submit("builtin.echo", "interrupted")
+    with quorate.pipeline():
+        client.submit("builtin.echo", "other")
+        cluster.kill(cluster.peers[0])
+    assert ["other"] in [task["args"] for task in cluster.tasks.values()]
