@@ -2,11 +2,17 @@
 
 import asyncio
 import contextlib
+import functools
+import logging
 from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from decimal import Decimal
 from typing import Any
+from unittest import mock
 
+import httpx
+import pydantic
 import pytest
 
 import quorate
@@ -212,3 +218,86 @@ def test_body_may_change_a_variable_while_a_step_that_reads_it_runs(cluster: Clu
         return results
 
     assert run(cluster, body) == [1, 2, 3]
+
+
+def test_step_cannot_change_an_argument_of_the_workflow(cluster: Cluster) -> None:
+    @quorate.workflow("closures.pay")
+    def pay(order: Order) -> None:
+        quorate.step(lambda: order.lines.append(1))()
+
+    cluster.register(pay)
+    with pytest.raises(quorate.TaskFailedError, match="cannot change the variable `order`"):
+        pay.submit(Order()).result()
+
+
+class Squares(dict[int, int]):
+    def __missing__(self, key: int) -> int:
+        return self.setdefault(key, key * key)
+
+
+class Column:
+    """A descriptor that loads a new object on each access, as an ORM does after a commit."""
+
+    def __get__(self, instance: object, owner: type) -> Any:
+        return () if instance is None else [1]
+
+    def __set__(self, instance: object, value: object) -> None:
+        pass
+
+
+@dataclass
+class Account:
+    rows: Column = Column()  # noqa: RUF009
+    token: str = ""
+
+    def authorize(self) -> "Account":
+        self.token = self.token or "secret"
+        return self
+
+
+class Invoice(pydantic.BaseModel):
+    lines: list[int]
+
+    @functools.cached_property
+    def total(self) -> int:
+        return sum(self.lines)
+
+
+@functools.cache
+def get_registry() -> dict[str, list[int]]:
+    return {"calls": []}
+
+
+READS: dict[str, tuple[Callable[[], Any], Callable[[Any], Any]]] = {
+    "default_decimal": (lambda: defaultdict(Decimal), lambda value: value["a"]),
+    "default_text": (lambda: defaultdict(lambda: "unknown"), lambda value: value["a"]),
+    "nested_defaults": (lambda: defaultdict(lambda: defaultdict(int)), lambda value: value["a"]["b"]),
+    "large_defaults": (lambda: defaultdict(list, {n: [n] for n in range(300)}), lambda value: value[-1]),
+    "lazy_dictionary": (Squares, lambda value: value[3]),
+    "cached_property": (lambda: Invoice(lines=[1]), lambda value: value.total),
+    "iterator": (lambda: iter([1]), next),
+    "mock": (mock.MagicMock, lambda value: value.send(1)),
+    "http_client": (
+        lambda: httpx.Client(transport=httpx.MockTransport(lambda _: httpx.Response(200))),
+        lambda value: value.get("http://shop/"),
+    ),
+    "state_of_another_module": (lambda: logging.root.manager.loggerDict, lambda _: logging.getLogger("closures")),
+    "shared_object": (lambda: get_registry()["calls"], lambda value: value.append(1)),
+}
+
+
+@pytest.mark.parametrize("name", READS)
+def test_step_may_use_a_variable_whose_value_a_replay_does_not_lose(cluster: Cluster, name: str) -> None:
+    def body() -> None:
+        value = READS[name][0]()
+        quorate.step(lambda: READS[name][1](value) and None)()
+
+    run(cluster, body)
+
+
+def test_step_may_read_fields_that_are_loaded_lazily(cluster: Cluster) -> None:
+    def body() -> list[Any]:
+        account = Account()
+        return [quorate.step(lambda: account.rows)(), quorate.step(lambda: account.authorize().token)()]
+
+    assert run(cluster, body) == [[1], "secret"]

@@ -2,24 +2,32 @@
 
 Invariants:
 - Only the variables of functions that run in the body are watched. Those of a module or a test outlive a replay.
-- The cost of a snapshot does not grow with the size of a variable.
+- The cost of a snapshot does not grow with the size of a variable. Only a change starts a search of the heap.
+- A step that only reads never fails. In doubt, a change is not reported.
 """
 
+import dis
+import gc
 import inspect
 import itertools
-import operator
 import sys
 import traceback
-from collections import defaultdict, deque
+from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Collection, Iterator
-from types import CellType, CodeType, FunctionType
+from types import CellType, CodeType, CoroutineType, FrameType, FunctionType, GeneratorType, MemberDescriptorType
 from typing import Any, NamedTuple
+
+from quorate.node.handlers.context import Context
 
 WATCHED_OBJECTS_MAX = 500
 """How many objects a snapshot records for each variable. It also records the length of each container among them."""
-_SCALARS = frozenset({str, int, float, bool, bytes, type(None)})
-_CONTAINERS = (list, dict, set, tuple, deque, bytearray)
+SEARCHED_OBJECTS_MAX = 20_000
+"""How many objects outside the body are searched for a reference to an object that has changed."""
+_SCALARS = (str, int, float, bool, bytes, type(None))
+_CONTAINERS = (list, dict, set, tuple, deque, bytearray, Counter, OrderedDict)
+"""Other subclasses are not watched, because they may load their items when they are read."""
 _FIELD_TABLES = ("__dataclass_fields__", "__struct_fields__", "__pydantic_fields__")
+_RUNNING_CODE = (Context, FrameType, CoroutineType, GeneratorType)
 
 
 class Variable(NamedTuple):
@@ -27,10 +35,10 @@ class Variable(NamedTuple):
 
     name: str
     cell: CellType
-    attributes: tuple[str, ...]
-    """The names that the step's code uses. A library may cache values in the other fields of an object."""
-    outside: frozenset[int]
-    """The identities of the objects from outside the body, to which the variable may also refer."""
+    code: CodeType
+    """The code that uses it. A library may cache values in the fields that this code does not name."""
+    roots: tuple[object, ...]
+    """The objects from which the search for the state outside the body starts."""
 
 
 class Snapshot:
@@ -38,29 +46,62 @@ class Snapshot:
 
     def __init__(self, variable: Variable) -> None:
         self._variable = variable
-        self._objects = _read(variable.cell)
-        self._lengths = [len(self._objects)]
+        self._objects: list[Any] = [variable.cell]
+        self._contents: dict[int, tuple[int, dict[Any, Any]]] = {}
         for value in self._objects:  # The list grows, so this is a breadth-first search.
-            if type(value) not in _SCALARS and id(value) not in variable.outside:
-                self._add_parts(value, max(0, WATCHED_OBJECTS_MAX - len(self._objects)))
+            if type(value) not in _SCALARS and id(value) not in self._contents:
+                room = max(0, WATCHED_OBJECTS_MAX - len(self._objects))
+                _, parts = self._contents[id(value)] = self._read_parts(value, room)
+                self._objects += parts.values()
 
-    def _add_parts(self, value: Any, room: int) -> None:
+    def _read_parts(self, value: Any, room: int) -> tuple[int, dict[Any, Any]]:
+        """Return the length of an object and its parts, by position or by field name. No application code runs."""
         kind = type(value)
-        base: Any = next((each for each in _CONTAINERS if issubclass(kind, each)), None)
-        if base is None:
-            fields = next((getattr(kind, table) for table in _FIELD_TABLES if hasattr(kind, table)), ())
-            self._objects += [getattr(value, name, None) for name in self._variable.attributes if name in fields][:room]
-        elif kind is defaultdict:  # Reading a missing key inserts an empty value, which is not a change.
-            values = list(itertools.islice(value.values(), room))
-            self._objects += [each for each in values if type(each) not in (*_SCALARS, *_CONTAINERS) or each]
-        else:  # The methods of a subclass could load data lazily.
-            self._lengths.append(base.__len__(value))
-            self._objects += itertools.islice(dict.values(value) if base is dict else base.__iter__(value), room)
+        if value is self._variable.cell:
+            return len(items := _read(value)), dict(enumerate(items))
+        if kind in _CONTAINERS:
+            return len(value), dict(
+                enumerate(itertools.islice(value.values() if isinstance(value, dict) else value, room))
+            )
+        if kind is defaultdict and value.default_factory in (*_SCALARS, *_CONTAINERS):
+            items = list(itertools.islice(value.values(), room))  # Reading a missing key inserts an empty value.
+            items = [each for each in items if type(each) not in (*_SCALARS, *_CONTAINERS) or each]
+            return len(items) if len(value) <= room else -1, dict(enumerate(items))
+        fields = next((getattr(kind, table) for table in _FIELD_TABLES if hasattr(kind, table)), ())
+        names = [name for name in self._variable.code.co_names if name in fields and _is_stored(kind, name)]
+        return 0, {name: getattr(value, name, None) for name in names[:room]}
 
     def is_outdated(self) -> bool:
-        new = Snapshot(self._variable)
-        sizes, new_sizes = (len(self._objects), self._lengths), (len(new._objects), new._lengths)
-        return sizes != new_sizes or any(map(operator.is_not, self._objects, new._objects))
+        """Return whether an object that a replay would create again has changed."""
+        new, changed = Snapshot(self._variable)._contents, set()
+        for key in self._contents.keys() & new.keys():
+            (length, parts), (new_length, new_parts) = self._contents[key], new[key]
+            replaced = [name for name in parts.keys() & new_parts.keys() if parts[name] is not new_parts[name]]
+            if (length != new_length and min(length, new_length) >= 0) or any(map(self._may_assign, replaced)):
+                changed.add(key)
+        return _has_private_object(changed, self._variable)
+
+    def _may_assign(self, part: int | str) -> bool:
+        """Return False for a field that the step only reads, which a method of its object may fill lazily."""
+        instructions = dis.get_instructions(self._variable.code)
+        return isinstance(part, int) or any((each.opname, each.argval) == ("STORE_ATTR", part) for each in instructions)
+
+
+def _is_stored(kind: type, name: str) -> bool:
+    """Return False for a field whose descriptor may compute or load its value, as those of an ORM do."""
+    attribute = inspect.getattr_static(kind, name, None)
+    return isinstance(attribute, MemberDescriptorType) or not inspect.isdatadescriptor(attribute)
+
+
+def _has_private_object(identities: set[int], variable: Variable) -> bool:
+    """Return whether one of the objects cannot be reached from outside the body. The others outlive a replay."""
+    level, seen = list(variable.roots), {id(variable.cell)}
+    while level and (identities := identities - set(map(id, level))):
+        unseen = {id(each): each for each in level if id(each) not in seen and type(each) not in _SCALARS}
+        level = [each for each in unseen.values() if not issubclass(type(each), _RUNNING_CODE)]
+        level = gc.get_referents(*level[: max(0, SEARCHED_OBJECTS_MAX - len(seen))])
+        seen.update(unseen)
+    return bool(identities)
 
 
 def find_variables(step: Callable[..., Any], workflow: Callable[..., Any]) -> list[Variable]:
@@ -69,17 +110,15 @@ def find_variables(step: Callable[..., Any], workflow: Callable[..., Any]) -> li
         return []
     callers = (frame.f_code for frame, _ in traceback.walk_stack(sys._getframe(1)))
     scopes = list(itertools.takewhile(lambda code: code.co_name != "call_interruptibly", callers))
-    objects = list(step.__globals__.values())
     if isinstance(workflow := inspect.unwrap(workflow), FunctionType):
         scopes.append(workflow.__code__)
-        objects += [*workflow.__globals__.values(), *itertools.chain(*map(_read, workflow.__closure__ or ()))]
-    outside, functions, variables = frozenset(map(id, objects)), [step], []
+    roots, functions, variables = (step.__globals__, workflow), [step], []
     for function in functions:  # The list gains the body's local functions that the step can call.
         code = function.__code__
         owned = {name for scope in scopes for name in _find_captured(scope, code, scope.co_cellvars)}
         for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
             if name in owned:
-                variables.append(Variable(name, cell, code.co_names, outside))
+                variables.append(Variable(name, cell, code, roots))
                 functions += [each for each in _read(cell) if type(each) is FunctionType and each not in functions]
     return variables
 

@@ -409,7 +409,7 @@ class Driver:
     @contextlib.contextmanager
     def _reject_changes(self, calls: Sequence[Call]) -> Iterator[None]:
         """Fail a step if its closure changes in the block, during which the body does not run."""
-        watched = {(id(each.cell), each.attributes): (call, each) for call in calls for each in call.payload.closure}
+        watched = {(id(each.cell), id(each.code)): (call, each) for call in calls for each in call.payload.closure}
         snapshots = [(call, variable.name, Snapshot(variable)) for call, variable in watched.values()]
         yield
         for call, name in ((call, name) for call, name, snapshot in snapshots if snapshot.is_outdated()):
