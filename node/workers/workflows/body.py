@@ -187,8 +187,9 @@ class Body:
         """The number of entries that earlier attempts have processed."""
         self.coroutines = weakref.WeakSet[Coroutine[Any, Any, Any]]()
         """The calls that may not have been awaited when the attempt unwinds."""
-        self._last_coroutine: tuple[Callable[[], object], str] | None = None
-        """The latest call and its description, until it is awaited or the function is seen to have kept it."""
+        self._last_coroutine: tuple[int, str] | None = None
+        """The identity and description of the latest call, until it is awaited or the function has kept it."""
+        self._discarded = ""
         self._thread = threading.get_ident()
 
     @functools.cached_property
@@ -380,7 +381,7 @@ class Body:
         start = self.prepare(request, handler if is_step else None)
         if self.loop is not None and inspect.iscoroutinefunction(handler.function):
             coroutine: Any = self._start_and_await(start)
-            self._last_coroutine = weakref.ref(coroutine), f"{handler.name} at {find_source_line()}"
+            self._last_coroutine = id(coroutine), f"{handler.name} at {find_source_line()}"
             coroutine.__qualname__ = handler.name  # Python names it if it is never awaited.
             self.coroutines.add(coroutine)
             return coroutine
@@ -401,18 +402,21 @@ class Body:
 
     def on_callback_done(self) -> None:
         """Stop watching a call that the function has kept. It may be cancelled before it is awaited."""
-        if self._last_coroutine is not None and self._last_coroutine[0]() is not None:
-            self._last_coroutine = None
+        self._last_coroutine = None
 
-    def on_discarded(self, name: str) -> None:
-        self._last_coroutine = (lambda: None), f"{name} at {find_source_line()}"
+    def on_unawaited(self, coroutine: Any, *, is_statement: bool) -> None:
+        """Note a coroutine that was neither awaited nor closed, unless the garbage collector may have found it."""
+        if self._last_coroutine is not None and self._last_coroutine[0] == id(coroutine):
+            self._discarded = self._last_coroutine[1]
+        elif is_statement:
+            self._discarded = f"{coroutine.__qualname__} at {find_source_line()}"
 
     def check_awaited(self) -> None:
         """Raise an error if the function has discarded a call at once, for which Python would only print a warning."""
-        last, self._last_coroutine = self._last_coroutine, None
-        if last is not None and last[0]() is None:
+        call, self._discarded, self._last_coroutine = self._discarded, "", None
+        if call:
             advice = "an `async def` workflow, or `quorate.sleep` to sleep" if self.loop is None else "`await`"
-            raise TypeError(f"the call of {last[1]} was never awaited; use {advice}, or `.submit(...)` to start a task")
+            raise TypeError(f"the call of {call} was never awaited; use {advice}, or `.submit(...)` to start a task")
 
     # --- Signals and races ---
 

@@ -190,12 +190,16 @@ def _reject_io(event: str, _arguments: object) -> None:
         raise RuntimeError(f"a workflow cannot perform I/O ({event}), {_IO_ADVICE}")
 
 
+def _is_discarding_call(frame: FrameType) -> bool:
+    """Return whether a statement is discarding the value of a call. A `break` or an `await` may drop spare coroutines."""
+    names = [each.opname for each in dis.get_instructions(frame.f_code) if each.offset <= frame.f_lasti]
+    is_call = len(names) > 1 and names[-2].startswith("CALL")
+    return is_call and names[-1] == "POP_TOP" and _package_of(frame) not in _OWN_PACKAGES
+
+
 def _report_unawaited(warn: Callable[[Any], None], coroutine: Any) -> None:
-    # Only a statement that discards its value counts, because the garbage collector runs at any time.
     if (context := current_or_none()) is not None and (body := context.workflow) is not None and body.is_in_body:
-        frame = sys._getframe(1)
-        if dis.opname[frame.f_code.co_code[frame.f_lasti]] == "POP_TOP" and _package_of(frame) not in _OWN_PACKAGES:
-            body.on_discarded(coroutine.__qualname__)
+        body.on_unawaited(coroutine, is_statement=_is_discarding_call(sys._getframe(1)))
     if coroutine.cr_origin is None:  # The original would attribute the warning to this function.
         message = f"coroutine '{coroutine.__qualname__}' was never awaited"
         warnings.warn(message, RuntimeWarning, stacklevel=2, source=coroutine)
