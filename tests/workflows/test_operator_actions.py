@@ -11,7 +11,7 @@ from quorate.node.http.tasks import bulk
 from quorate.testing import Cluster
 from tests.workflows.test_large_values import make_data
 from tests.workflows.test_retries import retry
-from tests.workflows.test_scenarios import DAY, Outside, Style, inline, style, work
+from tests.workflows.test_scenarios import DAY, Outside, Style, approval, inline, style, work
 
 __all__ = ["style"]
 
@@ -211,3 +211,12 @@ def test_retry_needs_a_purged_dependency_only_if_its_result_is_large(cluster: Cl
     else:
         with pytest.raises(quorate.errors.ConflictError, match="submit the task again"):
             retry(cluster, handle)
+
+
+def test_explanation_does_not_present_a_timeout_as_the_expected_start(cluster: Cluster) -> None:
+    cluster.register(workflow := quorate.workflow("operator.wait")(lambda: approval.get(timeout=DAY)))
+    handle = workflow.submit()
+    cluster.run(60)
+    why = cluster.why(handle.id)
+    assert "waiting for signal approval or a timer at" in why.explanation
+    assert why.expected_start is None

@@ -86,7 +86,7 @@ def format_size(size_bytes: int) -> str:
 
 def format_wait(text: str) -> str:
     """Turn the list of what a workflow waits for into a phrase without task IDs."""
-    return re.sub(r" \([0-9A-Z]{26}\)", "", text).replace(", a timer", " or a timer")
+    return re.sub(r" \([0-9A-Z]{26}\)", "", text)
 
 
 def format_count(count: int, noun: str = "") -> str:

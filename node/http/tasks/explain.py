@@ -105,6 +105,7 @@ class _Explainer:
             yield f"the workflow is held, because {cause}"
             yield f"run {ready} to repeat it, or add `--skip` to omit it"
         else:
+            self.info.expected_start = None  # The timer is only the latest time at which the workflow continues.
             yield f"the workflow holds no worker and is waiting for {cause}"
             if ended := next((child for child in workflow.children if child not in live), None):
                 yield f"task {ended} has ended, but its handler or its children have not stopped yet"

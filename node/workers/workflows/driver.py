@@ -314,7 +314,7 @@ class Driver:
             parts.append(f"capacity ({self._delayed[1]})")
         if (due_ms := replay.next_due_ms) is not None:
             parts.append(f"a timer at {to_datetime(due_ms):%Y-%m-%d %H:%M:%S} UTC")
-        return ", ".join(parts) or "nothing that the journal can deliver"
+        return " or ".join(parts) or "nothing that the journal can deliver"
 
     def finish(self, records: Sequence[Record] = ()) -> None:
         """Write what the function has left behind when it ended. With `records`, submit only detached tasks."""

@@ -29,7 +29,7 @@ ACTIONS: Final = {
 LOG_LINES: Final = 100
 PEER_TIMEOUT: Final = "0.5"
 """Seconds that the page waits for the peer that ran an attempt."""
-_AWAITED_SIGNAL: Final = re.compile(f"(?:^|, )signal ({SIGNAL_NAME_PATTERN})")
+_AWAITED_SIGNAL: Final = re.compile(f"(?:^| or )signal ({SIGNAL_NAME_PATTERN})")
 _ATTEMPT_STARTS: Final = frozenset({"running", "reconciled"})
 _ATTEMPT_OUTCOMES: Final = {
     "succeeded": "succeeded",

@@ -108,9 +108,10 @@ async def test_list_shows_the_wait_of_a_workflow_instead_of_its_attempts(site: S
 
 
 async def test_signal_form_rejects_invalid_json_and_sends_once_if_submitted_twice(site: Site) -> None:
-    task, visitor = suspend(site, "signal shop:approval, signal other"), Visitor(site)
+    task, visitor = suspend(site, "signal shop:approval or signal other"), Visitor(site)
     page = await visitor.get(f"task?id={task}")
     assert 'name="name" value="shop:approval"' in page.html
+    assert '<option value="other">' in page.html
     form = Page(200, page.url, page.headers, page.html.partition('id="signal"')[2])
     fields = [*form.hidden_fields("change-task"), ("name", "shop:approval")]
     assert "got 'yes', expected JSON" in (await visitor.post("change-task", [*fields, ("value", "yes")])).text
