@@ -247,7 +247,7 @@ class Column:
 
 @dataclass
 class Account:
-    rows: Column = Column()  # noqa: RUF009
+    rows: Column = Column()
     token: str = ""
 
     def authorize(self) -> "Account":

@@ -8,8 +8,9 @@ from typing import Any
 import pytest
 
 import quorate
+from quorate.node.workers.workflows import body as body_module
 from quorate.testing import Cluster
-from tests.workflows.test_natural_code import HOUR, run
+from tests.workflows.test_natural_code import HOUR, approval, double, double_async, run
 
 
 @quorate.step
@@ -64,3 +65,49 @@ def test_body_may_drop_coroutines_that_it_does_not_need(cluster: Cluster, part: 
         return await fetch(7)
 
     assert run(cluster, body) == 7
+
+
+def poll_handle() -> None:
+    handle = double.submit(1)
+    while not handle.done():
+        pass
+
+
+def poll_signal() -> None:
+    while True:
+        with contextlib.suppress(TimeoutError):
+            approval.get(timeout=0)
+
+
+async def poll_task() -> None:
+    task = asyncio.ensure_future(double_async(1))
+    while not task.done():  # noqa: ASYNC110
+        await asyncio.sleep(0)
+
+
+@pytest.mark.parametrize("body", [poll_handle, poll_signal, poll_task])
+def test_busy_wait_fails(cluster: Cluster, body: Callable[[], Any], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(body_module, "POLLS_MAX", 10)
+    with pytest.raises(quorate.TaskFailedError, match="busy wait"):
+        run(cluster, body)
+
+
+def test_body_may_poll_between_sleeps(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def body() -> int:
+        handle = double.submit(1, 30)
+        await asyncio.gather(*[asyncio.sleep(0) for _ in range(20)])
+        while not handle.done():
+            await asyncio.sleep(0)
+            await asyncio.sleep(1)
+        return await handle
+
+    monkeypatch.setattr(body_module, "POLLS_MAX", 10)
+    assert run(cluster, body) == 2
+
+
+def test_synchronous_body_cannot_await_a_call_in_its_own_event_loop(cluster: Cluster) -> None:
+    async def main() -> int:
+        return await double_async(1)
+
+    with pytest.raises(quorate.TaskFailedError, match=r"inside `asyncio\.run`"):
+        run(cluster, lambda: asyncio.run(main()))

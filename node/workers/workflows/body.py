@@ -15,7 +15,7 @@ import logging
 import math
 import threading
 import weakref
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator, Mapping, Sequence
 from random import Random
 from typing import TYPE_CHECKING, Any, NoReturn
@@ -46,6 +46,9 @@ from quorate.scheduling.workflows.replay import Call, DivergenceError, Replay, T
 
 if TYPE_CHECKING:
     from quorate.workflows import Signal
+
+POLLS_MAX = 100_000
+"""How often a body may poll one thing without waiting in between."""
 
 log = logging.getLogger("quorate.workflow")  # A replay drops its records, unlike those of "quorate.worker".
 
@@ -82,6 +85,8 @@ class ChildHandle(_HandleInBody):
     def done(self) -> bool:
         if self._call.has_fired:
             self._workflow.replay.observe(self._call)
+        else:
+            self._workflow.count_poll(self.id)
         return self._call.has_fired
 
     def cancelled(self) -> bool:
@@ -190,6 +195,7 @@ class Body:
         self._last_coroutine: tuple[int, str] | None = None
         """The identity and description of the latest call, until it is awaited or the function has kept it."""
         self._discarded = ""
+        self._polls = Counter[str]()
         self._thread = threading.get_ident()
 
     @functools.cached_property
@@ -226,9 +232,19 @@ class Body:
     def advance(self) -> None:
         """Deliver the next event, and do whatever it takes to get one."""
         self.check_active()
+        self._polls.clear()
         with self._outside_body():
             while not self.replay.advance():
                 self.driver.work()
+
+    def count_poll(self, subject: str) -> None:
+        """Raise an error in a busy wait, which would never end."""
+        self._polls[subject] += 1
+        if self._polls[subject] > POLLS_MAX:
+            raise RuntimeError(
+                f"the workflow {self.handler.name} is in a busy wait, but its calls, signals and clock advance only "
+                "while it waits; wait for the handle or signal itself, or sleep for more than 0 seconds in the loop"
+            )
 
     def load(self, stored: bytes, decode: Callable[[bytes], Any] = msgspec.json.decode) -> Any:
         """Return the JSON data of a result or signal in the journal."""
@@ -313,6 +329,7 @@ class Body:
             if timers or due_ms is None:
                 self.block(trigger, *timers)
             if not trigger.has_fired:
+                self.count_poll(problem)
                 raise TimeoutError(f"{problem} within {seconds:g} s")
 
         try:
@@ -379,6 +396,11 @@ class Body:
     def call(self, handler: Handler, request: Mapping[str, Any], *, is_step: bool) -> Any:
         """Call a task or step. Return its result or, if both it and the body are async, a coroutine."""
         start = self.prepare(request, handler if is_step else None)
+        if self.loop is None and asyncio._get_running_loop() and inspect.iscoroutinefunction(handler.function):
+            raise TypeError(
+                f"the workflow {self.handler.name} cannot call {handler.name} inside `asyncio.run`; "
+                "declare the workflow with `async def`, or make the call without an event loop and without `await`"
+            )
         if self.loop is not None and inspect.iscoroutinefunction(handler.function):
             coroutine: Any = self._start_and_await(start)
             self._last_coroutine = id(coroutine), f"{handler.name} at {find_source_line()}"
