@@ -49,6 +49,7 @@ VIRTUAL_SLEEPS: dict[str, str] = {
     "tests/workflows/test_branches.py": "handlers of a simulated cluster",
     "tests/workflows/test_closures.py": "handlers of a simulated cluster",
     "tests/workflows/test_interactions.py": "handlers of a simulated cluster",
+    "tests/workflows/test_misuse.py": "handlers of a simulated cluster",
     "tests/workflows/test_natural_code.py": "handlers of a simulated cluster",
     "tests/workflows/test_operator_actions.py": "handlers of a simulated cluster",
     "tests/workflows/test_retries.py": "handlers of a simulated cluster",
