@@ -223,7 +223,7 @@ def test_any_shard_forwards_signals_and_journal_reads(tmp_path: Path) -> None:
         assert (ended["result"], ended["peer"], ended["workflow"]["unread_signals"]) == (True, "b", 1)
         entries: list[dict[str, Any]] = cluster.request("a", "GET", f"{path}/journal")[1]["entries"]
         assert [entry["name"] for entry in entries if entry["event"] == "signalled"] == ["shop:unread", "approval"]
-        (child,) = (entry["call"] for entry in entries if entry["event"] == "called")
+        (child,) = (entry["call"] for entry in entries if entry.get("kind") == "task")
         assert (cluster.task("a", child)["parent"], cluster.task("a", child)["peer"]) == (task, "b")
 
 
