@@ -79,13 +79,13 @@ def poll_signal() -> None:
             approval.get(timeout=0)
 
 
-async def poll_task() -> None:
-    task = asyncio.ensure_future(double_async(1))
-    while not task.done():  # noqa: ASYNC110
+async def poll_and_yield() -> None:
+    handle = double.submit(1, 30)
+    while not handle.done():  # noqa: ASYNC110
         await asyncio.sleep(0)
 
 
-@pytest.mark.parametrize("body", [poll_handle, poll_signal, poll_task])
+@pytest.mark.parametrize("body", [poll_handle, poll_signal, poll_and_yield])
 def test_busy_wait_fails(cluster: Cluster, body: Callable[[], Any], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(body_module, "POLLS_MAX", 10)
     with pytest.raises(quorate.TaskFailedError, match="busy wait"):

@@ -182,17 +182,6 @@ def _create_set(items: Iterable[Any] = ()) -> Collection[Any]:
     return set(items)
 
 
-def _count_yield(sleep: Callable[[], Any]) -> Any:
-    if (
-        (context := current_or_none())
-        and (body := context.workflow)
-        and body.loop
-        and (task := asyncio.current_task(body.loop))
-    ):
-        body.count_poll(f"asyncio task {hash(task)}")
-    return sleep()
-
-
 def _reject_io(event: str, _arguments: object) -> None:
     if event not in _IO_EVENTS or (context := current_or_none()) is None or context.workflow is None:
         return
@@ -224,9 +213,6 @@ def install_guards() -> None:
     sys.addaudithook(_reject_io)
     # `asyncio.as_completed` puts its coroutines into a set, and would start them in the order of their addresses.
     vars(asyncio.tasks)["set"] = _create_set
-    # `asyncio.sleep(0)` is the only way to yield without waiting, and the loop cannot raise an error inside it.
-    if (sleep := vars(asyncio.tasks).get("__sleep0")) is not None:
-        vars(asyncio.tasks)["__sleep0"] = functools.partial(_count_yield, sleep)
     # Python only warns of a missing `await`, after which a workflow would skip a sleep or a part of its work.
     if (warn := vars(warnings).get("_warn_unawaited_coroutine")) is not None:
         vars(warnings)["_warn_unawaited_coroutine"] = functools.partial(_report_unawaited, warn)
