@@ -307,8 +307,9 @@ class Driver:
         parts = [f"signal {name}" for name, arrival in replay.arrivals.items() if arrival.callbacks]
         calls = [call for call in replay.calls.values() if not call.has_fired]
         children = [call for call in calls if call.id in replay.unfinished_children]
-        parts += [f"task {call.record.name} ({call.id})" for call in children[:2]]
-        parts += [f"{len(children) - 2} more tasks"] * (len(children) > 2)
+        tasks = [f"task {call.record.name} ({call.id})" for call in children[:2]]
+        tasks += [f"{len(children) - 2} more tasks"] * (len(children) > 2)
+        parts += [", ".join(tasks)] if tasks else []  # The body may need all of them.
         parts += [f"a retry of step {call.record.name}" for call in calls if call.tries][:2]
         if replay.children and self._delayed[0] > self._now_ms:
             parts.append(f"capacity ({self._delayed[1]})")
