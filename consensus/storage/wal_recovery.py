@@ -220,7 +220,7 @@ class _WalReplay:
             if isinstance(found, CorruptRecord):
                 raise CorruptWalError(file.name, offset, found.reason)
             if isinstance(found, MissingRecord):
-                return offset, found.clean_end and bound == len(file.data)
+                return offset, found.clean_end and file.number not in self._bounds
             self._proven = max(self._proven, found.mark)
             try:
                 self._apply_record(found)

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from quorate.consensus.protocol.ports import Create, Write
 from quorate.consensus.storage.wal import EMPTY, WriteAheadLog, segment_name
-from quorate.consensus.storage.wal_format import SECTOR, record_bytes
+from quorate.consensus.storage.wal_format import INDEX_TERM, SECTOR, read_header, record_bytes
 from quorate.consensus.storage.wal_recovery import CorruptWalError, ForeignWalError, RecoveredLog, recover
 from tests.consensus.raft.lab_disk import LabDisk
 
@@ -167,6 +167,25 @@ def test_torn_write_can_span_segments_and_lose_a_header() -> None:
         assert [index for _, index, _ in log.entries][:19] == list(range(2, 21))
         dropped += log.tail.last_index < 200
     assert dropped > 50
+
+
+@pytest.mark.parametrize("spare_bytes", [0, 8])
+@pytest.mark.parametrize("is_flushed", [False, True])
+def test_lost_end_of_a_full_segment_is_a_torn_write_unless_it_was_flushed(spare_bytes: int, is_flushed: bool) -> None:
+    fixture = WalFixture().append(2, 2)
+    fixture.flush()
+    name, start = segment_name(1), fixture.read().tail.end
+    fixture.wal.append(3, 1, b"x" * (SEGMENT - spare_bytes - start - record_bytes(INDEX_TERM.size)))
+    fixture.append(4, 4).flush()
+    assert read_header(fixture.disk.read(segment_name(2)), 2).previous_end == SEGMENT - spare_bytes  # type: ignore[union-attr]
+    if is_flushed:
+        fixture.append(5, 5).flush()
+    fixture.disk.files[name][start:] = bytes(SEGMENT - start)
+    if is_flushed:
+        with pytest.raises(CorruptWalError, match="flushed records are missing"):
+            fixture.read()
+    else:
+        assert fixture.indexes == [2]
 
 
 def test_unflushed_data_is_rewritten_after_process_crash() -> None:
