@@ -35,6 +35,8 @@ PEER_TIMEOUTS_S = (0.002, 0.02), (0.05, 1.0)
 
 The first range is deliberately too short, so that the cluster receives duplicate requests.
 """
+MAX_PEER_TIMEOUT_S = 15.0
+"""The timeout grows with each try. This limit keeps a client from waiting for a dead peer until the run ends."""
 RETRY_DELAY_S = 0.1
 HEALTH_CHECK_S = 0.3
 """Interval at which a waiting client checks that the peer is still responsive."""
@@ -125,7 +127,7 @@ class CoordinationClient(SimClient):
                 self.after(RETRY_DELAY_S, try_once)
                 return
             tries, connection.label = tries + 1, (description, "")
-            self.after(self._peer_timeout_s * tries, on_timeout, tries)
+            self.after(min(self._peer_timeout_s * tries, MAX_PEER_TIMEOUT_S), on_timeout, tries)
             reply = partial(self.deliver, on_outcome, connection, self.clock.monotonic())
             send(connection.peer, connection.deadline, connection.track(reply))
 
