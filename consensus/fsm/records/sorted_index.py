@@ -20,7 +20,7 @@ from sortedcontainers import SortedList
 from quorate.scheduling.model.task import TaskId
 
 MAX_HEAD_SIZE = 4_000
-"""Maximum length of the head list. Up to this size, an insertion or removal is faster than in a `SortedList`."""
+"""Maximum length of the head list. It bounds the memory that an insertion or removal has to move."""
 REFILL_SIZE = 100
 """Number of values moved from the overflow `SortedList` to the `head` list when `head` becomes empty."""
 

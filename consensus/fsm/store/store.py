@@ -86,7 +86,7 @@ MAX_UNHASHED = 4_096
 """The state hash is updated once a table has more than this many changed records.
 
 Deferring the update saves work, because a task that is created and deleted between two updates is never hashed. The
-limit is the work of two full log entries, so that an update takes no longer than applying one.
+limit bounds the time for which an update blocks the event loop.
 """
 PARKED_REASONS = frozenset({"needs_intervention", "quarantined", DIVERGED, "journal_full"})
 """The reasons for which the cluster, rather than a client, holds a task."""

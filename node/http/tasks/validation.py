@@ -43,6 +43,7 @@ async def wait_for_registrations(service: HttpService, timeout_s: float) -> None
     """Catch up with the leader, and wait briefly for peers that have just started to register their handlers."""
     await service.gateway.read_index(timeout_s)
     for _ in range(int(min(REGISTRATION_WAIT_S, timeout_s / 2) / REGISTRATION_POLL_S)):
+        # Unlike `any`, the list visits every peer, so that all their time limits start together.
         if not [peer for peer in service.peer.raft.config.members if _is_starting(service, peer)]:
             return
         await asyncio.sleep(REGISTRATION_POLL_S)
