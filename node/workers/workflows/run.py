@@ -9,18 +9,15 @@ import inspect
 import logging
 import sys
 import traceback
-from collections.abc import Iterable, Mapping
 from typing import Any
 
 import msgspec
 
-from quorate.conversion.blobs import BlobId
 from quorate.conversion.converter import split_arguments
 from quorate.conversion.plain import decode_exact
 from quorate.errors import TaskFailedError
 from quorate.node.handlers.context import Context, reset_current, set_current
-from quorate.node.handlers.effects import DEFAULT_STAGING
-from quorate.node.handlers.values import DetachedFiles, NoRoomError
+from quorate.node.handlers.values import NoRoomError
 from quorate.node.workers.arguments import encode_result, prepare_arguments
 from quorate.node.workers.errors import flatten_group, skip_own_frames, to_task_error
 from quorate.node.workers.interruption import call_interruptibly
@@ -30,9 +27,9 @@ from quorate.node.workers.workflows.body import Body, find_causes, find_restart
 from quorate.node.workers.workflows.driver import Driver, Unwind
 from quorate.node.workers.workflows.loop import end_tasks, install_guards, watch_task
 from quorate.scheduling.model.handler import Handler
-from quorate.scheduling.model.journal import AcceptCancel, JournalEntry, Restart, Suspend
+from quorate.scheduling.model.journal import AcceptCancel, Restart, Suspend
 from quorate.scheduling.model.outcomes import Cancelled
-from quorate.scheduling.model.task import NO_ROOM, Attempt, AttemptOutcome, Failed, Returned, Succeeded, TaskError
+from quorate.scheduling.model.task import NO_ROOM, AttemptOutcome, Failed, Returned, Succeeded, TaskError
 from quorate.scheduling.workflows.replay import DivergenceError, Replay, Trigger
 
 log = logging.getLogger("quorate.worker")
@@ -49,39 +46,14 @@ def invoke_workflow(handler: Handler, context: Context, run: CoroutineRunner | N
         for middleware in context.hooks.attempt_middleware:
             if middleware.wraps_workflows:
                 stack.enter_context(middleware(context))
-        outcome = body.driver.outcome = _run_attempt(body, context)
+        outcome = body.driver.outcome = run_attempt(body, context)
     if isinstance(outcome, Suspend) and outcome.hold:  # Its reason may quote arguments, which are never logged.
         advice = f"run `quorate task why {context.task}`"
         log.error("Workflow %s cannot continue (%s); %s", handler.name, outcome.hold, advice)
     return outcome
 
 
-class _DryDriver(Driver):
-    def open(self) -> None:
-        self.page = msgspec.structs.replace(self.page, seen=len(self._replay.entries) + 1)
-
-    def work(self) -> None:
-        self.unwind(Returned(""))
-
-    def finish(self, _records: object = ()) -> None:
-        self.work()
-
-
-def check_replay(
-    handler: Handler, attempt: Attempt, entries: Iterable[JournalEntry], blobs: Mapping[BlobId, bytes] | None = None
-) -> str:
-    """Replay a journal without running or writing anything. Return how the code diverges, or "" if it does not."""
-    context = Context(attempt, DEFAULT_STAGING)
-    context.blob_files = DetachedFiles(blobs or {})
-    replay = Replay(attempt.task, compare_arguments=handler.compare_arguments)
-    replay.load(entries)
-    if not replay.seed:
-        return ""
-    outcome = _run_attempt(Body(handler, replay, _DryDriver(replay, context, None)), context)
-    return outcome.reason if isinstance(outcome, Suspend) else ""
-
-
-def _run_attempt(body: Body, context: Context) -> AttemptOutcome:
+def run_attempt(body: Body, context: Context) -> AttemptOutcome:
     install_guards()
     driver, context.workflow = body.driver, body
     token = set_current(context)

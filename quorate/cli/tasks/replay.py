@@ -99,7 +99,7 @@ def _list_unfinished(client: Client, filters: list[dict[str, Any]], namespace: s
 
 def _check(client: Client, registry: "HandlerRegistry", task: str) -> dict[str, str] | None:
     """Replay one workflow. Return None if it has not started or no longer needs its code."""
-    from quorate.node.workers.workflows.run import check_replay
+    from quorate.node.workers.workflows.check import check_replay
 
     try:
         entries = _read_journal(client, task)
