@@ -15,7 +15,7 @@ from quorate.conversion.references import add_dependencies
 from quorate.conversion.requests import encode_untyped_arguments, find_converter, normalize_request
 from quorate.conversion.untyped import decode_untyped
 from quorate.scheduling.model.handler import Handler
-from quorate.tasks import ConfiguredTask
+from quorate.tasks import ConfiguredTask, find_workflow
 
 R = TypeVar("R")
 Task = ConfiguredTask[..., Any] | Mapping[str, Any] | str
@@ -97,6 +97,11 @@ class _Call(ConfiguredTask[[], Any]):
         super().__init__(Handler(f"builtin.{mode}", lambda: None), {})
         vars(self.handler.converter).update(decode_result=decode)
         self._parts = mode, args, decode
+
+    def __call__(self) -> Any:
+        if find_workflow() is None:
+            raise TypeError(f"{self.handler.name} runs only on a cluster; use `.submit()`, or call it in a workflow")
+        return super().__call__()
 
     def options(self, **options: Unpack[TaskOptions]) -> "_Call":
         call = _Call(*self._parts)

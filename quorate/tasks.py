@@ -64,6 +64,15 @@ class ConfiguredTask(Generic[P, R_co]):
         self.handler = handler
         self._options = options
 
+    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R_co:
+        """Call the function directly. In the body of a workflow, submit it as a child and wait for its result.
+
+        The options apply only to a child, because a direct call creates no task.
+        """
+        if (body := find_workflow()) is not None:
+            return cast(R_co, body.call(self.handler, self.request(*args, **kwargs), is_step=False))
+        return cast(R_co, self.handler.function(*args, **kwargs))
+
     def options(self, **options: Unpack[TaskOptions]) -> "ConfiguredTask[P, R_co]":
         """Override task options.
 
@@ -71,7 +80,7 @@ class ConfiguredTask(Generic[P, R_co]):
             **options: See `TaskOptions`. They replace the handler's defaults and those of an earlier call.
 
         Returns:
-            An object that submits the same handler with these options.
+            An object that calls or submits the same handler with these options.
 
         Raises:
             TypeError: An option is unknown.
@@ -169,18 +178,11 @@ class TaskFunction(ConfiguredTask[P, R_co], HandlerDefinition):
     def __init__(self, function: Callable[P, R_co], handler: Handler) -> None:
         functools.update_wrapper(self, function)
         super().__init__(handler, {})
-        self._function = function
 
     @property
     def name(self) -> str:
         """The handler name that tasks refer to."""
         return self.handler.name
-
-    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R_co:
-        """Call the function directly. In the body of a workflow, submit it as a child and wait for its result."""
-        if (body := find_workflow()) is not None:
-            return cast(R_co, body.call(self.handler, self.request(*args, **kwargs), is_step=False))
-        return self._function(*args, **kwargs)
 
     def __reduce__(self) -> str:
         """Pickle and copy by name, like a function, so that `multiprocessing` can call it in another process."""

@@ -14,7 +14,7 @@ from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration
 from quorate.conversion.plain import decode_exact, encode_json
 from quorate.conversion.requests import normalize_request
-from quorate.scheduling.model.handler import Handler
+from quorate.scheduling.model.handler import Handler, describe_wrapper
 from quorate.scheduling.model.journal import SIGNAL_NAME_PATTERN, TEXT_MAX
 from quorate.scheduling.model.outcomes import RestartRequested
 from quorate.scheduling.model.task import Retry
@@ -270,8 +270,10 @@ class Saga:
             raise RuntimeError("a compensation can be registered only inside the block `with quorate.saga() as undo:`")
         inline = function.step_handler if isinstance(function, Step) else None
         task: object = function if inline is None else ConfiguredTask(inline, {})
-        if not isinstance(task, ConfiguredTask):
-            raise TypeError(f"got {function!r:.80}, expected a task or step and its arguments, as in undo(refund, id)")
+        # A proxy passes `isinstance`, but its own code would never run.
+        if not isinstance(task, ConfiguredTask) or not issubclass(type(function), ConfiguredTask | Step):
+            expected = "a task or step and its arguments, as in undo(refund, id)"
+            raise TypeError(f"got {function!r:.80}, expected {expected}{describe_wrapper(function)}")
         self._starts.append(self._body.prepare(task.request(*args, **kwargs), inline, compensates=True))
 
     def _leave(self, error: BaseException | None) -> "Iterator[Trigger]":

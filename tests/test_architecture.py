@@ -38,6 +38,7 @@ DYNAMIC_CALLS = {"eval", "exec"}
 
 # Files whose sleeps use virtual time.
 VIRTUAL_SLEEPS: dict[str, str] = {
+    "tests/workflows/test_calls.py": "handlers of a simulated cluster",
     "tests/quorate/testing/test_cluster.py": "handlers of a simulated cluster",
     "tests/quorate/testing/test_effects.py": "handlers of a simulated cluster",
     "tests/quorate/testing/test_executor.py": "handlers of a simulated cluster",

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from quorate.errors import QuorateError
 from quorate.node.handlers.builtin import builtin_handlers
 from quorate.scheduling.model.declaration import Declaration, declare
-from quorate.scheduling.model.handler import Handler, HandlerDefinition, module_members
+from quorate.scheduling.model.handler import Handler, HandlerDefinition, describe_wrapper, module_members
 from quorate.scheduling.model.hooks import Hook, Hooks
 from quorate.scheduling.model.rollout import FIRST_VERSION, oldest_version
 from quorate.scheduling.model.schedules import MAX_DECLARED
@@ -122,10 +122,12 @@ class HandlerRegistry:
         if isinstance(handler, Hook):
             self.hooks.add(handler)
             return
-        added = handler.handler if isinstance(handler, HandlerDefinition) else handler
+        # A proxy passes `isinstance`, but its own code would never run.
+        added = handler.handler if issubclass(type(handler), HandlerDefinition) else handler  # type: ignore[union-attr]
         if not isinstance(added, Handler):
             raise TypeError(
                 f"cannot register the handler: got {added!r}, expected a function decorated with `@quorate.task(...)`"
+                + describe_wrapper(added)
             )
         if added.schedules:
             self._check_schedules(added)

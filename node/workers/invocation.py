@@ -68,7 +68,7 @@ def invoke_handler(handler: Handler, context: Context, run: CoroutineRunner | No
                 if not middleware.is_async:
                     stack.enter_context(middleware(context))
             value = call_interruptibly(context, handler.function, *split_arguments(context.args))
-            # A regular decorator around an `async def` function hides that it is async until it is called.
+            # A decorator without `functools.wraps` hides that the function is async until it is called.
             if value is not None and inspect.isawaitable(value):
                 value = _run(_await_until_stopped(value, context), context, run)
         return _succeed(value, handler, context)
@@ -144,8 +144,30 @@ async def _call_async(handler: Handler, context: Context) -> Any:
                 await stack.enter_async_context(middleware(context))
             else:
                 stack.enter_context(middleware(context))
-        return await call_interruptibly(context, handler.function, *split_arguments(context.args))
+        if inspect.iscoroutinefunction(handler.function):
+            return await call_interruptibly(context, handler.function, *split_arguments(context.args))
+        value = await _call_wrapper(handler, context)
+        return await value if inspect.isawaitable(value) else value
     return None  # A middleware suppressed the handler's exception.
+
+
+async def _call_wrapper(handler: Handler, context: Context) -> Any:
+    """Call the regular wrapper of an `async def` function in a thread, because it may block before it returns."""
+    variables = contextvars.copy_context()
+    args, kwargs = split_arguments(context.args)
+
+    def call() -> Any:
+        loop = asyncio._get_running_loop()  # A simulated cluster has no threads, and calls this function on its loop.
+        asyncio._set_running_loop(None)
+        try:
+            return variables.run(call_interruptibly, context, handler.function, args, kwargs)
+        finally:
+            asyncio._set_running_loop(loop)
+
+    value = await asyncio.to_thread(call)
+    for variable, setting in variables.items():  # The coroutine sees what its wrapper has set.
+        variable.set(setting)
+    return value
 
 
 def _run(coroutine: Coroutine[Any, Any, Any], context: Context, run: CoroutineRunner | None) -> Any:

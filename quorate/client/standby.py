@@ -9,7 +9,6 @@ Invariants:
 
 import asyncio
 import functools
-import inspect
 import logging
 import sys
 import time
@@ -27,6 +26,7 @@ from quorate.client.transport.backend import process_label
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.errors import ConnectError, LeaseLostError, NoQuorumError, OutcomeUnknownError
 from quorate.platforms import boottime_s
+from quorate.scheduling.model.wrappers import returns_coroutine
 from quorate.supervise.settings import INTERVAL_S, StandbySettings, parse_settings
 
 if TYPE_CHECKING:
@@ -164,7 +164,7 @@ class Standby:
             A wrapper that campaigns and then calls `function`. If the leadership is lost, the wrapper campaigns and
             calls it again.
         """
-        if inspect.iscoroutinefunction(function):
+        if returns_coroutine(function):
 
             @functools.wraps(function)
             async def async_wrapper(*args: Any, **kwargs: Any) -> Any:

@@ -38,12 +38,12 @@ class HookRunner:
                 stack.callback(self._call, hook)
 
     def _call(self, hook: Hook) -> None:
-        if not hook.is_async:
-            self.variables.run(hook)
+        result = self.variables.run(hook)
+        if not asyncio.iscoroutine(result):
             return
         self._runner = self._runner or asyncio.Runner(loop_factory=asyncio.new_event_loop)
         with switch_loop(None):
-            self._runner.run(hook(), context=self.variables)
+            self._runner.run(result, context=self.variables)
 
     def _close_loop(self) -> None:
         runner, self._runner = self._runner, None

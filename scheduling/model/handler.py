@@ -7,10 +7,11 @@ different handlers.
 import inspect
 import re
 import sys
+import warnings
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from inspect import Parameter
-from types import FrameType, ModuleType
+from types import FrameType, FunctionType, ModuleType
 from typing import Any, Literal, get_args
 
 from quorate.conversion.converter import Converter, split_arguments
@@ -26,6 +27,7 @@ from quorate.scheduling.model.rollout import FIRST_VERSION, VERSION_DESCRIPTION,
 from quorate.scheduling.model.schedules import ScheduleDeclaration
 from quorate.scheduling.model.task import Retry, TaskOptions
 from quorate.scheduling.model.types import MAX_DURATION_S
+from quorate.scheduling.model.wrappers import is_wrapper_of, returns_coroutine
 
 NAME_PATTERN = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:/-]{0,127}")
 NAME_DESCRIPTION = "1 to 128 letters, digits or `_.:/-`, starting with a letter, a digit or `_`"
@@ -105,7 +107,9 @@ class Handler:
             check_partition_rule(self.partition, may_run_twice=self.idempotent)
         except InvalidOptionError as error:
             raise ValueError(f"partition.{error.field} of handler {self.name!r}: {error}") from None
-        self.is_async = inspect.iscoroutinefunction(self.function) and not self.is_workflow
+        self.returns_coroutine = returns_coroutine(self.function)
+        """Whether a caller awaits the function, which may be an `async def` function under a regular decorator."""
+        self.is_async = self.returns_coroutine and not self.is_workflow
         """Whether attempts run on the worker's event loop. An async workflow runs on a thread, with its own loop."""
         self.signature = signature_of(self.function)
         self.converter = Converter(self.name, self.function, self.signature, self.local_types)
@@ -193,8 +197,46 @@ def record_in_module(definition: object) -> None:
 
 
 def module_members(module: ModuleType) -> list[Any]:
-    """Return the attributes of a module, and the handlers and hooks that were declared while it was imported."""
+    """Return the attributes of a module, and the handlers and hooks that were declared while it was imported.
+
+    Warn about each of those that has another decorator above Quorate's, because a peer does not call that decorator.
+    """
     scope = vars(module)
     declared = scope.get(_DECLARED, (None, []))[1]
+    for definition in declared:
+        _warn_if_wrapped(definition, scope)
     own = set(map(id, declared))
     return [*(value for value in list(scope.values()) if id(value) not in own), *declared]
+
+
+def _warn_if_wrapped(definition: Any, scope: Mapping[str, Any]) -> None:
+    name = getattr(definition, "__qualname__", "")
+    owner, *path = name.split(".")
+    named = scope.get(owner)
+    for attribute in path:
+        named = inspect.getattr_static(named, attribute, None)
+    if type(named) is staticmethod:
+        named = named.__func__
+    # A wrapper with another name, beside the definition, is an ordinary caller of it.
+    if named is definition or (named is None and any(value is definition for value in scope.values())):
+        return
+    candidates = [named]
+    if "<locals>" in path:  # A factory has declared it, and its wrapper can have any name.
+        candidates = [value for value in scope.values() if type(value) is FunctionType and value.__qualname__ == name]
+    # Another of Quorate's decorators may be stacked on it, for example to serve the function under two names.
+    wrappers = [value for value in candidates if not issubclass(type(value), HandlerDefinition)]
+    if any(is_wrapper_of(wrapper, definition) for wrapper in wrappers):
+        message = (
+            f"{scope['__name__']}.{name} has a decorator above that of Quorate, which a peer does not call; "
+            "put Quorate's decorator first, or give the wrapper another name if it is meant only for direct calls"
+        )
+        warnings.warn(message, RuntimeWarning, stacklevel=1)
+
+
+def describe_wrapper(value: object) -> str:
+    """Return advice to append to an error if a value is a task or step under another decorator, and otherwise ""."""
+    # `functools.wraps` copies the attributes of what it wraps, and a proxy forwards them.
+    handlers = [getattr(value, name, None) for name in ("handler", "step_handler")]
+    if not any(isinstance(handler, Handler) for handler in handlers):
+        return ""
+    return "; it has a decorator above that of Quorate, which would not be called, so put Quorate's decorator first"

@@ -39,6 +39,8 @@ reveal_type(charge.submit("o-1", 1))
 reveal_type(fetch.options(priority=1).options(queue="q").submit("o-1"))
 reveal_type(fetch.handle("id"))
 reveal_type(fetch.submit("o-1").output)
+reveal_type(charge.options(priority=1)("o-1", 1))
+charge.options(priority=1)("o-1")  # wrong
 charge.submit("o-1", client.submit("by.name").output)
 charge.submit("o-1", fetch.submit("o-1").output)  # wrong
 charge.options(priority=1).submit("o-1")  # wrong
@@ -60,6 +62,7 @@ async def main() -> None:
     reveal_type(await (await fetch.asubmit("o-1")).result())
     reveal_type((await charge.options(priority=1).asubmit("o-1", 1)).output)
     reveal_type(await fetch.ahandle("id").result())
+    reveal_type(await fetch.options(priority=1)("o-1"))
     await charge.asubmit(1, 2)  # wrong
     await twin.submit(charge, 1, 2)  # wrong
 """
@@ -79,9 +82,11 @@ REVEALED = [
     "Handle[bytes]",
     "bytes",
     "dict[str, int]",
+    "dict[str, int]",
     "bytes",
     "bytes",
     "dict[str, int]",
+    "bytes",
     "bytes",
 ]
 WRONG = {n for n, line in enumerate(PROGRAM.splitlines(), 1) if line.endswith("# wrong")}

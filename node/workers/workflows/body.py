@@ -10,7 +10,6 @@ import contextlib
 import contextvars
 import copy
 import functools
-import inspect
 import logging
 import math
 import threading
@@ -35,7 +34,7 @@ from quorate.node.handlers.effects import StagedHandle
 from quorate.node.handlers.values import NoRoomError, ValueLostError
 from quorate.node.workers.errors import flatten_group, to_task_error
 from quorate.node.workers.workflows.closures import find_variables
-from quorate.node.workers.workflows.driver import Driver, StepPayload
+from quorate.node.workers.workflows.driver import ChildPayload, Driver, StepPayload
 from quorate.node.workers.workflows.loop import SAGAS, WorkflowLoop, end_tasks, find_source_line, reject_step
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.journal import CallKind, Released, Suspend
@@ -180,7 +179,8 @@ class Body:
         self.handler = handler
         self.replay = replay
         self.driver = driver
-        self.loop = WorkflowLoop(replay, self._start_timer) if inspect.iscoroutinefunction(handler.function) else None
+        self.loop: WorkflowLoop | None = None
+        """The event loop, once the function has returned a coroutine."""
         self.is_in_body = False
         """Whether the application's code is running, and not the driver."""
         self.main: asyncio.Task[Any] | None = None
@@ -209,6 +209,10 @@ class Body:
     @property
     def is_replaying(self) -> bool:
         return self.is_in_body and (self.driver.outcome is not None or self.replay.position <= self.replayed)
+
+    def create_loop(self) -> None:
+        """Make the body async. Under a regular decorator, only calling the function shows that it is."""
+        self.loop = WorkflowLoop(self.replay, self._start_timer)
 
     def check_active(self) -> None:
         reject_step()
@@ -373,7 +377,7 @@ class Body:
         args = encode_json(normalize_request(request).get("args") or {})
         identity = msgspec.json.encode(_decode_with_exact_numbers(args), order="sorted")
         if step is None:
-            payload: Any = copy.deepcopy(request)
+            payload: Any = ChildPayload(copy.deepcopy(request), contextvars.copy_context())
         else:
             closure = find_variables(step.function, self.handler.function)
             payload = StepPayload(step, args, contextvars.copy_context(), closure)
@@ -396,12 +400,12 @@ class Body:
     def call(self, handler: Handler, request: Mapping[str, Any], *, is_step: bool) -> Any:
         """Call a task or step. Return its result or, if both it and the body are async, a coroutine."""
         start = self.prepare(request, handler if is_step else None)
-        if self.loop is None and asyncio._get_running_loop() and inspect.iscoroutinefunction(handler.function):
+        if self.loop is None and asyncio._get_running_loop() and handler.returns_coroutine:
             raise TypeError(
                 f"the workflow {self.handler.name} cannot call {handler.name} inside `asyncio.run`; "
                 "declare the workflow with `async def`, or make the call without an event loop and without `await`"
             )
-        if self.loop is not None and inspect.iscoroutinefunction(handler.function):
+        if self.loop is not None and handler.returns_coroutine:
             coroutine: Any = self._start_and_await(start)
             self._last_coroutine = id(coroutine), f"{handler.name} at {find_source_line()}"
             coroutine.__qualname__ = handler.name  # Python names it if it is never awaited.

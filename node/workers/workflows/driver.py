@@ -15,7 +15,7 @@ import functools
 import itertools
 import sys
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from types import FrameType
 from typing import Any, NamedTuple, NoReturn
 
@@ -113,6 +113,12 @@ def _raise_at_loop_start(call_offset: int, call_line: int, frame: FrameType, eve
     if event == "line" and (is_repeating or frame.f_lasti < call_offset):
         raise Unwind
     return frame.f_trace
+
+
+class ChildPayload(NamedTuple):
+    request: Mapping[str, Any]
+    variables: contextvars.Context
+    """The context variables of the call, for the submit middleware."""
 
 
 class StepPayload(NamedTuple):
@@ -372,7 +378,7 @@ class Driver:
         if call.is_cancelled:
             return [Ended(call.id)]
         try:
-            buffer.add_request(call.payload, call.id)
+            call.payload.variables.copy().run(buffer.add_request, call.payload.request, call.id)
         # The checks depend on the cluster's state and on middleware, so a replay must find their result in the journal.
         except Exception as error:  # noqa: BLE001
             return [Ended(call.id, error=to_task_error(error))]

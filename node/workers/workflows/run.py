@@ -88,11 +88,9 @@ def _call(body: Body, context: Context) -> tuple[Any, BaseException | None]:
     body.is_in_body = True
     try:
         value = call_interruptibly(context, body.handler.function, *split_arguments(context.args))
-        if body.loop is not None:
-            return _run_loop(body, context, value), None
         if inspect.iscoroutine(value):
-            value.close()
-            raise TypeError(f"the workflow {body.handler.name} returned a coroutine; decorate an `async def` function")
+            body.create_loop()
+            return _run_loop(body, context, value), None
         body.check_awaited()
     except BaseException as exception:  # noqa: BLE001 - it becomes the outcome
         traceback.clear_frames(exception.__traceback__)  # Open generators must not clean up outside the workflow.

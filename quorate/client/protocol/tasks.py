@@ -18,7 +18,7 @@ from quorate.conversion.durations import Duration
 from quorate.conversion.plain import ConversionError, decode_exact
 from quorate.conversion.requests import encode_untyped_arguments, normalize_request
 from quorate.conversion.uploads import PendingBlobs
-from quorate.scheduling.model.handler import HandlerDefinition
+from quorate.scheduling.model.handler import HandlerDefinition, describe_wrapper
 from quorate.scheduling.model.islands import Partition
 from quorate.scheduling.model.task import Retry
 from quorate.scheduling.policy.graph import rewrite_results
@@ -156,7 +156,8 @@ def build_task_request(
         return {**handler, **options}
     if not isinstance(handler, str):
         if not hasattr(handler, "request"):
-            raise TypeError(f"got {handler!r:.100}, expected a function decorated with @quorate.task or a handler name")
+            expected = "a function decorated with @quorate.task or a handler name"
+            raise TypeError(f"got {handler!r:.100}, expected {expected}{describe_wrapper(handler)}")
         return {**handler.request(*args, **kwargs), **options}
     return {"handler": handler, "args": encode_untyped_arguments(join_arguments(args, kwargs)), **options}
 
