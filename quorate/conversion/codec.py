@@ -4,6 +4,7 @@ import dataclasses
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
 from datetime import datetime
+from functools import cached_property
 from typing import Any
 
 import msgspec
@@ -162,7 +163,9 @@ def list_parts(value: Any) -> Mapping[Any, Any] | None:
     if isinstance(value, list | tuple):
         return dict(enumerate(value))
     if hasattr(cls, "__pydantic_private__"):
-        return dict(value) | (value.__pydantic_private__ or {})
+        # A model also lists the values of the cached properties that have been read.
+        fields = {name: part for name, part in value if not isinstance(getattr(cls, name, None), cached_property)}
+        return fields | (value.__pydantic_private__ or {})
     if dataclasses.is_dataclass(cls):
         names = [field.name for field in dataclasses.fields(cls)]
     else:
