@@ -3,7 +3,6 @@
 import functools
 import inspect
 import re
-import sys
 from collections.abc import Callable, Generator, Iterator
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, Protocol, Self, TypeVar, Unpack, cast, overload
@@ -186,6 +185,7 @@ class Signal(Generic[T]):
     """A named, typed message that clients send to a workflow. Each value is read once, in the order of sending.
 
     A synchronous workflow calls `get`, and an async workflow awaits the signal. Values are buffered until then.
+    `asyncio.gather` awaits a repeated argument only once, so read several values in a loop.
 
     Args:
         name: 1 to 128 letters, digits and `_.:-`.
@@ -237,15 +237,6 @@ class Signal(Generic[T]):
 
     def __bool__(self) -> NoReturn:
         raise TypeError(f"a signal has no truth value; read it with `.get()` or `await` (signal {self.name})")
-
-    def __hash__(self) -> int:
-        from asyncio import gather  # Importing asyncio would slow down `import quorate`.
-
-        # `asyncio.gather` awaits equal arguments only once, so one approval would count as two.
-        caller = sys._getframe().f_back
-        if caller and caller.f_code is gather.__code__ and caller.f_locals["coros_or_futures"].count(self) > 1:
-            raise TypeError(f"asyncio.gather would repeat one value of the signal {self.name}; await it in a loop")
-        return id(self)
 
     def add_done_callback(self, _callback: object) -> NoReturn:
         """Reject a signal that was passed to `asyncio.wait`."""

@@ -179,6 +179,10 @@ class Converter:
             except ConversionError:
                 continue  # The annotation asks for another type, which `decode_arguments` has checked.
 
+    def name_positional(self, position: int) -> str:
+        """Return the name of the parameter that receives a positional argument."""
+        return self._find_positional(position)[0]
+
     def _find_positional(self, position: int) -> tuple[str, Codec]:
         codecs = self.codecs
         if position < len(codecs.positional):

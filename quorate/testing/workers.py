@@ -8,12 +8,14 @@ Invariants:
 """
 
 import contextvars
+import dataclasses
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 
 from msgspec.structs import replace
 
+from quorate.consensus.protocol.commands.workflows import AppendJournal
 from quorate.consensus.protocol.handler_rpc import AwaitGrant, ReadJournal, RpcRequest, RpcResponse
 from quorate.netsim.world.clock import ContinuousClock
 from quorate.netsim.world.cluster import SimProcess
@@ -22,10 +24,20 @@ from quorate.node.handlers.registry import HandlerRegistry
 from quorate.node.workers.interruption import CLEANUP_S, find_threads, format_stack, grace_s, timeout_error
 from quorate.node.workers.invocation import copy_variables, invoke_handler
 from quorate.node.workers.output import capture_log_records, copy_printed_lines
+from quorate.node.workers.workflows.development import warn_of_changed_arguments
 from quorate.node.workers.workflows.run import invoke_workflow
 from quorate.scheduling.model.handler import Handler
-from quorate.scheduling.model.journal import AcceptCancel, JournalPage, Restart, Suspend
-from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, Returned, Stopping, TaskError, TaskId
+from quorate.scheduling.model.journal import AcceptCancel, Ended, JournalPage, Restart, Suspend
+from quorate.scheduling.model.task import (
+    Attempt,
+    AttemptOutcome,
+    Failed,
+    Returned,
+    Stopping,
+    Succeeded,
+    TaskError,
+    TaskId,
+)
 from quorate.testing.attempt import VirtualAttempt
 from quorate.testing.crashes import CrashPoints
 from quorate.testing.workflows import WorkflowMonitor, describe_wait
@@ -90,6 +102,7 @@ class _Run(VirtualAttempt):
     """The failure of an attempt that has timed out, which replaces the handler's own outcome."""
     _journal_length = 0
     """The length of a workflow's journal when the attempt first read it."""
+    _has_run_step = False
 
     def __init__(self, pool: LockstepWorkers, attempt: Attempt, handler: Handler) -> None:
         self._pool, self._handler = pool, handler
@@ -136,8 +149,14 @@ class _Run(VirtualAttempt):
         if handler.is_workflow:  # As in a real worker, a replay must not repeat any output.
             capture_log_records()
             copy_printed_lines()
+            middleware = [*registry.hooks.attempt_middleware, warn_of_changed_arguments]
+            context.hooks = dataclasses.replace(registry.hooks, attempt_middleware=middleware)
         invoke = invoke_workflow if handler.is_workflow else invoke_handler
         self._outcome = copy_variables(self._pool.variables).run(invoke, handler, context)
+        if isinstance(self._outcome, Succeeded) and self._has_run_step and self._pool.workflows.forces_replays:
+            # The result must not depend on what a step has left in memory since the last forced replay.
+            assert context.workflow is not None
+            self._outcome = Suspend(context.workflow.driver.status, 0, "continuing in a new attempt")
 
     def _finish(self, outcome: AttemptOutcome) -> None:
         self._pool.runs.pop((self.attempt.task, self.attempt.fence), None)
@@ -178,6 +197,8 @@ class _Run(VirtualAttempt):
             return
         if isinstance(request, ReadJournal) and pool.workflows.should_replay(self._journal_length, request.start):
             request = replace(request, wait_ms=0)
+        if isinstance(request, AppendJournal):
+            self._has_run_step |= any(isinstance(each, Ended) and each.result is not None for each in request.records)
         is_counted = not isinstance(request, AwaitGrant)
         pool.pending_requests += is_counted
         write = pool.crashes.describe_write(request)

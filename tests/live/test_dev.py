@@ -105,6 +105,16 @@ def test_reload_survives_a_syntax_error_and_keeps_tasks(project: Project) -> Non
     assert project.client.task(finished.id).info().result == 1
 
 
+def test_step_that_changes_its_argument_is_reported(project: Project) -> None:
+    step = "@quorate.step\ndef pop(items):\n    return items.pop()\n"
+    workflow = "@quorate.workflow('app.flow')\ndef flow():\n    return pop([1, 2])\n"
+    project.write("app.py", f"import quorate\n{step}{workflow}")
+    project.start("app")
+    project.wait_for("Ready at")
+    assert project.client.run("app.flow") == 2
+    project.wait_for("RuntimeWarning: step pop changed its argument `items`")
+
+
 def test_only_imported_files_cause_a_reload(project: Project) -> None:
     def save_atomically(name: str, text: str) -> None:
         project.write("saving.tmp", text)

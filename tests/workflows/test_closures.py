@@ -3,15 +3,12 @@
 import asyncio
 import contextlib
 import functools
-import logging
-from collections import defaultdict
+import warnings
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from decimal import Decimal
-from typing import Any
-from unittest import mock
+from types import SimpleNamespace
+from typing import Any, cast
 
-import httpx
 import pydantic
 import pytest
 
@@ -77,10 +74,9 @@ def test_asyncio_tasks_have_the_same_names_in_every_replay(cluster: Cluster) -> 
 class Order:
     state: str = "new"
     lines: list[int] = field(default_factory=list)
-    cache: dict[str, int] = field(default_factory=dict)
 
-    def total(self) -> int:
-        return self.cache.setdefault("total", sum(self.lines))
+    def add(self, line: int) -> None:
+        self.lines.append(line)
 
 
 def assign_variable() -> int:
@@ -95,72 +91,77 @@ def assign_variable() -> int:
     return changed
 
 
-def append_to_long_list() -> None:
-    changed = list(range(10_000))
-    quorate.step(lambda: changed.append(1))()
-
-
-def replace_nested_value() -> None:
-    changed = {"order": {"state": "new"}}
-    quorate.step(lambda: changed["order"].update(state="paid"))()
-
-
-def count_in_default_dictionary() -> None:
-    changed = defaultdict[str, list[int]](list)
-    quorate.step(lambda: changed["a"].append(1))()
-
-
-def assign_field() -> None:
-    changed = Order()
+def delete_variable() -> None:
+    changed = 1
 
     @quorate.step
-    def pay() -> None:
-        changed.state = "paid"
+    def forget() -> None:
+        nonlocal changed
+        del changed
 
-    pay()
-
-
-def change_through_local_function() -> None:
-    changed = set[int]()
-
-    def remember() -> None:
-        changed.add(1)
-
-    quorate.step(lambda: remember())()  # noqa: PLW0108
+    forget()
 
 
-def change_in_callee() -> None:
-    append_to_long_list()
+def assign_through_local_function() -> None:
+    changed = 0
+
+    def count() -> None:
+        nonlocal changed
+        changed += 1
+
+    quorate.step(lambda: count())()  # noqa: PLW0108
 
 
-async def collect_from_branches() -> None:
-    changed: dict[int, int] = {}
+def assign_in_nested_function() -> None:
+    changed = 0
 
     @quorate.step
-    async def fetch(n: int) -> None:
-        await asyncio.sleep(n)
-        changed[n] = n
+    def download() -> None:
+        def on_chunk() -> None:
+            nonlocal changed
+            changed += 1
 
-    async def branch(n: int) -> None:
-        await fetch(n)
+        on_chunk()
 
-    await asyncio.gather(branch(1), branch(2))
+    download()
+
+
+def assign_in_callee() -> None:
+    assign_variable()
+
+
+async def assign_beside_a_reader() -> None:
+    changed = 0
+
+    @quorate.step
+    async def read() -> int:
+        await asyncio.sleep(5)
+        return changed
+
+    @quorate.step
+    async def count() -> None:
+        nonlocal changed
+        changed += 1
+
+    reader = asyncio.create_task(read())
+    try:
+        await asyncio.create_task(count())
+    finally:
+        assert await reader == 0
 
 
 @pytest.mark.parametrize(
     "body",
     [
         assign_variable,
-        append_to_long_list,
-        replace_nested_value,
-        count_in_default_dictionary,
-        assign_field,
-        change_through_local_function,
-        change_in_callee,
-        collect_from_branches,
+        delete_variable,
+        assign_through_local_function,
+        assign_in_nested_function,
+        assign_in_callee,
+        assign_beside_a_reader,
     ],
 )
-def test_step_cannot_change_a_variable_of_the_body(cluster: Cluster, body: Callable[[], Any]) -> None:
+def test_step_cannot_assign_a_variable_of_the_body(cluster: Cluster, body: Callable[[], Any]) -> None:
     cluster.force_replays = False
     with pytest.raises(quorate.TaskFailedError, match="cannot change the variable `changed`"):
         run(cluster, body)
@@ -170,8 +171,14 @@ def test_step_cannot_change_a_variable_of_the_body(cluster: Cluster, body: Calla
 def test_body_that_catches_the_error_does_not_see_the_change(cluster: Cluster) -> None:
     def body() -> list[int]:
         items = [1]
+
+        @quorate.step
+        def extend() -> None:
+            nonlocal items
+            items = [*items, 2]
+
         with contextlib.suppress(RuntimeError):
-            quorate.step(lambda: items.append(2))()
+            extend()
         return items
 
     cluster.force_replays = False
@@ -194,12 +201,19 @@ def test_step_may_change_objects_from_outside_the_body(cluster: Cluster) -> None
     assert (calls, notes) == (["body", "argument"], ["helper"])
 
 
-def test_step_may_read_variables_that_change_when_they_are_read(cluster: Cluster) -> None:
-    def body() -> int:
-        order, counts = Order(lines=[1, 2]), defaultdict[str, int](int)
-        return quorate.step(lambda: order.total() + counts["missing"])()
+def test_step_may_assign_a_variable_from_outside_the_body(cluster: Cluster) -> None:
+    count = 0
 
-    assert run(cluster, body) == 3
+    def body() -> None:
+        @quorate.step
+        def increment() -> None:
+            nonlocal count
+            count += 1
+
+        increment()
+
+    run(cluster, body)
+    assert count == 1
 
 
 def test_body_may_change_a_variable_while_a_step_that_reads_it_runs(cluster: Cluster) -> None:
@@ -220,39 +234,64 @@ def test_body_may_change_a_variable_while_a_step_that_reads_it_runs(cluster: Clu
     assert run(cluster, body) == [1, 2, 3]
 
 
-def test_step_cannot_change_an_argument_of_the_workflow(cluster: Cluster) -> None:
-    @quorate.workflow("closures.pay")
-    def pay(order: Order) -> None:
-        quorate.step(lambda: order.lines.append(1))()
+def test_step_may_change_a_cache_that_the_body_got_from_a_service(cluster: Cluster) -> None:
+    extensions = {"billing": SimpleNamespace(tokens={})}
+    services = SimpleNamespace(token_cache=lambda: extensions["billing"].tokens)
+    # The cache is far from the workflow in a large heap, as in an application with many modules.
+    application = [[[n] for n in range(50_000)], [[[[services]]]]]
 
-    cluster.register(pay)
-    with pytest.raises(quorate.TaskFailedError, match="cannot change the variable `order`"):
-        pay.submit(Order()).result()
+    def pay() -> str:
+        tokens = cast(Any, application)[1][0][0][0][0].token_cache()
 
+        @quorate.step
+        def charge() -> str:
+            tokens.setdefault("key", "value")
+            return "receipt"
 
-class Squares(dict[int, int]):
-    def __missing__(self, key: int) -> int:
-        return self.setdefault(key, key * key)
+        return charge()
 
-
-class Column:
-    """A descriptor that loads a new object on each access, as an ORM does after a commit."""
-
-    def __get__(self, instance: object, owner: type) -> Any:
-        return () if instance is None else [1]
-
-    def __set__(self, instance: object, value: object) -> None:
-        pass
+    assert run(cluster, pay) == "receipt"
+    assert services.token_cache() == {"key": "value"}
 
 
-@dataclass
-class Account:
-    rows: Column = Column()
-    token: str = ""
+def append_to_list() -> int:
+    items: list[int] = []
+    quorate.step(lambda: items.append(1))()
+    return len(items)
 
-    def authorize(self) -> "Account":
-        self.token = self.token or "secret"
-        return self
+
+def change_through_method() -> int:
+    order = Order()
+    quorate.step(lambda: order.add(1))()
+    return len(order.lines)
+
+
+def change_after_a_long_journal() -> int:
+    for _ in range(30):
+        quorate.step(lambda: None)()
+    return append_to_list()
+
+
+async def change_while_another_step_runs() -> int:
+    state = SimpleNamespace(count=0)
+
+    @quorate.step
+    async def count() -> None:
+        state.count += 1
+
+    await asyncio.wait([asyncio.create_task(nap(60)), asyncio.create_task(count())], return_when="FIRST_COMPLETED")
+    return int(state.count)
+
+
+@pytest.mark.parametrize("is_forced", [False, True])
+@pytest.mark.parametrize(
+    "body", [append_to_list, change_through_method, change_after_a_long_journal, change_while_another_step_runs]
+)
+def test_forced_replay_exposes_a_change_to_an_object_of_the_body(
+    cluster: Cluster, body: Callable[[], Any], is_forced: bool
+) -> None:
+    cluster.force_replays = is_forced
+    assert run(cluster, body) == (0 if is_forced else 1)
 
 
 class Invoice(pydantic.BaseModel):
@@ -263,41 +302,59 @@ class Invoice(pydantic.BaseModel):
         return sum(self.lines)
 
 
-@functools.cache
-def get_registry() -> dict[str, list[int]]:
-    return {"calls": []}
-
-
-READS: dict[str, tuple[Callable[[], Any], Callable[[Any], Any]]] = {
-    "default_decimal": (lambda: defaultdict(Decimal), lambda value: value["a"]),
-    "default_text": (lambda: defaultdict(lambda: "unknown"), lambda value: value["a"]),
-    "nested_defaults": (lambda: defaultdict(lambda: defaultdict(int)), lambda value: value["a"]["b"]),
-    "large_defaults": (lambda: defaultdict(list, {n: [n] for n in range(300)}), lambda value: value[-1]),
-    "lazy_dictionary": (Squares, lambda value: value[3]),
-    "cached_property": (lambda: Invoice(lines=[1]), lambda value: value.total),
-    "iterator": (lambda: iter([1]), next),
-    "mock": (mock.MagicMock, lambda value: value.send(1)),
-    "http_client": (
-        lambda: httpx.Client(transport=httpx.MockTransport(lambda _: httpx.Response(200))),
-        lambda value: value.get("http://shop/"),
-    ),
-    "state_of_another_module": (lambda: logging.root.manager.loggerDict, lambda _: logging.getLogger("closures")),
-    "shared_object": (lambda: get_registry()["calls"], lambda value: value.append(1)),
+ARGUMENTS: dict[str, tuple[Any, Callable[[], Any], Callable[[Any], object]]] = {
+    "field": (Order, Order, lambda order: setattr(order, "state", "paid")),
+    "invalid_field": (Order, Order, lambda order: setattr(order, "state", object())),
+    "nested": (dict[str, list[Order]], lambda: {"a": [Order()]}, lambda orders: orders["a"][0].add(1)),
+    "model": (Invoice, lambda: Invoice(lines=[1]), lambda invoice: invoice.lines.clear()),
+    "set": (set[str], lambda: {"a", "b"}, lambda names: names.discard("a")),
+    "untyped": (Any, lambda: {"a": [2, 1]}, lambda value: value["a"].sort()),
 }
 
 
-@pytest.mark.parametrize("name", READS)
-def test_step_may_use_a_variable_whose_value_a_replay_does_not_lose(cluster: Cluster, name: str) -> None:
-    def body() -> None:
-        value = READS[name][0]()
-        quorate.step(lambda: READS[name][1](value) and None)()
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("name", ARGUMENTS)
+def test_step_that_changes_its_argument_gets_a_warning(cluster: Cluster, name: str, is_async: bool) -> None:
+    kind, create, change = ARGUMENTS[name]
 
-    run(cluster, body)
+    def edit(_kept: list[int], value: Any) -> None:
+        change(value)
+
+    async def edit_async(_kept: list[int], value: Any) -> None:
+        await asyncio.sleep(1)
+        change(value)
+
+    edit.__annotations__["value"] = edit_async.__annotations__["value"] = kind
+
+    async def body() -> bool:
+        value = create()
+        if is_async:
+            await quorate.step("edit")(edit_async)([1], value=value)
+        else:
+            quorate.step(edit)([1], value)
+        return bool(value == create())
+
+    with pytest.warns(RuntimeWarning, match="step edit changed its argument `value`") as caught:
+        assert run(cluster, body)
+    assert [each.filename for each in caught] == [__file__]
 
 
-def test_step_may_read_fields_that_are_loaded_lazily(cluster: Cluster) -> None:
-    def body() -> list[Any]:
-        account = Account()
-        return [quorate.step(lambda: account.rows)(), quorate.step(lambda: account.authorize().token)()]
+def test_warning_does_not_fail_the_step_if_warnings_are_errors(cluster: Cluster) -> None:
+    @quorate.step
+    def pop(items: list[int]) -> int:
+        return items.pop()
 
-    assert run(cluster, body) == [[1], "secret"]
+    with warnings.catch_warnings(record=True, action="error") as caught:
+        assert run(cluster, lambda: pop([1, 2])) == 2
+    assert ["`items`" in str(each.message) for each in caught] == [True]
+
+
+def test_step_that_only_reads_its_arguments_gets_no_warning(cluster: Cluster) -> None:
+    @quorate.step
+    def read(invoice: Invoice, names: set[str], data: bytes) -> int:
+        names = names | {"c"}
+        return invoice.total + len(names) + len(data)
+
+    with warnings.catch_warnings(record=True, action="always") as caught:
+        assert run(cluster, lambda: read(Invoice(lines=[1, 2]), {"a", "b"}, b"x")) == 7
+    assert [str(each.message) for each in caught] == []

@@ -89,7 +89,6 @@ async def gather_async_handle() -> None:
         (in_async_body(lambda: double.submit(1).result()), "await handle"),
         (in_async_body(lambda: quorate.gather([double.submit(1)])), "asyncio.gather"),
         (in_async_body(lambda: asyncio.wait([approval])), "asyncio.ensure_future"),
-        (in_async_body(lambda: asyncio.gather(approval, approval)), "in a loop"),
         (wait_for_async_handle, "use `f.submit(...)`"),
         (gather_async_handle, "asyncio.gather"),
         (in_async_body(enter_saga), "async with"),
@@ -221,6 +220,7 @@ def test_cleanup_does_nothing_when_the_workflow_only_suspends(cluster: Cluster) 
     assert len(cluster.effects("note")) == 1
 
 
+@pytest.mark.filterwarnings("ignore:step add changed its argument")
 def test_step_cannot_change_the_arguments_of_its_caller(cluster: Cluster) -> None:
     @dataclass
     class Cart:

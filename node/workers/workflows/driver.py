@@ -30,7 +30,7 @@ from quorate.node.handlers.effects import EffectBuffer
 from quorate.node.handlers.rpc import OperationTimeoutError, to_error
 from quorate.node.workers.errors import to_task_error
 from quorate.node.workers.invocation import CoroutineRunner, invoke_async_handler, invoke_handler, log_failure
-from quorate.node.workers.workflows.closures import Snapshot, Variable
+from quorate.node.workers.workflows.closures import Variable
 from quorate.scheduling.model.effects import Effect
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.hlc import to_datetime
@@ -415,11 +415,10 @@ class Driver:
 
     @contextlib.contextmanager
     def _reject_changes(self, calls: Sequence[Call]) -> Iterator[None]:
-        """Fail a step if its closure changes in the block, during which the body does not run."""
-        watched = {(id(each.cell), id(each.code)): (call, each) for call in calls for each in call.payload.closure}
-        snapshots = [(call, variable.name, Snapshot(variable)) for call, variable in watched.values()]
+        """Fail a step if it assigns a variable of the body in the block, during which the body does not run."""
+        watched = [(call, variable, variable.read()) for call in calls for variable in call.payload.closure]
         yield
-        for call, name in ((call, name) for call, name, snapshot in snapshots if snapshot.is_outdated()):
+        for call, name in ((call, variable.name) for call, variable, value in watched if variable.read() is not value):
             self.check_active()
             problem = RuntimeError(
                 f"step {call.record.name} cannot change the variable `{name}` of its workflow, because a replay does "

@@ -19,6 +19,8 @@ from quorate.node.system.logs import DEFAULT_LOGGING, configure_logging
 TIMEOUTS = TimeoutsConfig(heartbeat_ms=50, election_min_ms=200, election_max_ms=400, shutdown_s=2.0)
 """Short timeouts make reloads quick. A single peer cannot lose an election."""
 POLL_INTERVAL_S = 0.05
+CHECKS_MODULE = "quorate.node.workers.workflows.development"
+"""It is loaded last, so that its middleware runs inside that of the application."""
 
 
 def main() -> int:
@@ -33,7 +35,8 @@ def main() -> int:
     sys.path[:0] = arguments.path
     # No other peer connects to the Raft port, so the kernel may choose it.
     peer = PeerConfig(PEER, raft=Address(HOST, 0), http=Address(HOST, arguments.port), data=arguments.data)
-    config = ClusterConfig(cluster=PEER, peers=(peer,), modules=tuple(arguments.modules), timeouts=TIMEOUTS)
+    modules = (*arguments.modules, CHECKS_MODULE)
+    config = ClusterConfig(cluster=PEER, peers=(peer,), modules=modules, timeouts=TIMEOUTS)
     configure_logging(DEFAULT_LOGGING)
     threading.Thread(target=_announce_when_ready, args=(arguments.port,), daemon=True).start()
     try:
