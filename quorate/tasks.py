@@ -155,9 +155,12 @@ class ConfiguredTask(Generic[P, R_co]):
         """
         arguments = _bind(self.handler, args, kwargs)
         try:
-            encoded = self.handler.converter.encode_arguments(arguments)
+            encoded: Any = self.handler.converter.encode_arguments(arguments)
         except ConversionError as error:
-            raise BadArguments(f"{self.handler.name}: argument {error}") from error.__cause__
+            body = find_workflow()
+            encoded = None if body is None else body.values.encode_accepted(self.handler.converter, arguments)
+            if encoded is None:
+                raise BadArguments(f"{self.handler.name}: argument {error}") from error.__cause__
         return add_dependencies({**self.to_template(), "args": encoded})
 
     def to_template(self) -> dict[str, Any]:
@@ -258,6 +261,8 @@ class HandlerOptions(SharedOptions, total=False):
         version: Version of the handler. A rollout decides which version each task uses.
         cron: Run the handler on a schedule: a rule such as "0 9 * * *" (in UTC), a `Cron` with further options, or a
             list of them. The schedule exists for as long as the code of a peer declares it.
+        compare_arguments: Whether the replay of a workflow must repeat the arguments of its calls of this handler. If
+            false, those calls are matched with the journal by their order alone.
     """
 
     expires: Duration
@@ -268,13 +273,14 @@ class HandlerOptions(SharedOptions, total=False):
     idempotent: bool
     version: str
     cron: CronOption
+    compare_arguments: bool
 
 
 _OPTION_TYPES: dict[str, tuple[Any, str]] = {
     "retry": (Retry | Mapping, "a policy such as quorate.Retry(max=3)"),
     "breaker": (Breaker, "a rule such as quorate.Breaker(failures=5)"),
     "priority": (int, "an integer from -100 to 100"),
-    "idempotent": (bool, "True or False"),
+    **dict.fromkeys(("idempotent", "compare_arguments"), (bool, "True or False")),
     "version": (str, 'a string such as "2"'),
     "queue": (str, "a name"),
     "on_failure": (Mapping, "a call such as cleanup.request()"),
@@ -283,7 +289,7 @@ _OPTION_TYPES: dict[str, tuple[Any, str]] = {
 _REQUEST_OPTIONS = (SharedOptions.__optional_keys__ | {"expires"}) - {"queue", "priority", "timeout", "retry"}
 """The options that are validated as part of a task request."""
 
-_PLAIN_OPTIONS = {"isolation", "queue", "priority", "breaker", "idempotent", "version"}
+_PLAIN_OPTIONS = {"isolation", "queue", "priority", "breaker", "idempotent", "version", "compare_arguments"}
 """The options that `Handler` takes unchanged."""
 
 
@@ -318,11 +324,7 @@ def task(
 
 
 def declare_handler(
-    name: str | Callable[..., Any] | None,
-    options: HandlerOptions,
-    *,
-    is_workflow: bool = False,
-    compare_arguments: bool = True,
+    name: str | Callable[..., Any] | None, options: HandlerOptions, *, is_workflow: bool = False
 ) -> TaskFunction[..., Any] | TaskDecorator:
     """Implement `@quorate.task` and `@quorate.workflow`. For internal use."""
     decorator = "workflow" if is_workflow else "task"
@@ -354,7 +356,6 @@ def declare_handler(
             options=task_options,
             labels=labels,
             is_workflow=is_workflow,
-            compare_arguments=compare_arguments,
             local_types=find_local_types(caller),
             **{field: given[field] for field in _PLAIN_OPTIONS & given.keys()},
         )

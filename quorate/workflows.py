@@ -1,5 +1,6 @@
 """Durable workflows: functions that continue after any crash, because their calls are recorded in a journal."""
 
+import contextlib
 import functools
 import inspect
 import re
@@ -7,12 +8,11 @@ from collections.abc import Callable, Generator, Iterator
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, Protocol, Self, TypeVar, Unpack, cast, overload
 
-import msgspec
-
 from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration
-from quorate.conversion.plain import decode_exact, encode_json
+from quorate.conversion.plain import encode_json
 from quorate.conversion.requests import normalize_request
+from quorate.conversion.restoration import restoring
 from quorate.scheduling.model.handler import Handler, describe_wrapper
 from quorate.scheduling.model.journal import SIGNAL_NAME_PATTERN, TEXT_MAX
 from quorate.scheduling.model.outcomes import RestartRequested
@@ -49,11 +49,9 @@ _ATTEMPT_OPTIONS = {
 @overload
 def workflow(name: Callable[P, R], /) -> TaskFunction[P, R]: ...
 @overload
+def workflow(name: str | None = None, **options: Unpack[HandlerOptions]) -> TaskDecorator: ...
 def workflow(
-    name: str | None = None, *, compare_arguments: bool = True, **options: Unpack[HandlerOptions]
-) -> TaskDecorator: ...
-def workflow(
-    name: str | Callable[..., Any] | None = None, *, compare_arguments: bool = True, **options: Unpack[HandlerOptions]
+    name: str | Callable[..., Any] | None = None, **options: Unpack[HandlerOptions]
 ) -> TaskFunction[..., Any] | TaskDecorator:
     """Declare a function as a workflow: a task whose calls of tasks and steps are durable.
 
@@ -62,8 +60,6 @@ def workflow(
 
     Args:
         name: Handler name, as for `quorate.task`.
-        compare_arguments: Whether a replay must repeat the arguments of each recorded call. If false, a call with other
-            arguments matches the oldest unmatched call of the same name.
         **options: See `HandlerOptions`. `timeout` limits each inline step, and not the time that the workflow waits.
 
     Returns:
@@ -75,7 +71,7 @@ def workflow(
     """
     for option in sorted(_ATTEMPT_OPTIONS.keys() & options.keys()):
         raise TypeError(f"@quorate.workflow has no option {option!r}; {_ATTEMPT_OPTIONS[option]}")
-    return declare_handler(name, options, is_workflow=True, compare_arguments=compare_arguments)
+    return declare_handler(name, options, is_workflow=True)
 
 
 class Step(Generic[P, R]):
@@ -99,8 +95,10 @@ class StepDecorator(Protocol):
 @overload
 def step(name: Callable[P, R], /) -> Step[P, R]: ...
 @overload
-def step(name: str | None = None, *, retry: Retry | None = None) -> StepDecorator: ...
-def step(name: str | Callable[..., Any] | None = None, *, retry: Retry | None = None) -> Any:
+def step(name: str | None = None, *, retry: Retry | None = None, compare_arguments: bool = True) -> StepDecorator: ...
+def step(
+    name: str | Callable[..., Any] | None = None, *, retry: Retry | None = None, compare_arguments: bool = True
+) -> Any:
     """Declare a function as an inline step, which a workflow runs in its own worker and records in its journal.
 
     A step costs less than a task, and may be a closure. It runs at least once, and never again after its outcome is
@@ -109,6 +107,8 @@ def step(name: str | Callable[..., Any] | None = None, *, retry: Retry | None = 
     Args:
         name: The name in the journal. Defaults to the function's name.
         retry: Retry policy. By default, the first error is raised in the workflow.
+        compare_arguments: Whether a replay must repeat the arguments of the recorded calls of this step. If false,
+            those calls are matched with the journal by their order alone.
 
     Returns:
         The step if used without parentheses, and otherwise a decorator that returns one.
@@ -122,7 +122,8 @@ def step(name: str | Callable[..., Any] | None = None, *, retry: Retry | None = 
         check_function(function, caller := find_caller(), "step")
         step_name = name if isinstance(name, str) else getattr(function, "__name__", "").strip("<>")
         policy = None if retry is None else parse_retry(retry)
-        return Step(Handler(step_name, function, policy, local_types=find_local_types(caller)))
+        local_types = find_local_types(caller)
+        return Step(Handler(step_name, function, policy, compare_arguments=compare_arguments, local_types=local_types))
 
     return declare(name) if callable(name) else declare
 
@@ -205,20 +206,15 @@ class Signal(Generic[T]):
             raise ValueError(f"signal name {name!r}: expected 1 to 128 letters, digits or `_.:-`")
         self.name = name
         parameter = inspect.Parameter("value", inspect.Parameter.POSITIONAL_OR_KEYWORD, annotation=kind)
-        self._converter = Converter(name, Signal, inspect.Signature([parameter]), {})
+        self.converter = Converter(name, Signal, inspect.Signature([parameter]), {})
+        """Converts a value as the argument `value`. For internal use."""
 
     def __repr__(self) -> str:
         return f"<signal {self.name}>"
 
     def encode(self, value: T) -> Any:
         """Return the JSON form of a value. Raises `ConversionError` if the value has another type."""
-        return self._converter.encode_keyword("value", value)
-
-    def decode(self, data: bytes, load: Callable[[bytes, Callable[[bytes], Any]], Any] | None = None) -> T:
-        """Return the value of this JSON text, or raise `ConversionError`. `load` reads its large parts."""
-        parse = decode_exact if self._converter.codecs.needs_exact_numbers else msgspec.json.decode
-        self._converter.decode_arguments(values := [load(data, parse) if load else parse(data)])
-        return cast(T, values[0])
+        return self.converter.encode_keyword("value", value)
 
     def get(self, timeout: Duration | None = None) -> T:
         """Wait for the next value.
@@ -265,7 +261,10 @@ class Saga:
         if not isinstance(task, ConfiguredTask) or not issubclass(type(function), ConfiguredTask | Step):
             expected = "a task or step and its arguments, as in undo(refund, id)"
             raise TypeError(f"got {function!r:.80}, expected {expected}{describe_wrapper(function)}")
-        self._starts.append(self._body.prepare(task.request(*args, **kwargs), inline, compensates=True))
+        # The journal has no record of a registration, so it cannot show that the validators have accepted the values.
+        with restoring() if self._body.is_replaying else contextlib.nullcontext():
+            request = task.request(*args, **kwargs)
+        self._starts.append(self._body.prepare(request, inline, compensates=True))
 
     def _leave(self, error: BaseException | None) -> "Iterator[Trigger]":
         yield from self._body.exit_saga(self._calls or [], self._starts, error)

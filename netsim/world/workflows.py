@@ -30,6 +30,7 @@ from quorate.scheduling.model.journal import (
 )
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, NewTask, Succeeded, TaskError
 from quorate.scheduling.policy.recovery import TIMEOUT_ERROR_TYPE
+from quorate.scheduling.workflows.arguments import NO_ARGUMENTS
 from quorate.scheduling.workflows.replay import Call, DivergenceError, Replay, Trigger
 
 SIGNAL = "number"
@@ -145,7 +146,7 @@ class ScriptedAttempt:
 
     def _request(self, kind: Literal["step", "task"], label: str) -> Call:
         """Request a call. Its record names the attempt that wrote it."""
-        return self.replay.request(kind, label, b"", str(self.attempt.fence), compensates=self._is_ending)
+        return self.replay.request(kind, label, NO_ARGUMENTS, str(self.attempt.fence), compensates=self._is_ending)
 
     def _wait(self, label: str, *triggers: Trigger) -> Code:
         while not (fired := [trigger for trigger in triggers if trigger.has_fired]):

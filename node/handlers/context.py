@@ -19,7 +19,7 @@ from contextvars import ContextVar
 from datetime import UTC, datetime
 from numbers import Real
 from random import Random, SystemRandom
-from typing import TYPE_CHECKING, Any, NamedTuple, ParamSpec, Unpack, overload
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, ParamSpec, Unpack, overload
 from uuid import UUID
 
 import msgspec
@@ -200,7 +200,13 @@ class Context:
         """Create the context of an inline step, which shares this one's signals and log. For internal use."""
         step = copy.copy(self)
         step.assignment = msgspec.structs.replace(
-            self.assignment, handler=handler, args=args, attempt=number, results={}, checkpoints=()
+            self.assignment,
+            handler=handler,
+            args=args,
+            attempt=number,
+            results={},
+            checkpoints=(),
+            has_recorded_arguments=True,
         )
         step.call_id, step.handler, step.attempt = call_id, handler, number
         step.origin, step.workflow, step._log, step._results = self, None, None, None
@@ -277,13 +283,16 @@ class Context:
     @property
     def random(self) -> Random:
         """A random number generator. In the body of a workflow, it returns the same values in every replay."""
-        # A step can reach this context through a closure, but does not run in a replay.
-        is_step = (caller := current_or_none()) is not None and caller.origin is not None
-        return SystemRandom() if self.workflow is None or is_step else self.workflow.random
+        return self._find_generator("random")
 
     def uuid(self) -> UUID:
-        """Create a version 4 UUID from `random`."""
-        return UUID(int=self.random.getrandbits(128), version=4)
+        """Create a version 4 UUID. In the body of a workflow, it is the same in every replay."""
+        return UUID(int=self._find_generator("uuid").getrandbits(128), version=4)
+
+    def _find_generator(self, kind: Literal["random", "uuid"]) -> Random:
+        # A step can reach this context through a closure, but does not run in a replay.
+        is_step = (caller := current_or_none()) is not None and caller.origin is not None
+        return SystemRandom() if self.workflow is None or is_step else self.workflow.find_generator(kind)
 
     @property
     def journal_used(self) -> float:
@@ -311,7 +320,7 @@ class Context:
     def results(self) -> Mapping[TaskId, Any]:
         """The results of the tasks listed in `after`, keyed by task ID. An annotated result has its JSON form."""
         if self._results is None:
-            load = self.open_values().load
+            load = self.open_values().load if self.workflow is None else self.workflow.load
             self._results = {task: decode_untyped(load(result)) for task, result in self.assignment.results.items()}
         return self._results
 

@@ -30,7 +30,7 @@ from quorate.conversion.converter import join_arguments
 from quorate.conversion.durations import convert_durations
 from quorate.conversion.plain import ConversionError, convert_named, to_plain
 from quorate.conversion.references import HasOutput
-from quorate.conversion.requests import encode_untyped_arguments, normalize_request
+from quorate.conversion.requests import encode_untyped_arguments, find_converter, normalize_request
 from quorate.conversion.untyped import encode_untyped
 from quorate.errors import QuorateError
 from quorate.node.handlers.values import ValueStore
@@ -160,6 +160,8 @@ class EffectBuffer:
         wrapper = apply_submit_middleware(self.middleware, [request]) if self.middleware else nullcontext([request])
         with wrapper as (final,):
             task = self._build_task(self._encode_request(final), task_id)
+            if task_id is not None and find_converter(final) is not None:  # Only a workflow chooses the ID.
+                task = msgspec.structs.replace(task, has_recorded_arguments=True)
             self._reserve("tasks", len(msgspec.msgpack.encode(task)))
             self.tasks.append(task)
             self._task_ids[task.id] = task.id

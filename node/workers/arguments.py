@@ -2,6 +2,7 @@
 
 Invariants:
 - An invalid value is returned as a `TaskError`, which fails the attempt. Only reading or writing a blob can raise.
+- Arguments that a workflow has recorded are never invalid. If they cannot be restored, the task is held.
 - Arguments without `$result` references are not searched for them.
 """
 
@@ -13,14 +14,17 @@ from typing import Any
 import msgspec
 
 from quorate.conversion.blobs import INLINE_BYTES, JOURNALED_INLINE_BYTES, find_blobs, holds_bytes, value_size
-from quorate.conversion.codec import list_parts
-from quorate.conversion.plain import ConversionError, decode_exact, encode_json
-from quorate.conversion.references import is_reference
+from quorate.conversion.codec import Codec, list_parts
+from quorate.conversion.converter import Argument
+from quorate.conversion.plain import ConversionError, convert_named, decode_exact, encode_json
+from quorate.conversion.references import is_reference, may_have_references
+from quorate.conversion.restoration import restoring
 from quorate.conversion.untyped import encode_or_keep, encode_untyped, untag_container
 from quorate.node.handlers.context import Context
-from quorate.node.handlers.values import ValueLostError, ValueStore
+from quorate.node.handlers.values import NoRoomError, ValueLostError, ValueStore
 from quorate.node.workers.errors import sanitize
 from quorate.scheduling.model.handler import Arguments, BadArguments, Handler
+from quorate.scheduling.model.journal import Hold, Suspend, WorkflowStatus
 from quorate.scheduling.model.task import Attempt, TaskError
 from quorate.scheduling.policy.graph import (
     MissingResult,
@@ -28,6 +32,7 @@ from quorate.scheduling.policy.graph import (
     ResultReference,
     fill_results,
 )
+from quorate.scheduling.workflows.replay import DivergenceError
 
 RESULT_MARKER = b"$result"
 """Bytes that show whether JSON arguments may contain a `$result` reference or an escaped key.
@@ -39,18 +44,29 @@ REPEATED_MAX_BYTES = 4 * 1024 * 1024
 """Limit on the copies of results that repeated references create. One request could otherwise fill the memory."""
 
 HandlerFinder = Callable[[str, str], Handler | None]
+ArgumentReader = Callable[[Argument, bool], Any]
+"""Converts an argument. The flag says whether a workflow has recorded it."""
 
 
-def prepare_arguments(handler: Handler, context: Context) -> TaskError | None:
-    """Set the context's handler, and the arguments with which to call it."""
+def prepare_arguments(
+    handler: Handler, context: Context, read: ArgumentReader | None = None
+) -> TaskError | Suspend | None:
+    """Set the context's handler, and the arguments with which to call it. Return why the attempt ends instead."""
     context.definition = handler
     if context.assignment.needs_replay and not handler.is_workflow and not context.origin and context.phase == "main":
         problem = f"{handler.name} started as a workflow, but is now a plain task; restore @quorate.workflow"
         return _make_error("UnknownHandler", problem)  # The workflow diverges, as if its code were missing.
     try:
-        context.args = _decode_arguments(context.assignment, handler, context.open_values(), context.find_handler)
-    except ValueLostError:
-        raise
+        attempt, values = context.assignment, context.open_values()
+        context.args = _decode_arguments(attempt, handler, values, context.find_handler, read)
+    except ValueLostError as error:
+        is_durable = handler.is_workflow or context.assignment.has_recorded_arguments
+        if not is_durable or isinstance(error, NoRoomError) or context.find_stop_reason():
+            raise
+        return stall("value_lost", f"the arguments are unavailable: {error}")
+    except DivergenceError as error:
+        # The arguments of a step come from the same code.
+        return _make_error("BadArguments", str(error)) if context.origin else stall("diverged", str(error))
     except (BadArguments, MissingResult, NestingTooDeepError, msgspec.DecodeError, RecursionError) as error:
         return _make_error("MissingResult" if isinstance(error, MissingResult) else "BadArguments", str(error))
     except ConversionError as error:
@@ -61,8 +77,60 @@ def prepare_arguments(handler: Handler, context: Context) -> TaskError | None:
     return None
 
 
+def stall(hold: Hold, reason: str) -> Suspend:
+    """Return the outcome after which a task is tried again for some time, and then held."""
+    return Suspend(WorkflowStatus(0), None, sanitize(reason, MESSAGE_MAX)[:MESSAGE_MAX], hold)
+
+
+def restore_value(codec: Codec, data: Any, subject: str, *, is_exact: bool = True) -> tuple[Any, bool]:
+    """Convert data that has been accepted before. Return the value, and whether it has new fields.
+
+    Raises:
+        DivergenceError: The current type cannot hold the same value.
+    """
+    if type(data) in codec.unchanged:
+        return data, False
+    try:
+        with restoring(is_exact=is_exact) as restoration:
+            return convert_named("", codec.decode, data), restoration.has_new_fields
+    # Conversion runs user code, such as the `__hash__` method of a key.
+    except Exception as error:  # noqa: BLE001
+        problem = str(error) if isinstance(error, ConversionError) else repr(error)
+        raise DivergenceError(f"the code can no longer convert {subject}: {problem}") from None
+
+
+def _read_argument(argument: Argument, is_recorded: bool) -> Any:
+    if is_recorded:
+        return restore_value(argument.codec, argument.value, f"the argument `{argument.name}`")[0]
+    return convert_named(argument.name, argument.codec.decode, argument.value)
+
+
+def _convert_arguments(attempt: Attempt, handler: Handler, arguments: Any, read: ArgumentReader | None) -> None:
+    """Replace JSON arguments in place with their values."""
+    converter, is_recorded = handler.converter, attempt.has_recorded_arguments
+    try:
+        handler.check_arguments(arguments)
+    except BadArguments as error:
+        if is_recorded:
+            raise DivergenceError(f"the code no longer accepts the recorded arguments of {error}") from None
+        raise
+    if read is None and not is_recorded:
+        converter.decode_arguments(arguments)
+        return
+    # No annotation of this handler has checked the results of other tasks yet.
+    stored = msgspec.json.decode(attempt.args) if is_recorded and RESULT_MARKER in attempt.args else []
+    unchecked = {each.name for each in converter.locate_arguments(stored) if may_have_references(each.value)}
+    for argument in converter.locate_arguments(arguments):
+        value = (read or _read_argument)(argument, is_recorded and argument.name not in unchecked)
+        argument.container[argument.key] = value
+
+
 def _decode_arguments(
-    attempt: Attempt, handler: Handler, values: ValueStore, find_handler: HandlerFinder | None
+    attempt: Attempt,
+    handler: Handler,
+    values: ValueStore,
+    find_handler: HandlerFinder | None,
+    read: ArgumentReader | None,
 ) -> Arguments:
     converter, references = handler.converter, None
     decode = decode_exact if converter.codecs.needs_exact_numbers else msgspec.json.decode
@@ -79,8 +147,7 @@ def _decode_arguments(
         arguments = values.load(attempt.args, decode) if attempt.args else {}
     if not isinstance(arguments, dict | list):
         raise BadArguments(f"args: expected a JSON object or array, got {type(arguments).__name__}")
-    handler.check_arguments(arguments)
-    converter.decode_arguments(arguments)
+    _convert_arguments(attempt, handler, arguments, read)
     # Built-in handlers are meant to work with the JSON form.
     if references and references.needs_annotations and not handler.name.startswith("builtin."):
         references = _References(attempt, references.typed, values.load)
@@ -148,8 +215,9 @@ def encode_result(value: object, handler: Handler, context: Context) -> bytes | 
     max_bytes = context.settings.limits.result_bytes
     may_be_journaled = context.origin is not None or context.parent is not None
     inline_bytes = JOURNALED_INLINE_BYTES if may_be_journaled else INLINE_BYTES
+    is_durable = handler.is_workflow or context.assignment.has_recorded_arguments
     try:
-        data = handler.converter.encode_result(value)
+        data = handler.converter.encode_result(value, trusts_records=is_durable)
         result, size = context.open_values().dump(data, max_bytes, inline_bytes=inline_bytes)
     except OSError:
         raise

@@ -60,8 +60,8 @@ def invoke_handler(handler: Handler, context: Context, run: CoroutineRunner | No
         return outcome
     token, pid = set_current(context), os.getpid()
     try:
-        if (error := prepare_arguments(handler, context)) is not None:
-            return _fail(error, context)
+        if (problem := prepare_arguments(handler, context)) is not None:
+            return _fail(problem, context) if isinstance(problem, TaskError) else problem
         value = None
         with contextlib.ExitStack() as stack:
             for middleware in context.hooks.attempt_middleware:
@@ -86,8 +86,8 @@ async def invoke_async_handler(handler: Handler, context: Context) -> AttemptOut
     """Run an `async def` handler in the current asyncio task, which a request to stop cancels."""
     token = set_current(context)
     try:
-        if (error := prepare_arguments(handler, context)) is not None:
-            return _fail(error, context)
+        if (problem := prepare_arguments(handler, context)) is not None:
+            return _fail(problem, context) if isinstance(problem, TaskError) else problem
         value = await _await_until_stopped(_call_async(handler, context), context)
         return _succeed(value, handler, context)
     except GeneratorExit:

@@ -89,6 +89,8 @@ class BulkRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
         cursor: Cursor from an interrupted response. Processing resumes after that task.
         priority: New priority, for the `priority` action.
         reason: Cancellation reason, for the `cancel` action.
+        accept: For the `ready` action, the step or task whose other arguments the diverged workflows accept. Tasks that
+            are held for another reason are then left alone.
     """
 
     action: BulkAction
@@ -99,6 +101,7 @@ class BulkRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     cursor: str | None = None
     priority: Annotated[int, Meta(ge=-100, le=100)] | None = None
     reason: Annotated[str, Meta(max_length=200, description="at most 200 characters")] = ""
+    accept: HandlerName | None = None
 
 
 class BulkResultInfo(msgspec.Struct, omit_defaults=True, rename={"kind": "type"}):

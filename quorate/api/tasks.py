@@ -276,10 +276,13 @@ class ReadyRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     Attributes:
         not_before: Earliest start time.
         skip: Whether a workflow omits the compensation that has failed, instead of running it again.
+        accept: The name of a step or task. A diverged workflow then continues although it now passes other arguments to
+            the calls of that name which it has recorded.
     """
 
     not_before: Timestamp | None = None
     skip: bool = False
+    accept: HandlerName | None = None
 
 
 class TaskCancelRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

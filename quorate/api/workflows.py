@@ -27,17 +27,22 @@ class JournalEntryInfo(msgspec.Struct, omit_defaults=True):
         number: Position in the journal, from 0.
         at: When the entry was committed.
         event: `started`, `called`, `ended`, `call_cancelled`, `patched`, `tick`, `signalled`, `signal_skipped`,
-            `cancel_requested`, `timed_out`, `released`, `raised` or `retried`.
+            `observed`, `cancel_requested`, `timed_out`, `released`, `raised` or `retried`.
         call: ID of the call that an entry begins, ends or cancels. A child has this task ID.
         kind: What was called: a child `task`, a `detached` task, an inline `step`, a `timer` or a wait for a `signal`.
-        name: Name of the handler, step, patch or signal.
+            In an `observed` entry, what the workflow saw: an `argument`, the `defaults` of its parameters, a `result`,
+            a `signal`, values of `random` or `uuid`, or a `difference` in arguments that an operator has accepted.
+        name: Name of the handler, step, patch or signal, or the subject of an `observed` entry.
         arguments: The beginning of the call's JSON arguments.
         line: The place of the call in the workflow's code, as `file:line`.
         due: When a timer fires.
         compensates: Whether the call is a compensation of a saga.
         round: How often the call was made before an operator retried it.
+        fingerprint: What a replay compares with the arguments of its call.
         outcome: How a child task, or one try of an inline step, ended.
-        value: The result of a call that succeeded, or the value of a signal.
+        value: The result of a call that succeeded, the value of a signal, or what an `observed` entry records.
+        has_value: Whether an `observed` entry has a `value`. Otherwise the workflow saw the original data.
+        is_verifiable: False if the type of an observed value cannot convert it back to JSON.
         error: The error of a call that failed.
         retry_s: Seconds after which the failed step runs again.
         peer: The peer that ran the call.
@@ -47,6 +52,7 @@ class JournalEntryInfo(msgspec.Struct, omit_defaults=True):
         problem: Why the value of that signal does not have the signal's type.
         reason: The reason for the cancellation request.
         skip: Whether the operator who released the workflow skipped its failed compensation.
+        accept: The step or task whose other arguments the operator accepted.
         repeated: The calls that a retry of the failed workflow makes again.
         obstacle: Why the failed workflow cannot be retried.
         seed: The bytes that determine the IDs of the calls and the random values.
@@ -64,8 +70,11 @@ class JournalEntryInfo(msgspec.Struct, omit_defaults=True):
     due: datetime | None = None
     compensates: bool = False
     round: int = 0
+    fingerprint: str = ""
     outcome: Literal["succeeded", "failed", "cancelled"] | None = None
     value: Any = None
+    has_value: bool = False
+    is_verifiable: bool = True
     error: ErrorInfo | None = None
     retry_s: float | None = None
     peer: str = ""
@@ -74,6 +83,7 @@ class JournalEntryInfo(msgspec.Struct, omit_defaults=True):
     problem: str = ""
     reason: str = ""
     skip: bool = False
+    accept: str = ""
     repeated: tuple[str, ...] = ()
     obstacle: str = ""
     seed: bytes | None = None

@@ -16,6 +16,7 @@ from quorate.conversion.plain import (
     unwrap_numpy,
 )
 from quorate.conversion.references import Placeholder, Reference, is_reference
+from quorate.conversion.restoration import RecordTraits
 from quorate.conversion.schema import ANY, ENTRIES_MAX, NODES_MAX, SCHEMA_MAX_BYTES, TEXT_MAX, TypeNode
 
 
@@ -63,6 +64,10 @@ class Codec(ABC):
     def describe(self, builder: "SchemaBuilder") -> TypeNode | None:  # noqa: ARG002 - used by subclasses
         """Return a node that accepts at least what `decode` accepts, or None to accept everything."""
         return TypeNode(self.kind) if self.kind else None
+
+    def read_traits(self) -> RecordTraits:
+        """Describe the records that this codec converts itself, without those of the codecs that it calls."""
+        return RecordTraits()
 
     def _wrong_value(self, value: object) -> ConversionError:
         return ConversionError(f"expected {self.name}, got {'None' if value is None else type(value).__name__}")
@@ -153,6 +158,15 @@ def find_change(original: Any, decoded: Any) -> ConversionError | None:
 
 def _fixed_offset(value: datetime) -> object:
     return "naive" if value.tzinfo is None else value.tzinfo.utcoffset(None)
+
+
+def has_record(value: Any) -> bool:
+    """Return whether a value is or contains an instance of a class that can validate its fields, such as a model."""
+    if isinstance(value, Mapping):
+        return any(map(has_record, value.values()))
+    if isinstance(value, list | tuple | set | frozenset):
+        return any(map(has_record, value))
+    return list_parts(value) is not None
 
 
 def list_parts(value: Any) -> Mapping[Any, Any] | None:

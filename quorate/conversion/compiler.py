@@ -64,11 +64,13 @@ class Compiler:
     Attributes:
         needs_exact_numbers: Whether a codec needs the digits of JSON numbers that a float cannot hold.
         untyped: The codec for values without an annotation.
+        records: The codecs that have been built for records and for Pydantic's types.
     """
 
     def __init__(self) -> None:
         self.needs_exact_numbers = False
         self.untyped = AnyCodec(lambda: self.needs_exact_numbers)
+        self.records: list[Codec] = []
         self._definitions: dict[Any, Codec] = {}
         self._depth = 0
 
@@ -128,10 +130,12 @@ class Compiler:
     def _compile_pydantic(self, annotation: Any) -> Codec:
         self.needs_exact_numbers = True
         try:
-            return PydanticCodec(annotation)
+            codec = PydanticCodec(annotation)
         # Building a schema runs the model's own code.
         except Exception as error:  # noqa: BLE001
             raise UnsupportedTypeError(f"Pydantic cannot convert {annotation!r}: {error}") from None
+        self.records.append(codec)
+        return codec
 
     def _compile_union(self, members: Sequence[Any], scope: Scope, bindings: Bindings) -> Codec:
         """Compile the supported members, so that `str | os.PathLike` still accepts strings."""
@@ -189,7 +193,9 @@ class Compiler:
                 raise type(error)(f"field {cls.__name__}.{name}: {error}") from None
             return Field(name, name, codec, required)
 
-        return RecordCodec(cls.__name__, reader(cls, hints, compile_field))
+        codec = RecordCodec(cls.__name__, reader(cls, hints, compile_field))
+        self.records.append(codec)
+        return codec
 
     def _define(self, key: Any, build: Callable[[], Codec]) -> Codec:
         """Compile a named type once, even if it refers to itself."""

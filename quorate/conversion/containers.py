@@ -1,6 +1,7 @@
 """Codecs for collections, mappings, unions and records."""
 
 import contextlib
+import copy
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
@@ -8,11 +9,13 @@ import msgspec
 
 from quorate.conversion.codec import Codec, SchemaBuilder, call_user_code, find_change
 from quorate.conversion.plain import TAG, ConversionError, NoneType, convert_items, describe_json, encode_json, get_tag
+from quorate.conversion.restoration import RecordTraits, Restoration, find_restoration
 from quorate.conversion.schema import TypeNode, check_fields, describe_length, merge_errors, require_json
 from quorate.conversion.untyped import AnyCodec, encode_pairs, read_tagged, untag_collection
 
 ARRAY = frozenset[type]({list})
 OBJECT = frozenset[type]({dict})
+_CONTAINERS = (list, dict, set)
 
 
 def _has_reference(data: Any) -> bool:
@@ -48,7 +51,10 @@ class CollectionCodec(Codec):
         require_json(data := untag_collection(data), list)
         if not self._item.unchanged.issuperset(map(type, data)):
             data = convert_items(self._item.decode, data)
-        return call_user_code(self.name, self._build, data)
+        value = call_user_code(self.name, self._build, data)
+        if len(value) != len(data) and (restoration := find_restoration()) and restoration.is_exact:
+            raise ConversionError(f"a {self.name} would drop the repeated items")
+        return value
 
     def describe(self, builder: SchemaBuilder) -> TypeNode:
         return TypeNode("array", (builder.add(self._item),))
@@ -207,12 +213,13 @@ class UnionCodec(Codec):
 
 
 class Field(NamedTuple):
-    """A field of a record. `key` is its name in JSON."""
+    """A field of a record. `key` is its name in JSON, and `is_generated` says whether a function gives its default."""
 
     name: str
     key: str
     codec: Codec
     required: bool
+    is_generated: bool = False
 
 
 class Record(NamedTuple):
@@ -225,6 +232,7 @@ class Record(NamedTuple):
         is_array: Whether the JSON form is an array instead of an object.
         has_hooks: Whether `build` runs user code, which may change the fields.
         tag: The name and value of a field that exists only in JSON and identifies the class.
+        force: Like `build`, but ignores an exception of the hooks. It is required if there are any.
     """
 
     cls: type
@@ -233,6 +241,7 @@ class Record(NamedTuple):
     is_array: bool = False
     has_hooks: bool = False
     tag: tuple[str, Any] | None = None
+    force: Callable[[dict[str, Any]], Any] | None = None
 
 
 class RecordCodec(Codec):
@@ -299,7 +308,50 @@ class RecordCodec(Codec):
                 raise error.inside(field.key) from None
         if self._record.tag is not None:
             values.pop(self._record.tag[0], None)
-        return call_user_code(self.name, self._record.build, values)
+        restoration = find_restoration()
+        if restoration is None:
+            return call_user_code(self.name, self._record.build, values)
+        return self._restore(values, restoration)
+
+    def _restore(self, values: dict[str, Any], restoration: Restoration) -> Any:
+        record = self._record
+        if not record.has_hooks or record.force is None:
+            value = call_user_code(self.name, record.build, values)
+        else:
+            # A hook can also change a container in place.
+            given = {name: copy.copy(item) if type(item) in _CONTAINERS else item for name, item in values.items()}
+            value = call_user_code(self.name, record.force, given)
+            if restoration.is_exact:
+                self._undo_changes(value, values)
+        if len(values) < len(record.fields) and record.cls is not dict:
+            omitted = [field.name for field in record.fields if field.name not in values]
+            defaults = [getattr(value, name, msgspec.UNSET) for name in omitted]
+            restoration.has_new_fields |= any(default is not msgspec.UNSET for default in defaults)
+        return value
+
+    def _undo_changes(self, value: Any, values: dict[str, Any]) -> None:
+        """Assign the fields that a hook has changed. A conversion to another type with the same JSON form stays."""
+        for field in self._record.fields:
+            if field.name not in values:
+                continue
+            given, found = values[field.name], getattr(value, field.name, msgspec.UNSET)
+            if found is given or (type(found) is type(given) and found == given):
+                continue
+            with contextlib.suppress(ConversionError):
+                if field.codec.encode(found, False) == field.codec.encode(given, False):
+                    continue
+            assign = msgspec.structs.force_setattr if isinstance(value, msgspec.Struct) else object.__setattr__
+            assign(value, field.name, given)
+
+    def read_traits(self) -> RecordTraits:
+        record = self._record
+        return RecordTraits(
+            frozenset(self._keys),
+            frozenset(self._keys).difference(self._required),
+            frozenset(field.key for field in record.fields if field.is_generated),
+            has_arrays=record.is_array,
+            has_validators=record.has_hooks,
+        )
 
     def describe(self, builder: SchemaBuilder) -> TypeNode:
         fields = self._record.fields

@@ -7,14 +7,15 @@ import inspect
 import sys
 import typing
 from collections import abc
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple, NoReturn, Self
 
 from quorate.conversion.annotations import Scope, UnresolvedNameError, UnsupportedTypeError
-from quorate.conversion.codec import Codec
+from quorate.conversion.codec import Codec, has_record
 from quorate.conversion.compiler import Compiler, make_unusable
 from quorate.conversion.plain import ConversionError, UntypedValueError, convert_named, to_plain
 from quorate.conversion.references import is_reference
+from quorate.conversion.restoration import RecordTraits, merge_traits, restoring
 from quorate.conversion.untyped import decode_tags
 
 POSITIONAL_KEY = "$args"
@@ -33,6 +34,21 @@ class Codecs(NamedTuple):
     var_keyword: Codec
     result: Codec
     needs_exact_numbers: bool
+    records: Sequence[Codec]
+    """The codecs of the records in the parameters."""
+
+
+class Argument(NamedTuple):
+    """One argument of a call, which is stored at `container[key]`. A positional one has its parameter's name."""
+
+    name: str
+    codec: Codec
+    container: Any
+    key: str | int
+
+    @property
+    def value(self) -> Any:
+        return self.container[self.key]
 
 
 class Converter:
@@ -45,15 +61,23 @@ class Converter:
         function: The handler's function.
         signature: The function's signature.
         local_names: The variables of the function or class body that declares the handler.
+        compare_arguments: Whether the replay of a workflow must repeat the arguments of its calls of the handler.
 
     Raises:
         TypeError: A required parameter or the result has a type that cannot be converted.
     """
 
     def __init__(
-        self, name: str, function: Callable[..., Any], signature: inspect.Signature, local_names: Mapping[str, Any]
+        self,
+        name: str,
+        function: Callable[..., Any],
+        signature: inspect.Signature,
+        local_names: Mapping[str, Any],
+        *,
+        compare_arguments: bool = True,
     ) -> None:
         self.name = name
+        self.compare_arguments = compare_arguments
         self._signature = signature
         target = _find_definition(function)
         module = sys.modules.get(getattr(target, "__module__", ""))
@@ -69,6 +93,21 @@ class Converter:
         if self._codecs is None:
             self._codecs = self._compile(is_final=True)
         return self._codecs
+
+    @functools.cached_property
+    def traits(self) -> RecordTraits:
+        """The traits of the records in the parameters."""
+        return merge_traits(codec.read_traits() for codec in self.codecs.records)
+
+    @functools.cached_property
+    def defaults(self) -> Mapping[str, Any]:
+        """The JSON form of each parameter's default, if it has one."""
+        codecs, defaults = dict(self.codecs.positional) | dict(self.codecs.named), {}
+        for name, parameter in self._signature.parameters.items():
+            if parameter.default is not Parameter.empty:
+                with contextlib.suppress(ConversionError), restoring():
+                    defaults[name] = convert_named(name, codecs[name].encode, parameter.default, True)
+        return defaults
 
     def _compile(self, *, is_final: bool) -> Codecs:
         compiler, scope = Compiler(), Scope(self._globals, self._locals, may_import=is_final)
@@ -103,6 +142,7 @@ class Converter:
             variadic.get(Parameter.VAR_KEYWORD, compiler.untyped),
             self._compile_result(scope, is_final=is_final),
             compiler.needs_exact_numbers,
+            compiler.records,
         )
 
     def _compile_result(self, scope: Scope, *, is_final: bool) -> Codec:
@@ -156,6 +196,18 @@ class Converter:
             name, codec = self._find_positional(position)
             arguments[position] = convert_named(name, codec.decode, data)
 
+    def locate_arguments(self, arguments: list[Any] | dict[str, Any]) -> Iterator[Argument]:
+        """Yield each of the arguments, which may be values or JSON data."""
+        if isinstance(arguments, list):
+            for position in range(len(arguments)):
+                yield Argument(*self._find_positional(position), arguments, position)
+            return
+        for name, value in arguments.items():
+            if name == POSITIONAL_KEY and isinstance(value, list):
+                yield from self.locate_arguments(value)
+            else:
+                yield Argument(name, self._find_keyword(name), arguments, name)
+
     def restore_results(self, arguments: Any, data: Any, kept: Any) -> None:
         """Restore the types of results, such as dataclasses, that no annotation has converted from their JSON form.
 
@@ -192,12 +244,24 @@ class Converter:
     def _find_keyword(self, name: str) -> Codec:
         return self.codecs.named.get(name, self.codecs.var_keyword)
 
-    def encode_result(self, value: Any) -> Any:
-        return convert_named("result", self.codecs.result.encode, value, False, advice=_ADVICE)
+    def encode_result(self, value: Any, *, trusts_records: bool = False) -> Any:
+        """With `trusts_records`, the validators of an object cannot reject it, because they ran when it was created."""
+        encode = functools.partial(convert_named, "result", self.codecs.result.encode, value, False, advice=_ADVICE)
+        try:
+            return encode()
+        except ConversionError:
+            if trusts_records and has_record(value):
+                with contextlib.suppress(ConversionError), restoring(is_exact=False):
+                    return encode()
+            raise
 
     def decode_result(self, data: Any) -> Any:
-        try:
+        """Convert a result. Its validators cannot reject it, because the handler's worker has accepted it."""
+        with contextlib.suppress(ConversionError):
             return convert_named("result", self.codecs.result.decode, data)
+        try:
+            with restoring(is_exact=False):
+                return convert_named("result", self.codecs.result.decode, data)
         except ConversionError as error:
             advice = f"the worker may run another version of {self.name}, and `info().result` has the JSON"
             raise ConversionError(f"{error.problem}; {advice}", error.path) from None

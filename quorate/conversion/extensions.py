@@ -2,6 +2,8 @@
 
 # ruff: noqa: ARG002 - delegated values cannot contain references
 
+import contextlib
+import functools
 import inspect
 import sys
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
@@ -20,13 +22,19 @@ from quorate.conversion.plain import (
     get_tag,
     round_numbers,
 )
+from quorate.conversion.pydantic_schemas import make_lenient, read_traits
+from quorate.conversion.restoration import (
+    UNSET_KEY,
+    RecordTraits,
+    Restoration,
+    check_contained,
+    find_restoration,
+    normalize,
+)
 from quorate.conversion.schema import ANY, TypeNode
 from quorate.conversion.untyped import TAG_BYTES, decode_untyped, encode_untyped
 
 T = TypeVar("T")
-
-UNSET_KEY = "$unset"
-"""The key that lists the fields of a Pydantic argument that have their default because the caller did not set them."""
 
 
 class CustomCodec(Codec):
@@ -190,24 +198,28 @@ class PydanticCodec(Codec):
         self._options = {"by_name": True} if "by_name" in parameters else {}
 
     def _encode(self, value: Any, references: bool) -> Any:
-        data = self._serialize(value)
+        data = self._serialize(value, functools.partial(self._check_round_trip, value))
         # Only arguments allow references. A result gets no extra key, because other programs read its JSON form.
         if references and type(data) is dict and (unset := _find_unset(value)):
             data[UNSET_KEY] = unset
         return data
 
-    def _serialize(self, value: Any) -> Any:
+    def _serialize(self, value: Any, check: Callable[[Any], None]) -> Any:
+        """Return the first JSON form of a value for which `check` does not raise `ConversionError`."""
         errors = []
         for keeps_bytes in (True, False) if _has_binary(value) else (False,):
             # A model whose aliases apply only to serialization cannot read its own output.
             for by_alias in (True, False):
                 try:
-                    return self._round_trip(value, by_alias=by_alias, keeps_bytes=keeps_bytes)
+                    data = self._dump(value, by_alias=by_alias, keeps_bytes=keeps_bytes)
+                    check(data)
                 except ConversionError as error:
                     errors.append(error)
+                else:
+                    return data
         raise errors[0]
 
-    def _round_trip(self, value: Any, *, by_alias: bool, keeps_bytes: bool) -> Any:
+    def _dump(self, value: Any, *, by_alias: bool, keeps_bytes: bool) -> Any:
         dump = self._adapter.dump_python if keeps_bytes else self._adapter.dump_json
         try:
             dumped = dump(value, by_alias=by_alias, round_trip=True, warnings=False)
@@ -215,13 +227,13 @@ class PydanticCodec(Codec):
         except (ValueError, TypeError, AttributeError):
             raise ConversionError(f"Pydantic cannot serialize this {type(value).__name__} as {self.name}") from None
         _sort_sets(value, data)
-        if keeps_bytes or TAG_BYTES in encode_json(data):
-            data = encode_untyped(data)
+        return encode_untyped(data) if keeps_bytes or TAG_BYTES in encode_json(data) else data
+
+    def _check_round_trip(self, value: Any, data: Any) -> None:
         if change := find_change(value, self.decode(data)):
             advice = "change the value or its annotation, or use quorate.register_type"
             problem = f"{change.problem} when Pydantic serializes and validates it as {self.name}; {advice}"
             raise ConversionError(problem, change.path)
-        return data
 
     def decode(self, data: Any) -> Any:
         if type(data) is not dict or UNSET_KEY not in data:
@@ -231,12 +243,47 @@ class PydanticCodec(Codec):
         return value
 
     def _validate(self, data: Any) -> Any:
+        restoration = find_restoration()
+        if restoration is None:
+            return self._run(self._adapter, data)
+        try:
+            return self._check_restored(self._run(self._adapter, data), data, restoration)
+        except ConversionError:
+            if self._traits.has_validators:
+                with contextlib.suppress(ConversionError):
+                    return self._check_restored(self._run(self._lenient, data, strict=False), data, restoration)
+            raise
+
+    def _check_restored(self, value: Any, data: Any, restoration: Restoration) -> Any:
+        """Return a value if it has all of the data. Pydantic drops unknown fields and coerces values silently."""
+
+        def check(dumped: Any) -> None:
+            if encode_json(dumped) != encode_json(data):
+                restoration.has_new_fields |= check_contained(normalize(data), normalize(dumped), self._traits)
+
+        if restoration.is_exact:
+            self._serialize(value, check)
+        return value
+
+    @functools.cached_property
+    def _traits(self) -> RecordTraits:
+        return read_traits(self._adapter.core_schema)
+
+    def read_traits(self) -> RecordTraits:
+        return self._traits
+
+    @functools.cached_property
+    def _lenient(self) -> Any:
+        schema = make_lenient(dict(self._adapter.core_schema))
+        return call_user_code(self.name, sys.modules["pydantic_core"].SchemaValidator, schema)
+
+    def _run(self, validator: Any, data: Any, **options: bool) -> Any:
         text = encode_json(data)
         value = decode_untyped(round_numbers(data)) if TAG_BYTES in text else None
         try:
             if value is not None:
-                return self._adapter.validate_python(value, **self._options)
-            return self._adapter.validate_json(text, **self._options)
+                return validator.validate_python(value, **self._options, **options)
+            return validator.validate_json(text, **self._options, **options)
         except sys.modules["pydantic"].ValidationError as error:
             first = error.errors()[0]
             raise ConversionError(first["msg"], "".join(map(format_step, first["loc"]))) from None

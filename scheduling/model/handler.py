@@ -85,7 +85,7 @@ class Handler:
     schedules: tuple[ScheduleDeclaration, ...] = ()
     is_workflow: bool = False
     compare_arguments: bool = True
-    """Whether a replay of the workflow must repeat the arguments of the recorded calls."""
+    """Whether the replay of a workflow must repeat the arguments of its recorded calls of this handler."""
     local_types: Mapping[str, Any] = field(default_factory=dict, repr=False)
     """The types defined in an enclosing function, which annotations written as strings may refer to."""
 
@@ -112,7 +112,9 @@ class Handler:
         self.is_async = self.returns_coroutine and not self.is_workflow
         """Whether attempts run on the worker's event loop. An async workflow runs on a thread, with its own loop."""
         self.signature = signature_of(self.function)
-        self.converter = Converter(self.name, self.function, self.signature, self.local_types)
+        self.converter = Converter(
+            self.name, self.function, self.signature, self.local_types, compare_arguments=self.compare_arguments
+        )
         self.named = self.list_parameters(Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
         unnamed, parameters = self.list_parameters(Parameter.POSITIONAL_ONLY), self.signature.parameters
         self.required = tuple(name for name in unnamed + self.named if parameters[name].default is Parameter.empty)

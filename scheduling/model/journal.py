@@ -13,13 +13,15 @@ MAX_UNFINISHED_CHILDREN = 1_000
 MAX_DEPTH = 32
 """The maximum number of workflows in a chain of parents and children."""
 TEXT_MAX = 200
+FINGERPRINT_MAX = 4_096
 CLOCK_RESET_MS = 10_000
 """If the cluster's time is set back by this much, a workflow's clock and its pending timers move back with it."""
 SIGNAL_NAME_PATTERN = r"[A-Za-z0-9_][A-Za-z0-9_.:-]{0,127}"
 
 Text = Annotated[str, msgspec.Meta(max_length=TEXT_MAX)]
 CallKind = Literal["task", "detached", "step", "timer", "signal"]
-Hold = Literal["", "diverged", "journal_full", "needs_intervention"]
+ObservedKind = Literal["argument", "defaults", "result", "signal", "random", "uuid", "difference"]
+Hold = Literal["", "diverged", "value_lost", "journal_full", "needs_intervention"]
 
 
 class _Event(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
@@ -38,7 +40,7 @@ class Called(_Event, frozen=True, tag="called"):
     """The workflow submitted a child task, called an inline step, started a timer or stopped to wait for a signal."""
 
     call: TaskId
-    """A hash of the name, the arguments and the occurrence among equal calls. A child has this task ID."""
+    """A hash of the name, the arguments and the occurrence among such calls. A child has this task ID."""
     kind: CallKind
     name: Text
     arguments: Text = ""
@@ -50,6 +52,8 @@ class Called(_Event, frozen=True, tag="called"):
     compensates: bool = False
     round: Count = 0
     """The number of times that this call was made before an operator retried it."""
+    fingerprint: Annotated[str, msgspec.Meta(max_length=FINGERPRINT_MAX)] = ""
+    """What a replay compares with its arguments, as JSON. See `scheduling.workflows.arguments`."""
 
 
 class Ended(_Event, frozen=True, tag="ended"):
@@ -91,6 +95,28 @@ class SignalSkipped(_Event, frozen=True, tag="signal_skipped"):
     problem: Text
 
 
+class Observed(_Event, frozen=True, tag="observed"):
+    """The workflow saw a value that a replay could not otherwise be sure to see again.
+
+    | `kind` | `name` | `value` |
+    |---|---|---|
+    | `argument` | The parameter | The converted form, or None if that is the original data |
+    | `signal` | The signal's position in the journal | The same |
+    | `result` | The ID of the call | The result with the defaults of new fields |
+    | `defaults` | Empty | The defaults of the workflow's omitted parameters, by name |
+    | `random`, `uuid` | `Replay.moment` | How far the generator had advanced |
+    | `difference` | The ID of the call | The fingerprint of other arguments, which an operator has accepted |
+    """
+
+    kind: ObservedKind
+    name: Text
+    value: bytes | None = None
+    is_verifiable: bool = True
+    """False if the type cannot convert the value back to JSON, as with a secret."""
+    namespace: Text = ""
+    """For a result, `Ended.namespace`."""
+
+
 class CancelRequested(_Event, frozen=True, tag="cancel_requested"):
     reason: Text = ""
 
@@ -103,6 +129,8 @@ class Released(_Event, frozen=True, tag="released"):
     """An operator made the held workflow ready. With `skip`, a compensation that has failed is omitted."""
 
     skip: bool = False
+    accept: Text = ""
+    """The name of a step or task whose recorded calls now match calls with other arguments."""
 
 
 class Raised(_Event, frozen=True, tag="raised"):
@@ -118,7 +146,7 @@ class Retried(_Event, frozen=True, tag="retried"):
     """The ended workflow was retried. This voids the cancellation and the calls of the preceding `Raised` entry."""
 
 
-Record = Called | Ended | CallCancelled | Patched | Tick | SignalSkipped | Raised
+Record = Called | Ended | CallCancelled | Patched | Tick | SignalSkipped | Observed | Raised
 """What a workflow appends to its own journal."""
 JournalEvent = Record | Started | Signalled | CancelRequested | TimedOut | Released | Retried
 

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from quorate.scheduling.model.task import State
+from quorate.scheduling.model.task import State, Task
 
 EVENT_DESCRIPTIONS: dict[str, str] = {
     "submitted": "accepted",
@@ -39,9 +39,18 @@ EVENT_DESCRIPTIONS: dict[str, str] = {
 RETRYING = "retrying"
 """The `reason` of a scheduled task that waits for a retry, as opposed to a start time or the end of a snooze."""
 DIVERGED: Final = "diverged"
-"""The `reason` of a workflow whose code no longer matches its journal."""
+"""The `reason` of a workflow whose code no longer matches its journal, or of a child that cannot take its call."""
+VALUE_LOST: Final = "value_lost"
+"""The `reason` of a workflow or its child that needs a large value which no reachable peer has."""
+RETRIED_HOLDS: Final = (DIVERGED, VALUE_LOST)
+"""The reasons for which a task is tried again for some time before it is held."""
 DEPENDENCY_FAILED = "dependency_failed: "
 """The start of the `reason` of a skipped task. The ID of the dependency follows."""
+
+
+def is_held(task: Task) -> bool:
+    """Return whether an operator can make a task ready. That includes one which is tried again before it is held."""
+    return task.state is State.HELD or (task.state is not State.RUNNING and task.reason in RETRIED_HOLDS)
 
 
 def is_skipped(state: State, reason: str | None) -> bool:

@@ -229,6 +229,8 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False):
     """The cluster's age at the latest submission of a debounced task that did not come from an outbox."""
     has_journal: bool = False
     """Whether the task has started as a workflow, so that it cannot be retried without its journal."""
+    stalled_age: Instant | None = None
+    """The cluster's age at the first of the consecutive attempts that ended with one of the `RETRIED_HOLDS`."""
     is_cancelling: bool = False
     """Whether the workflow was asked to clean up and end. Its deadline then no longer applies."""
     unread_signals: Count = 0

@@ -165,6 +165,8 @@ class NewTask(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
     """
     deadline_in_ms: Ms = 0
     """If not 0, the task's deadline is this long after its submission."""
+    has_recorded_arguments: bool = False
+    """See `Task.has_recorded_arguments`. A client's request has no such field."""
 
 
 class Lineage(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -251,6 +253,12 @@ class Task(msgspec.Struct, array_like=True, gc=False):
     ended_age: Instant = 0
     """The cluster's age, without revoked downtime, at which the task ended and its retention period began."""
     lineage: Lineage | None = None
+    has_recorded_arguments: bool = False
+    """Whether a workflow converted the arguments by the handler's annotations, for a call or a restart.
+
+    Their validators have then accepted them. If a worker cannot convert them back, its code has changed, so the task is
+    held instead of failed.
+    """
 
     @property
     def started_attempts(self) -> int:
@@ -408,6 +416,7 @@ class Attempt(msgspec.Struct, frozen=True):
     lineage: Lineage | None = None
     needs_replay: bool = False
     """Whether the task has made progress as a workflow, which a plain handler would repeat."""
+    has_recorded_arguments: bool = False
 
     @property
     def owner_id(self) -> str:

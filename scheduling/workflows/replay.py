@@ -6,7 +6,7 @@ The caller loads the whole journal and starts the workflow's code. Whenever that
 Invariants:
 - The code learns of an outcome, a signal or the passing of time only through a committed entry, and of one at a time.
   Every replay therefore decides every race in the same way.
-- A call is identified by its name, its arguments and its occurrence among equal calls, and not by its position.
+- A call matches the oldest unmatched record with its name and its arguments, whatever the position of that record.
 - Calls of one name are recorded in the order in which they were requested.
 """
 
@@ -15,7 +15,6 @@ import itertools
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field
-from hashlib import blake2b
 from typing import Any
 
 from msgspec.msgpack import encode
@@ -31,24 +30,24 @@ from quorate.scheduling.model.journal import (
     CancelRequested,
     Ended,
     JournalEntry,
+    Observed,
     Patched,
     Raised,
     Record,
     Released,
     Retried,
     Signalled,
-    SignalSkipped,
     Started,
     Tick,
     TimedOut,
 )
 from quorate.scheduling.model.types import MAX_MS, TaskId
-
-PREVIEW_BYTES = 80
+from quorate.scheduling.workflows.arguments import NO_ARGUMENTS, CallArguments
+from quorate.scheduling.workflows.observations import Observations
 
 
 class DivergenceError(Exception):
-    """The code did not make a call that its journal has."""
+    """The code did not make a call that its journal has, or cannot convert a recorded value."""
 
 
 @dataclass(eq=False, slots=True, kw_only=True)
@@ -83,6 +82,8 @@ class Call(Trigger):
     record: Called
     payload: Any = None
     """What the caller needs to submit or run the call."""
+    arguments: CallArguments = NO_ARGUMENTS
+    """The arguments of a new call, until it is recorded. They explain a divergence."""
     outcome: Ended | None = None
     tries: list[Ended] = field(default_factory=list)
     """The failed or snoozed tries of a step."""
@@ -102,7 +103,7 @@ class Call(Trigger):
 class Replay:
     """The progress of one attempt through the journal of its workflow."""
 
-    def __init__(self, task: TaskId, *, compare_arguments: bool = True) -> None:
+    def __init__(self, task: TaskId) -> None:
         self.entries: list[JournalEntry] = []
         self.cursor = 0
         """The number of entries that have been delivered."""
@@ -112,6 +113,7 @@ class Replay:
         self.seed = b""
         self.calls: dict[TaskId, Call] = {}
         self.outbox: deque[Record] = deque()
+        self.observations = Observations(self.outbox.append)
         self.children: deque[Call] = deque()
         """The tasks to submit. Their `Called` records are not in `outbox`, because they may have to wait."""
         self.steps: dict[TaskId, Call] = {}
@@ -133,10 +135,11 @@ class Replay:
         """The time of the latest retry, until its entry is delivered."""
         self._timer_starts_ms: dict[TaskId, int] = {}
         self._limits = (1, 1)
-        self._measured = (0, 0)
-        """A number of entries, and their size in bytes without the signals."""
+        self._measured = (0, 0, 0)
+        """A number of entries, how many of them are observations, and the size in bytes of those that count."""
         self._signal_bytes_read = 0
-        self._compare_arguments = compare_arguments
+        self._timers_fired = 0
+        """How many timers have fired since the last entry was delivered."""
         self._requests = 0
         self._requests_at_cancellation: int | None = None
         self._last_requested: Called | None = None
@@ -145,7 +148,6 @@ class Replay:
         self._last_rounds: dict[TaskId, int] = {}
         self._succeeded: set[TaskId] = set()
         self._cancelled: set[TaskId] = set()
-        self._skipped: set[int] = set()
         self._patches: dict[str, bool] = {}
         self._timers: list[tuple[int, int, Call]] = []
         self._timer_numbers = itertools.count()
@@ -156,10 +158,13 @@ class Replay:
         """Add the next committed entries."""
         for entry in entries:
             self.entries.append(entry)
+            self.observations.load(entry.event)
             match event := entry.event:
                 case Called():
                     self._last_rounds[event.call] = event.round
-                    if event.call not in self.calls:
+                    if event.call in self.calls:
+                        self.calls[event.call].arguments = NO_ARGUMENTS
+                    else:
                         self._unmatched[event.kind, event.name].setdefault(event.call, event)
                     if event.kind == "task":
                         self.unfinished_children.add(event.call)
@@ -173,8 +178,6 @@ class Replay:
                     self._cancelled.add(event.call)
                 case Patched():
                     self._patches[event.name] = True
-                case SignalSkipped():
-                    self._skipped.add(event.position)
                 case Retried():
                     self._void_failure(entry.at_ms)
 
@@ -210,12 +213,14 @@ class Replay:
     def measure_use(self) -> float:
         """Return the fraction of the journal's limits that the delivered entries use, which every replay agrees on.
 
-        Unread signals do not count, because a restart would not remove them.
+        Unread signals do not count, because a restart would not remove them. The limits ignore `Observed` entries.
         """
-        count, size = self._measured
-        size += sum([len(encode(new)) for new in self.entries[count : self.cursor] if type(new.event) is not Signalled])
-        self._measured = self.cursor, size
-        entries = self.cursor - sum(map(len, self.signals.values()))
+        count, observations, size = self._measured
+        new = self.entries[count : self.cursor]
+        size += sum([len(encode(entry)) for entry in new if not isinstance(entry.event, Signalled | Observed)])
+        observations += sum([isinstance(entry.event, Observed) for entry in new])
+        self._measured = self.cursor, observations, size
+        entries = self.cursor - observations - sum(map(len, self.signals.values()))
         return max(entries / self._limits[0], (size + self._signal_bytes_read) / self._limits[1])
 
     def start(self) -> None:
@@ -238,6 +243,7 @@ class Replay:
             self.now_ms = entry.at_ms
         if (due_ms := self.next_due_ms) is not None and due_ms <= self.now_ms:
             call = heapq.heappop(self._timers)[2]
+            self._timers_fired += 1
             if call.record.kind == "timer":
                 self.last_expired = [call.id]
                 self.observe(call)
@@ -246,9 +252,14 @@ class Replay:
                 self.steps[call.id] = call
             return True
         self._check_requested(entry, "blocked")
-        self.cursor += 1
+        self.cursor, self._timers_fired = self.cursor + 1, 0
         self._deliver(entry)
         return True
+
+    @property
+    def moment(self) -> str:
+        """A name for the latest event, which is the same in every replay."""
+        return f"{self.cursor}.{self._timers_fired}"
 
     def _deliver(self, entry: JournalEntry) -> None:
         match event := entry.event:
@@ -305,35 +316,73 @@ class Replay:
         if not self._is_unrequested(entry):
             return
         assert isinstance(entry.event, Called)
-        new = next((call.record for call in self.calls.values() if not self.is_recorded(call)), None)
-        instead = f"requested {describe_call(new)}" if new else how
-        if new is None and self._last_requested is not None:
-            instead += f" after {describe_call(self._last_requested)}"
-        raise DivergenceError(f"the journal has {describe_call(entry.event)}, but the code {instead}")
+        recorded = entry.event
+        new = [call for call in self.calls.values() if not self.is_recorded(call)]
+        namesakes = [call for call in new if (call.record.kind, call.record.name) == (recorded.kind, recorded.name)]
+        if namesakes and recorded.fingerprint:
+            instead = _describe_difference(recorded, namesakes[0])
+        elif new:
+            instead = f"requested {describe_call(new[0].record)}"
+        else:
+            instead = how if self._last_requested is None else f"{how} after {describe_call(self._last_requested)}"
+        raise DivergenceError(f"the journal has {describe_call(recorded)}, but the code {instead}")
 
     # --- Calls ---
 
     def request(
-        self, kind: CallKind, name: str, identity: bytes, line: str = "", *, due_ms: int = 0, compensates: bool = False
+        self, kind: CallKind, name: str, arguments: CallArguments, line: str = "", *, compensates: bool = False
     ) -> Call:
-        """Return the recorded call with these arguments (`identity`), or queue a new one."""
-        key = f"{kind}/{name}/{blake2b(identity, digest_size=16).hexdigest()}"
-        unmatched = self._unmatched[kind, name]
-        while (call_id := ulid.derive(self._task, f"{key}/{self._occurrences[key]}", self.seed)) in self.calls:
+        """Return the recorded call with this name and these arguments, or queue a new one."""
+        line, unmatched = line[-TEXT_MAX:], self._unmatched[kind, name]
+        recorded = self._find_match(unmatched.values(), arguments)
+        if recorded is None:
+            call_id = self._derive_id(f"{kind}/{name}/{arguments.identity}", unmatched)
+            fingerprint = arguments.fingerprint
+            record = Called(call_id, kind, name[:TEXT_MAX], arguments.preview, line, 0, compensates, 0, fingerprint)
+            return self._add(Call(record, arguments=arguments))
+        del unmatched[recorded.call]
+        if name in self.observations.accepted_names and not self._has_arguments(recorded, arguments):
+            self.observations.record(Observed("difference", recorded.call, arguments.fingerprint.encode()))
+        return self._add(Call(replace(recorded, line=line)))
+
+    def has_call(self, name: str, arguments: CallArguments) -> bool:
+        """Return whether the journal has a call that a request would match."""
+        kinds = ("step", "task", "detached")
+        return any(self._find_match(self._unmatched[kind, name].values(), arguments) for kind in kinds)
+
+    def _find_match(self, unmatched: Iterable[Called], arguments: CallArguments) -> Called | None:
+        for recorded in unmatched:
+            if recorded.name in self.observations.accepted_names or self._has_arguments(recorded, arguments):
+                return recorded
+        return None
+
+    def _has_arguments(self, recorded: Called, arguments: CallArguments) -> bool:
+        if not arguments.is_compared or arguments.find_difference(recorded.fingerprint) is None:
+            return True
+        accepted = self.observations.find("difference", recorded.call)
+        return any(arguments.find_difference((each.value or b"").decode()) is None for each in accepted)
+
+    def _derive_id(self, key: str, reserved: Collection[TaskId] = ()) -> TaskId:
+        """Return the first ID of the sequence that `key` names which no call has."""
+        while True:
+            call_id = ulid.derive(self._task, f"{key}/{self._occurrences[key]}", self.seed)
+            if call_id not in self.calls and call_id not in reserved:
+                return call_id
             self._occurrences[key] += 1
-        if call_id not in unmatched and unmatched and (kind == "timer" or not self._compare_arguments):
-            call_id = next(iter(unmatched))
-        if (recorded := unmatched.pop(call_id, None)) is not None:
-            record = replace(recorded, line=line[-TEXT_MAX:])
-        else:
-            preview = "" if kind == "timer" else identity[:PREVIEW_BYTES].decode(errors="ignore")
-            record = Called(call_id, kind, name[:TEXT_MAX], preview, line[-TEXT_MAX:], due_ms, compensates)
-        return self._add(Call(record))
+
+    def describe_last_request(self) -> str:
+        """Locate the code for an operator, as in `near step pay({}) at shop.py:12`."""
+        return "at its start" if self._last_requested is None else f"near {describe_call(self._last_requested)}"
 
     def start_timer(self, due_ms: int, line: str = "") -> Call:
         """Request a timer. If the code has changed, a timer that was already started keeps its recorded time."""
+        line, unmatched = line[-TEXT_MAX:], self._unmatched["timer", "timer"]
+        call_id = self._derive_id(f"timer/{due_ms}")
+        if unmatched:
+            recorded = unmatched.pop(call_id if call_id in unmatched else next(iter(unmatched)))
+            return self._add(Call(replace(recorded, line=line)))
         paused_ms = max(0, self._retried_ms - self.now_ms)
-        return self.request("timer", "timer", b"%d" % due_ms, line, due_ms=max(0, min(due_ms + paused_ms, MAX_MS)))
+        return self._add(Call(Called(call_id, "timer", "timer", "", line, max(0, min(due_ms + paused_ms, MAX_MS)))))
 
     def repeat(self, ended: Call) -> Call:
         """Request a failed call again, with the same ID."""
@@ -424,13 +473,11 @@ class Replay:
     def _identify_wait(self, name: str) -> TaskId:
         return ulid.derive(self._task, f"signal/{name}/{self.signals_read[name]}", self.seed)
 
-    def take_signal(self, name: str, problem: str = "") -> None:
-        """Remove the oldest unread signal of a name. `problem` says why it is skipped instead of read."""
+    def take_signal(self, name: str) -> None:
+        """Remove the oldest unread signal of a name, which the code has read or skipped."""
         position, _ = self.signals[name].popleft()
         self.signals_read[name] += 1
         self._signal_bytes_read += len(encode(self.entries[position]))
-        if problem and position not in self._skipped:
-            self.outbox.append(SignalSkipped(position, problem[:TEXT_MAX]))
 
     def patched(self, name: str, seen: int = 0) -> bool:
         """Return False if an earlier attempt passed this point without the patch. They processed `seen` entries."""
@@ -441,6 +488,19 @@ class Replay:
             if self._patches[name]:
                 self.outbox.append(Patched(name))
         return self._patches[name]
+
+
+def _describe_difference(recorded: Called, new: Call) -> str:
+    difference = new.arguments.find_difference(recorded.fingerprint)
+    if difference is None:
+        return f"requested {describe_call(new.record)}"
+    change = f"is now {difference.value}" if difference.value else "is now omitted"
+    if new.record.arguments != recorded.arguments:
+        return f"requested {describe_call(new.record)}; the argument `{difference.name}` differs"
+    where = f" at {new.record.line}" if new.record.line else ""
+    if f'"{difference.name}":' in recorded.arguments:  # The difference lies beyond the beginning of both values.
+        return f"passes another value for the argument `{difference.name}`{where}"
+    return f"passes another value for the argument `{difference.name}`{where}, which {change}"
 
 
 def describe_call(record: Called) -> str:

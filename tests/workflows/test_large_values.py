@@ -176,9 +176,9 @@ def test_lost_value_fails_only_the_tasks_that_need_it(cluster: Cluster) -> None:
     follower = cluster.submit(digest.options(delay=30, after=[source]), small.output)
     workflow = cluster.submit(read_later)
     corrupt_all(cluster)
-    for handle in (reader, workflow):
-        with pytest.raises(quorate.TaskFailedError, match="no peer has an intact copy"):
-            handle.result()
+    with pytest.raises(quorate.TaskFailedError, match="no peer has an intact copy"):
+        reader.result()
+    cluster.run_until(lambda: cluster.info(workflow.id).reason == "value_lost")
     assert follower.result() == hash_of(make_data(10))
 
 

@@ -263,7 +263,7 @@ class WorkflowQueries:
         """Return about `limit_bytes` of a journal, from position `start`. A missing journal is empty."""
         store, record = self._store, self.get(task) or WorkflowRecord(task)
         is_full = journals.used_fraction(store, record) >= 1
-        room = 0 if is_full else store.bounds.journal_entries - record.length + record.signals
+        room = 0 if is_full else store.bounds.journal_entries - record.length + record.signals + record.observations
         return JournalPage(tuple(journals.read(store, record, start, limit_bytes)), record.length, room, record.seen)
 
     def suspended_parent(self, task: Task) -> Task | None:

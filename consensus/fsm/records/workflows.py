@@ -33,8 +33,6 @@ class WorkflowRecord(msgspec.Struct, array_like=True, gc=False):
     waiting_for: str | None = None
     """The reason of the suspension, or None if the workflow is not suspended."""
     hold: Hold = ""
-    diverged_age: Instant | None = None
-    """The cluster's age at the first of the consecutive attempts that diverged."""
     timed_out: bool = False
     """Whether an attempt has timed out and the workflow has not advanced since."""
     cancellation: str | None = None
@@ -54,6 +52,9 @@ class WorkflowRecord(msgspec.Struct, array_like=True, gc=False):
     """The part of `size_bytes` that the signals take."""
     awaited: tuple[str, ...] = ()
     """The names of the signals for which the workflow has recorded a wait, and which have not arrived since."""
+    observations: Count = 0
+    """The number of `Observed` entries."""
+    observation_bytes: Count = 0
 
     @property
     def unread_signals(self) -> int:

@@ -17,7 +17,7 @@ from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import encode
 from quorate.conversion.blobs import REFERENCE_MARKER
-from quorate.scheduling.model.journal import JournalEntry, JournalEvent, Signalled
+from quorate.scheduling.model.journal import JournalEntry, JournalEvent, Observed, Signalled
 from quorate.scheduling.model.task import Task, TaskId
 
 CHUNK_BYTES = 2_048
@@ -66,6 +66,9 @@ def append(store: Store, record: WorkflowRecord, event: JournalEvent, at_ms: int
     if isinstance(event, Signalled):
         record.signals += 1
         record.signal_bytes += len(data)
+    elif isinstance(event, Observed):
+        record.observations += 1
+        record.observation_bytes += len(data)
 
 
 def read(store: Store, record: WorkflowRecord, start: int, limit_bytes: int) -> list[JournalEntry]:
@@ -88,9 +91,10 @@ def used_fraction(store: Store, record: WorkflowRecord, *, with_signals: bool = 
     """Return the larger of the used fractions of the limits on entries and bytes.
 
     Signals count only against further signals, so that a sender cannot take the room for calls and compensations.
+    Observations do not count, so that a deploy which adds a field to every result cannot fill a journal.
     """
-    entries = record.length - (0 if with_signals else record.signals)
-    size_bytes = record.size_bytes - (0 if with_signals else record.signal_bytes)
+    entries = record.length - record.observations - (0 if with_signals else record.signals)
+    size_bytes = record.size_bytes - record.observation_bytes - (0 if with_signals else record.signal_bytes)
     return max(entries / store.bounds.journal_entries, size_bytes / store.bounds.journal_bytes)
 
 
@@ -98,6 +102,7 @@ def replace_entries(store: Store, record: WorkflowRecord, entries: Iterable[Jour
     _drop_chunks(store, record)
     with store.workflows.edit(record):
         record.length = record.size_bytes = record.chunks = record.signals = record.signal_bytes = 0
+        record.observations = record.observation_bytes = 0
     for entry in entries:
         append(store, record, entry.event, entry.at_ms)
 

@@ -74,7 +74,7 @@ from quorate.conversion.blobs import REFERENCE_MARKER
 from quorate.scheduling.model.configs import TaskConfigRecord
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.hlc import wall_ms_of
-from quorate.scheduling.model.lifecycle import DIVERGED
+from quorate.scheduling.model.lifecycle import RETRIED_HOLDS, is_held
 from quorate.scheduling.model.task import State, Task, TaskId, UniqueKey, all_arguments, live_bytes_of, unique_key_of
 
 HELD, SCHEDULED, BLOCKED, READY, RUNNING, SUCCEEDED, FAILED, CANCELLED = State
@@ -88,7 +88,7 @@ MAX_UNHASHED = 4_096
 Deferring the update saves work, because a task that is created and deleted between two updates is never hashed. The
 limit bounds the time for which an update blocks the event loop.
 """
-PARKED_REASONS = frozenset({"needs_intervention", "quarantined", DIVERGED, "journal_full"})
+PARKED_REASONS = frozenset({"needs_intervention", "quarantined", "journal_full", *RETRIED_HOLDS})
 """The reasons for which the cluster, rather than a client, holds a task."""
 
 
@@ -477,8 +477,7 @@ class Store(Tables):
         if change < 0 and task.namespace in self.parked:
             _adjust_nested(self.parked, task.namespace, task.id, None)
         elif change > 0 and task.reason in PARKED_REASONS:
-            is_parked = state is HELD or (task.reason == DIVERGED and state is not RUNNING)
-            _adjust_nested(self.parked, task.namespace, task.id, task.reason if is_parked else None)
+            _adjust_nested(self.parked, task.namespace, task.id, task.reason if is_held(task) else None)
 
     def _index_ready(self, task: Task, change: int) -> None:
         if self.awaits_stop(task):

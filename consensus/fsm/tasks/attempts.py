@@ -6,7 +6,7 @@ Invariant: only the holder of the current fencing token can finish an attempt, s
 from quorate.consensus.fsm.coordination.sessions import release_attempt_locks
 from quorate.consensus.fsm.records.coordination import attempt_lease
 from quorate.consensus.fsm.store import journals
-from quorate.consensus.fsm.store.store import CANCELLED, HELD, Store
+from quorate.consensus.fsm.store.store import CANCELLED, Store
 from quorate.consensus.fsm.tasks import effects, failures, transitions, workflows
 from quorate.consensus.fsm.tasks.deadlines import restart_total_timeout
 from quorate.consensus.fsm.tasks.transitions import check_fence
@@ -22,7 +22,8 @@ from quorate.consensus.protocol.commands import (
     SetResult,
     SnoozeAttempt,
 )
-from quorate.scheduling.model.journal import Restart, Suspend, WorkflowOutcome
+from quorate.scheduling.model.journal import Released, Restart, Suspend, WorkflowOutcome
+from quorate.scheduling.model.lifecycle import is_held
 from quorate.scheduling.model.task import Task, TaskError
 
 
@@ -88,7 +89,7 @@ def make_ready(store: Store, command: MakeReady) -> None:
     This also resets the number of peer crashes blamed on the task, which may have been the reason for the hold.
     """
     task = transitions.live_task(store, command.task)
-    if task.state is not HELD:
+    if not is_held(task):
         raise Rejection("not_held.task", task=task.id, state=task.state)
     store.tasks.touch(task.id)
     store.leave(task)
@@ -100,5 +101,5 @@ def make_ready(store: Store, command: MakeReady) -> None:
         task.not_before_ms = command.not_before_ms
         if task.runtime is not None:
             task.runtime.delay_until_age = 0
-    workflows.release(store, task, skip=command.skip)
+    workflows.release(store, task, Released(command.skip, command.accept))
     transitions.enqueue(store, task, "made_ready")

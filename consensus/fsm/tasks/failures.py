@@ -18,6 +18,7 @@ from quorate.consensus.fsm.store.tables import record_from
 from quorate.consensus.fsm.tasks import transitions, workflows
 from quorate.consensus.fsm.tasks.peer_failures import add_plan, close_plan
 from quorate.consensus.protocol.commands import PlannedRecovery, Requeue, SnoozeAttempt
+from quorate.scheduling.model.lifecycle import DIVERGED
 from quorate.scheduling.model.outcomes import SNOOZES_MAX
 from quorate.scheduling.model.task import State, Task, TaskError
 from quorate.scheduling.policy.recovery import BUILT_IN, TIMEOUT_ERROR_TYPE, FailureType, RecoveryAction
@@ -55,6 +56,9 @@ def fail_attempt(
             return
         if workflow.obstacle is not None and planned.action == "retry":
             planned = replace(planned, action=_final_action(task), delay_ms=0)  # A replay would raise the same error.
+    if error.type == "UnknownHandler" and task.has_recorded_arguments and not is_in_failure_handler(task):
+        workflows.stall(store, task, DIVERGED, error.message)  # A deploy has removed the handler since the claim.
+        return
     if planned.counts:
         breakers.record_attempt(store, task, breakers.FAILED)
         rollouts.record_outcome(store, task, "failed")
@@ -160,7 +164,7 @@ def reset_for_retry(task: Task) -> None:
     runtime = task.runtime
     if runtime is not None:
         runtime.failing, runtime.snoozes = False, 0
-        runtime.handled = runtime.handling_error = runtime.throttle = None
+        runtime.handled = runtime.handling_error = runtime.throttle = runtime.stalled_age = None
         runtime.is_cancelling, runtime.unread_signals, runtime.dependency_results = False, 0, ()
         runtime.island_stamp = runtime.expires_at_ms = runtime.expires_at_age = 0
 

@@ -330,6 +330,7 @@ def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ..
         options=new.options,
         runtime=TaskRuntime(delay_until_age=store.age + new.delay_ms) if new.delay_ms else None,
         lineage=lineage,
+        has_recorded_arguments=new.has_recorded_arguments,
     )
     if task.options is not None:
         start_expiry(store, task, new.waited_ms)
@@ -339,7 +340,8 @@ def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ..
 
 def _repeat_record(store: Store, old: Task, new: NewTask, args: bytes, after: tuple[TaskId, ...]) -> Task:
     """Return the record of a call that a workflow makes again. A relative deadline counts from now."""
-    return replace(old, args=args, after=after, deadline_ms=_deadline_of(store, new))
+    deadline_ms, is_recorded = _deadline_of(store, new), new.has_recorded_arguments
+    return replace(old, args=args, after=after, deadline_ms=deadline_ms, has_recorded_arguments=is_recorded)
 
 
 def _deadline_of(store: Store, new: NewTask) -> int:

@@ -45,7 +45,7 @@ from quorate.consensus.protocol.commands.entry import AttemptCommand
 from quorate.consensus.protocol.events import TaskEvent
 from quorate.conversion.blobs import find_blobs
 from quorate.scheduling.model.journal import TEXT_MAX, Ended, JournalEvent
-from quorate.scheduling.model.lifecycle import DIVERGED, RETRYING
+from quorate.scheduling.model.lifecycle import RETRIED_HOLDS, RETRYING
 from quorate.scheduling.model.task import (
     MAX_TIMELINE_EVENTS,
     State,
@@ -154,7 +154,7 @@ def make_ready(store: Store, task: Task) -> None:
     store.tasks.touch(task.id)
     store.leave(task)
     _mark_ready(store, task)
-    task.reason = DIVERGED if task.reason == DIVERGED else ""
+    task.reason = task.reason if task.reason in RETRIED_HOLDS else ""
     store.enter(task)
     record_event(store, task, "ready")
 
@@ -171,7 +171,7 @@ def start(store: Store, task: Task, peer: str, incarnation: int) -> None:
     now.fence += 1
     overtaken = find_overtaken(store, task) if is_promotion_turn(now.fence) else None
     store.leave(task)
-    task.state, task.peer, task.incarnation = RUNNING, peer, incarnation
+    task.state, task.reason, task.peer, task.incarnation = RUNNING, "", peer, incarnation
     task.attempt, task.fence, task.started_stamp = task.started_attempts + 1, now.fence, now.stamp
     if task.timeout_ms:
         task.due_ms = now.elapsed + task.timeout_ms + store.bounds.attempt_grace_ms

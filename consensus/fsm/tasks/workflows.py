@@ -19,6 +19,7 @@ from quorate.scheduling.model.journal import (
     CLOCK_RESET_MS,
     TEXT_MAX,
     CancelRequested,
+    Hold,
     JournalEntry,
     Released,
     Restart,
@@ -30,7 +31,7 @@ from quorate.scheduling.model.journal import (
     TimedOut,
     WorkflowStatus,
 )
-from quorate.scheduling.model.lifecycle import DIVERGED
+from quorate.scheduling.model.lifecycle import DIVERGED, RETRIED_HOLDS
 from quorate.scheduling.model.rollout import FIRST_VERSION, oldest_version
 from quorate.scheduling.model.task import State, Task, TaskError
 from quorate.scheduling.model.types import MAX_MS
@@ -66,7 +67,6 @@ def start(store: Store, task: Task) -> WorkflowRecord:
 def begin_attempt(store: Store, task: Task) -> None:
     record = start(store, task)
     record.next_number, record.waiting_for, record.is_cancellation_new = 0, None, False
-    task.reason = ""
 
 
 def record_status(store: Store, task: Task, record: WorkflowRecord, status: WorkflowStatus, *, advanced: bool) -> None:
@@ -75,18 +75,19 @@ def record_status(store: Store, task: Task, record: WorkflowRecord, status: Work
         record.seen, record.progress = min(status.seen, record.length), status.progress or record.progress
         record.signals_read = min(record.signals, sum(status.signals_read.values()))
     if advanced:
-        record.timed_out, record.diverged_age, record.hold = False, None, ""
+        record.timed_out, record.hold = False, ""
+        _end_stall(store, task)
         if task.peer_failures and not status.is_suspect:
             store.tasks.touch(task.id)
             task.peer_failures = 0
 
 
 def suspend(store: Store, task: Task, outcome: Suspend) -> None:
-    record = start(store, task)
-    record_status(store, task, record, outcome.status, advanced=outcome.hold != DIVERGED)
-    if outcome.hold == DIVERGED:
-        _diverge(store, task, record, outcome.reason)
+    if outcome.hold in RETRIED_HOLDS:
+        stall(store, task, outcome.hold, outcome.reason)
         return
+    record = start(store, task)
+    record_status(store, task, record, outcome.status, advanced=True)
     transitions.stop(store, task)
     if task.runtime is not None:
         task.runtime.isolated = False
@@ -111,16 +112,27 @@ def suspend(store: Store, task: Task, outcome: Suspend) -> None:
     transitions.end_attempt(store, task, "suspended", outcome.reason)
 
 
-def _diverge(store: Store, task: Task, record: WorkflowRecord, reason: str) -> None:
-    if record.diverged_age is None:
-        record.diverged_age = store.age
-    waited_ms = store.age - record.diverged_age
+def stall(store: Store, task: Task, hold: Hold, reason: str) -> None:
+    """Try a workflow or its child again later, or hold it if its attempts have ended like this for too long."""
     transitions.stop(store, task)
-    task.state, task.reason, record.waiting_for, record.hold = State.HELD, DIVERGED, reason, DIVERGED
+    runtime = runtime_of(task)
+    if runtime.stalled_age is None:
+        runtime.stalled_age = store.age
+    waited_ms = store.age - runtime.stalled_age
+    task.state, task.reason = State.HELD, hold
+    if (record := journals.find_open(store, task.id)) is not None:
+        store.workflows.touch(task.id)
+        record.waiting_for, record.hold = reason, hold
     if waited_ms < DIVERGENCE_PATIENCE_MS:
         delay_ms = min(max(waited_ms, MIN_DIVERGENCE_DELAY_MS), MAX_DIVERGENCE_DELAY_MS)
         task.state, task.due_ms, task.due_by_age = State.SCHEDULED, store.age + delay_ms, True
     transitions.end_attempt(store, task, "suspended", reason)
+
+
+def _end_stall(store: Store, task: Task) -> None:
+    if task.runtime is not None and task.runtime.stalled_age is not None:
+        store.tasks.touch(task.id)
+        task.runtime.stalled_age = None
 
 
 def restart(store: Store, task: Task, outcome: Restart) -> None:
@@ -143,7 +155,7 @@ def restart(store: Store, task: Task, outcome: Restart) -> None:
     store.live_bytes += len(outcome.args) - len(task.args)
     store.blob_index.count(task.args, -1)
     store.blob_index.count(outcome.args, 1)
-    task.state, task.args = State.READY, outcome.args
+    task.state, task.args, task.has_recorded_arguments = State.READY, outcome.args, True
     transitions.end_attempt(store, task, "restarted", "")
 
 
@@ -162,7 +174,7 @@ def survive(store: Store, task: Task, record: WorkflowRecord, error: TaskError) 
         else:
             transitions.quarantine(store, task, error.message)
     elif error.type == "UnknownHandler" and record.seen:
-        _diverge(store, task, record, error.message[:TEXT_MAX])
+        stall(store, task, DIVERGED, error.message[:TEXT_MAX])
     else:
         return False
     return True
@@ -222,12 +234,13 @@ def cancel_one_abandoned(store: Store, abandoned: AbandonedChildren) -> None:
         cancel(store, child, PARENT_ENDED)
 
 
-def release(store: Store, task: Task, *, skip: bool) -> None:
+def release(store: Store, task: Task, event: Released) -> None:
     """Tell a started workflow that an operator has ended its hold."""
+    _end_stall(store, task)
     record = journals.find_open(store, task.id)
     if record is not None and record.version:
-        journals.append(store, record, Released(skip))
-        record.hold, record.diverged_age, record.waiting_for = "", None, None
+        journals.append(store, record, event)
+        record.hold, record.waiting_for = "", None
 
 
 def check_retry(store: Store, task: Task) -> None:
@@ -251,4 +264,4 @@ def reopen(store: Store, task: Task) -> None:
         record.until_elapsed, record.timed_out = 0, False
     if record.version or record.cancellation is not None:
         journals.append(store, record, Retried())
-    record.obstacle = record.cancellation = record.cancellation_error = record.diverged_age = None
+    record.obstacle = record.cancellation = record.cancellation_error = None

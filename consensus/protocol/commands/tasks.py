@@ -6,7 +6,7 @@ import msgspec
 
 from quorate.consensus.protocol.commands.entry import AttemptCommand, LogStruct, SessionCommand
 from quorate.scheduling.model.effects import Effect
-from quorate.scheduling.model.journal import WorkflowOutcome
+from quorate.scheduling.model.journal import Text, WorkflowOutcome
 from quorate.scheduling.model.task import Count, Ms, NewTask, State, TaskError, TaskId
 from quorate.scheduling.policy.recovery import FailureType, RecoveryAction
 
@@ -164,6 +164,8 @@ class MakeReady(LogStruct, frozen=True, tag="ready"):
     not_before_ms: Ms | None = None
     skip: bool = False
     """Whether a workflow omits the compensation whose failure caused the hold."""
+    accept: Text = ""
+    """See `Released.accept`."""
 
 
 class Cancel(LogStruct, frozen=True, tag="cancel"):

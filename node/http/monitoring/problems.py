@@ -138,7 +138,7 @@ def _check_interventions(machine: StateMachine, namespace: str | None) -> Iterat
     if diverged := reasons.pop(DIVERGED, 0):
         yield "workflows_diverged", f"The code of {_count(diverged, 'workflow')} no longer matches the journal."
     if parked := reasons.total():
-        causes = "errors, peer failures or a full journal"
+        causes = "errors, peer failures, a lost value or a full journal"
         yield "needs_intervention", f"The cluster is holding {_count(parked, 'task')} after {causes}."
     if conflicts := sum(namespace in (None, item.namespace) for item in machine.reconciliation.open_conflicts()):
         yield "conflicts_open", f"Network partitions have left {_count(conflicts, 'conflict')} between task results."

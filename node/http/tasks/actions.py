@@ -47,7 +47,7 @@ async def propose_change(service: HttpService, request: HttpRequest, command: Co
 @route(api.READY)
 async def make_ready(service: HttpService, request: HttpRequest, body: ReadyRequest) -> TaskInfo:
     not_before_ms = to_epoch_ms(body.not_before, "not_before") if body.not_before else None
-    await propose_change(service, request, MakeReady(request.task_id, not_before_ms, skip=body.skip))
+    await propose_change(service, request, MakeReady(request.task_id, not_before_ms, body.skip, body.accept or ""))
     return service.render_task(request)
 
 

@@ -45,6 +45,7 @@ from quorate.node.http.route import prepare_read, route
 from quorate.node.http.serialization import copy_fields, encode
 from quorate.node.http.service import HttpService
 from quorate.node.http.tasks.search import build_filter, find_ended_tasks, find_live_tasks, matches_filter
+from quorate.scheduling.model.lifecycle import DIVERGED, is_held
 from quorate.scheduling.model.task import TERMINAL_STATES, State, Task
 
 MAX_LOOKUPS: Final = 3
@@ -85,7 +86,7 @@ ACTIONS: Final[Mapping[str, BulkScope]] = {
     "retry": BulkScope(frozenset({State.FAILED}), "oldest"),
     "priority": BulkScope(frozenset(State) - TERMINAL_STATES, "newest"),
     "purge": BulkScope(frozenset(TERMINAL_STATES), "newest"),
-    "ready": BulkScope(frozenset({State.HELD}), "newest"),
+    "ready": BulkScope(frozenset({State.HELD, State.SCHEDULED, State.READY}), "newest"),
 }
 
 
@@ -133,6 +134,8 @@ def _validate_request(body: BulkRequest, action: BulkScope) -> None:
         raise invalid_field("priority", f"the field `priority` {expected} for the action `priority`")
     if body.reason and body.action != "cancel":
         raise invalid_field("reason", "the field `reason` is allowed only for the action `cancel`")
+    if body.accept and body.action != "ready":
+        raise invalid_field("accept", "the field `accept` is allowed only for the action `ready`")
     if body.filter.state is not None and body.filter.state not in action.states:
         states = ", ".join(sorted(action.states))
         raise invalid_field(
@@ -207,6 +210,8 @@ class _BulkAction:
         return found
 
     def _is_skipped(self, task: Task) -> bool:
+        if self.body.action == "ready":
+            return not is_held(task) or (self.body.accept is not None and task.reason != DIVERGED)
         if task.runtime is None:
             return False
         if self.body.action == "retry" and self.filter.ids is None and self.filter.parent is None:
@@ -278,7 +283,7 @@ class _BulkAction:
         start = {
             "retry": partial(peer.retry, task.id),
             "cancel": partial(peer.propose, Cancel(task.id, body.reason)),
-            "ready": partial(peer.propose, MakeReady(task.id, None)),
+            "ready": partial(peer.propose, MakeReady(task.id, None, accept=body.accept or "")),
             "priority": partial(peer.propose, SetPriority(task.id, body.priority or 0)),
         }[body.action]
         try:

@@ -30,9 +30,9 @@ from quorate.node.http.serialization import copy_fields, format_hlc, format_opti
 from quorate.node.http.task_info import current_reason, has_ended, read_timeline, render_pause, render_recovery
 from quorate.node.security.authorization import Caller
 from quorate.scheduling.model.hlc import wall_ms_of
-from quorate.scheduling.model.lifecycle import DIVERGED
+from quorate.scheduling.model.lifecycle import RETRIED_HOLDS, VALUE_LOST
 from quorate.scheduling.model.options import TaskRuntime
-from quorate.scheduling.model.task import State, Task, TaskError
+from quorate.scheduling.model.task import State, Task, TaskError, decode_timeline
 
 MAX_LISTED_DEPENDENCIES: Final = 20
 MAX_NAMED_PEERS: Final = 5
@@ -75,6 +75,8 @@ class _Explainer:
             )
         if task.state is State.READY:
             yield from self._ready()
+        elif task.reason in RETRIED_HOLDS:
+            yield from self._stalled(workflow)
         elif workflow is not None and workflow.waiting_for is not None:
             yield from self._suspended(workflow, workflow.waiting_for.rstrip("."))
         else:
@@ -84,20 +86,38 @@ class _Explainer:
             yield from self._workflow(workflow)
         yield from self._time_limits()
 
+    def _stalled(self, workflow: WorkflowRecord | None) -> Iterator[str]:
+        task, ready = self.task, f"quorate task ready {self.task.id}"
+        if workflow is None:
+            events = decode_timeline(task.timeline, task.event_count)
+            cause = next((event.detail for event in reversed(events) if event.kind == "suspended"), "")
+        else:
+            cause = (workflow.waiting_for or "").rstrip(".")
+        subject = "the task" if workflow is None else "the workflow"
+        if task.reason == VALUE_LOST:
+            yield f"{subject} cannot continue without a large value: {cause}"
+            yield "start a peer that has a copy or restore the blob from a backup, or else cancel it with `--force`"
+        elif workflow is None:
+            yield f"the handler has changed since a workflow called it: {cause}"
+            yield "roll the code back or make the change compatible, or cancel the task"
+        else:
+            yield f"the workflow has diverged from its journal, so it starts and compensates nothing: {cause}"
+            fix = "roll the code back or guard the change with `quorate.patched`"
+            yield f"{fix}, and check it with `quorate task replay`"
+            yield f"if only the arguments of a call have changed, and on purpose, run `{ready} --accept NAME`"
+        if task.state is State.SCHEDULED:
+            self._set_start_time()
+            yield f"{subject} is tried again at {self.info.until}"
+        else:
+            yield f"after the fix, run `{ready}`"
+
     def _suspended(self, workflow: WorkflowRecord, cause: str) -> Iterator[str]:
         task, live, ready = self.task, self.machine.tasks, f"`quorate task ready {self.task.id}`"
         if task.state is State.SCHEDULED:
             self._set_start_time()
         children = [live[child] for child in workflow.children[:MAX_LISTED_DEPENDENCIES] if child in live]
         self.info.waits_for = [self._dependency(child) for child in children if child.namespace == task.namespace]
-        if workflow.hold == DIVERGED:
-            yield f"the workflow has diverged from its journal, so it starts and compensates nothing: {cause}"
-            fix = "roll the code back or guard the change with `quorate.patched`"
-            yield f"{fix}, and check it with `quorate task replay`"
-            yield (
-                f"then run {ready}" if task.state is State.HELD else f"the workflow is tried again at {self.info.until}"
-            )
-        elif workflow.hold == "journal_full":
+        if workflow.hold == "journal_full":
             yield f"the workflow is held, because its journal is full at {workflow.length:,} entries"
             yield f"raise `limits.journal_entries` or `limits.journal_bytes`, and run {ready}"
             yield "a long-lived workflow should call `quorate.restart` before its journal is full"

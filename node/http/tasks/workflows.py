@@ -18,7 +18,7 @@ from quorate.node.http.service import HttpService
 from quorate.node.http.task_info import render_error
 from quorate.node.http.tasks.actions import propose_change
 from quorate.node.http.tasks.large_values import admit_blobs, read_large_body
-from quorate.scheduling.model.journal import Called, Ended, JournalEntry, Signalled
+from quorate.scheduling.model.journal import Called, Ended, JournalEntry, Observed, Signalled
 
 
 @route(api.SIGNAL)
@@ -54,6 +54,8 @@ def render_entry(number: int, entry: JournalEntry) -> JournalEntryInfo:
         fields["due"] = format_optional_time(fields.pop("due_ms"))
     elif isinstance(event, Signalled):
         fields["value"] = render_value(event.value)
+    elif isinstance(event, Observed) and event.value is not None:
+        fields["value"], fields["has_value"] = render_value(event.value), True
     elif isinstance(event, Ended):
         result, retry_ms = fields.pop("result"), fields.pop("retry_ms")
         fields["outcome"] = "failed" if event.error else "cancelled" if result is None else "succeeded"

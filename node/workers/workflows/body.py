@@ -10,37 +10,38 @@ import contextlib
 import contextvars
 import copy
 import functools
-import logging
 import math
 import threading
 import weakref
 from collections import Counter, deque
 from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator, Mapping, Sequence
-from random import Random
-from typing import TYPE_CHECKING, Any, NoReturn
+from random import Random, SystemRandom
+from typing import TYPE_CHECKING, Any, Literal, NoReturn
 
-import msgspec
 from msgspec.structs import asdict
 
-from quorate.conversion.blobs import find_blobs
+from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration, to_seconds
-from quorate.conversion.plain import ConversionError, encode_json
+from quorate.conversion.plain import encode_json
 from quorate.conversion.references import HasOutput
 from quorate.conversion.requests import find_converter, normalize_request
+from quorate.conversion.restoration import find_restoration
 from quorate.conversion.task_errors import make_task_error
-from quorate.conversion.untyped import decode_untyped
 from quorate.errors import TaskCancelledError, TaskFailedError
 from quorate.node.handlers.effects import StagedHandle
 from quorate.node.handlers.values import NoRoomError, ValueLostError
+from quorate.node.workers.arguments import stall
 from quorate.node.workers.errors import flatten_group, to_task_error
 from quorate.node.workers.workflows.closures import find_variables
 from quorate.node.workers.workflows.driver import ChildPayload, Driver, StepPayload
 from quorate.node.workers.workflows.loop import SAGAS, WorkflowLoop, end_tasks, find_source_line, reject_step
+from quorate.node.workers.workflows.values import RandomStream, RecordedValues
 from quorate.scheduling.model.handler import Handler
-from quorate.scheduling.model.journal import CallKind, Released, Suspend
+from quorate.scheduling.model.journal import CallKind, Released
 from quorate.scheduling.model.outcomes import Cancelled, RestartRequested
 from quorate.scheduling.model.task import NO_ROOM, Failed
 from quorate.scheduling.model.types import TaskId
+from quorate.scheduling.workflows.arguments import CallArguments
 from quorate.scheduling.workflows.replay import Call, DivergenceError, Replay, Trigger, describe_call
 
 if TYPE_CHECKING:
@@ -48,8 +49,6 @@ if TYPE_CHECKING:
 
 POLLS_MAX = 100_000
 """How often a body may poll one thing without waiting in between."""
-
-log = logging.getLogger("quorate.workflow")  # A replay drops its records, unlike those of "quorate.worker".
 
 
 class _HandleInBody(HasOutput[Any]):
@@ -73,13 +72,13 @@ class _HandleInBody(HasOutput[Any]):
 class ChildHandle(_HandleInBody):
     """The handle of a workflow's child task or step. It is awaitable, and `asyncio.wait` accepts it."""
 
-    __slots__ = ("_call", "_decode", "_workflow")
+    __slots__ = ("_call", "_converter", "_workflow")
 
-    def __init__(self, workflow: "Body", call: Call, decode: Callable[[Any], Any]) -> None:
+    def __init__(self, workflow: "Body", call: Call, converter: Converter | None) -> None:
         self.id = call.id
         self._workflow = workflow
         self._call = call
-        self._decode = decode
+        self._converter = converter
 
     def done(self) -> bool:
         if self._call.has_fired:
@@ -112,8 +111,8 @@ class ChildHandle(_HandleInBody):
     def result(self, timeout: Duration | None = None) -> Any:
         if (error := self.exception(timeout)) is not None:
             raise error
-        assert self._call.outcome is not None
-        return self._decode(self._workflow.load(self._call.outcome.result or b""))
+        with self._workflow.outside_body():
+            return self._workflow.values.read_result(self._call, self._converter)
 
     def __await__(self) -> Generator[Any, None, Any]:
         try:
@@ -179,6 +178,7 @@ class Body:
         self.handler = handler
         self.replay = replay
         self.driver = driver
+        self.values = RecordedValues(replay, driver.values)
         self.loop: WorkflowLoop | None = None
         """The event loop, once the function has returned a coroutine."""
         self.is_in_body = False
@@ -196,11 +196,21 @@ class Body:
         """The identity and description of the latest call, until it is awaited or the function has kept it."""
         self._discarded = ""
         self._polls = Counter[str]()
+        self._streams: dict[str, RandomStream] = {}
         self._thread = threading.get_ident()
 
-    @functools.cached_property
-    def random(self) -> Random:
-        return Random(self.replay.seed)
+    def find_generator(self, kind: Literal["random", "uuid"]) -> Random:
+        """Return the generator behind `Context.random` or `Context.uuid`."""
+        if not self.is_in_body or find_restoration() is not None:
+            return SystemRandom()  # This is the default of a field, which is recorded and not generated again.
+        if kind not in self._streams:
+            self._streams[kind] = RandomStream(self.replay, kind)
+        return self._streams[kind].generator
+
+    def check_generators(self) -> None:
+        """Raise `DivergenceError` if the code has used random values differently than in an earlier attempt."""
+        for stream in self._streams.values():
+            stream.check()
 
     @property
     def is_active(self) -> bool:
@@ -237,7 +247,8 @@ class Body:
         """Deliver the next event, and do whatever it takes to get one."""
         self.check_active()
         self._polls.clear()
-        with self._outside_body():
+        with self.outside_body():
+            self.check_generators()
             while not self.replay.advance():
                 self.driver.work()
 
@@ -250,39 +261,34 @@ class Body:
                 "while it waits; wait for the handle or signal itself, or sleep for more than 0 seconds in the loop"
             )
 
-    def load(self, stored: bytes, decode: Callable[[bytes], Any] = msgspec.json.decode) -> Any:
-        """Return the JSON data of a result or signal in the journal."""
-        if not find_blobs(stored):
-            return decode(stored)
-        with self._outside_body():
-            try:
-                return self.driver.values.load(stored, decode)
-            except ConversionError as error:  # Every replay sees this error, so the function may handle it.
-                invalid = error
-            except NoRoomError:
-                self.driver.unwind(NO_ROOM)
-            except ValueLostError:
-                self.driver.check_active()
-                raise
-        raise invalid
+    def load(self, stored: bytes) -> Any:
+        """Return the JSON data of a dependency's result."""
+        with self.outside_body():
+            return self.driver.values.load(stored)
 
     @contextlib.contextmanager
-    def _outside_body(self) -> Iterator[None]:
-        loop, self.is_in_body = asyncio._get_running_loop(), False
+    def outside_body(self) -> Iterator[None]:
+        """Run the runtime's own code. An error in the block ends the attempt, and is not raised in the function."""
+        loop, was_in_body, self.is_in_body = asyncio._get_running_loop(), self.is_in_body, False
         asyncio._set_running_loop(None)  # A step may use asyncio itself.
         try:
             yield
         except DivergenceError as error:
             self.diverge(error)
+        except NoRoomError:
+            self.driver.unwind(NO_ROOM)
+        except ValueLostError as error:
+            self.driver.check_active()
+            self.driver.unwind(stall("value_lost", f"a recorded value is unavailable: {error}"))
         # The function must not handle an error that its journal does not have.
         except Exception as error:  # noqa: BLE001
             self.driver.unwind(Failed(to_task_error(error), retry_override="fail"))
         finally:
             asyncio._set_running_loop(loop)
-            self.is_in_body = True
+            self.is_in_body = was_in_body
 
-    def diverge(self, error: DivergenceError) -> None:
-        self.driver.unwind(Suspend(self.driver.status, None, str(error)[:1_000], "diverged"))
+    def diverge(self, error: DivergenceError) -> NoReturn:
+        self.driver.unwind(stall("diverged", str(error)))
 
     def block(self, *triggers: Trigger, is_shielded: bool = False) -> None:
         """Block until one of the triggers has fired. Unless the wait is shielded, raise `Cancelled` once."""
@@ -374,23 +380,23 @@ class Body:
         if step is not None and request.get("after"):
             raise TypeError(f"step {step.name} cannot receive a handle; pass the result instead")
         line, converter = find_source_line(), find_converter(request)
-        args = encode_json(normalize_request(request).get("args") or {})
-        identity = msgspec.json.encode(_decode_with_exact_numbers(args), order="sorted")
+        args = normalize_request(request).get("args") or {}
+        arguments = CallArguments(args, converter)
         if step is None:
             payload: Any = ChildPayload(copy.deepcopy(request), contextvars.copy_context())
         else:
             closure = find_variables(step.function, self.handler.function)
-            payload = StepPayload(step, args, contextvars.copy_context(), closure)
+            payload = StepPayload(step, encode_json(args), contextvars.copy_context(), closure)
 
         def start() -> ChildHandle | StagedHandle:
             self.check_active()
-            call = self.replay.request(kind, request["handler"], identity, line, compensates=compensates)
+            call = self.replay.request(kind, request["handler"], arguments, line, compensates=compensates)
             call.payload = payload
             if kind == "detached":
                 return StagedHandle(call.id)
             for calls in () if compensates else SAGAS.get():
                 calls.append(call)
-            return ChildHandle(self, call, decode_untyped if converter is None else converter.decode_result)
+            return ChildHandle(self, call, converter)
 
         return start
 
@@ -449,13 +455,10 @@ class Body:
     def _find_signal(self, signal: "Signal[Any]") -> list[Any]:
         """Return a list with the next value of a signal, or an empty one. Skip the values that do not convert."""
         self.check_active()
-        while unread := self.replay.signals[signal.name]:
-            try:
-                return [signal.decode(unread[0][1], self.load)]
-            except (ConversionError, msgspec.DecodeError, RecursionError) as error:
-                self.replay.take_signal(signal.name, problem := str(error).encode(errors="replace").decode())
-                log.warning("Skipped a value of the signal %s: %s", signal.name, problem)
-        return []
+        if not self.replay.signals[signal.name]:
+            return []
+        with self.outside_body():
+            return self.values.find_signal(signal)
 
     def get_signal(self, signal: "Signal[Any]", timeout: Duration | None) -> Any:
         self.require_sync("`signal.get()`", "`await signal`, inside `asyncio.timeout` if needed")
@@ -546,7 +549,8 @@ class Body:
                 self.driver.interventions.append(problem := f"the compensation {describe_call(call.record)} {cause}")
                 yield (release := self.replay.release)
                 self.driver.interventions.remove(problem)
-                if is_named and self.replay.entries[release.position - 1].event == Released(skip=True):
+                event = self.replay.entries[release.position - 1].event
+                if is_named and isinstance(event, Released) and event.skip:
                     break
                 yield (call := self.replay.repeat(call))
         self._check_cancellation()  # It would otherwise interrupt the cleanup that follows.
@@ -560,9 +564,6 @@ def _listening(trigger: Trigger, callback: Callable[[], object]) -> Iterator[Non
     finally:
         if callback in trigger.callbacks:
             trigger.callbacks.remove(callback)
-
-
-_decode_with_exact_numbers = msgspec.json.Decoder(float_hook=msgspec.Raw).decode
 
 
 def _to_seconds(duration: Duration) -> float:

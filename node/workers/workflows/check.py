@@ -34,7 +34,7 @@ def check_replay(
     """Replay a journal without running or writing anything. Return how the code diverges, or "" if it does not."""
     context = Context(attempt, DEFAULT_STAGING)
     context.blob_files = DetachedFiles(blobs or {})
-    replay = Replay(attempt.task, compare_arguments=handler.compare_arguments)
+    replay = Replay(attempt.task)
     replay.load(entries)
     if not replay.seed:
         return ""

@@ -41,8 +41,10 @@ from quorate.scheduling.model.journal import (
     Ended,
     Hold,
     JournalPage,
+    Observed,
     Patched,
     Record,
+    SignalSkipped,
     Suspend,
     Tick,
     WorkflowStatus,
@@ -68,6 +70,8 @@ CAPACITY_DELAY_MAX_MS = 30_000
 STEP_DELAY_MAX_MS = 300_000
 DELAYS = ("delayed", "stale_config")
 """The rejections that never reach the function. After the second, the tasks must be built again."""
+DECISIONS = ("argument", "result", "signal")
+"""The kinds of `Observed` records that the same code may not repeat."""
 IDLE_YIELD = 0.1
 """After this fraction of its timeout, an attempt in which no step is running hands over to a new attempt."""
 BUSY_YIELD = 0.5
@@ -285,6 +289,8 @@ class Driver:
 
     def _is_urgent(self, record: Record) -> bool:
         """Return whether a record has an effect. The others, such as a stopped timer, wait for the next write."""
+        if isinstance(record, SignalSkipped) or (isinstance(record, Observed) and record.kind in DECISIONS):
+            return bool(self._replay.steps)  # A step must not act on a value that a crash could still change.
         is_child = isinstance(record, CallCancelled) and self._replay.calls[record.call].record.kind != "timer"
         return is_child or isinstance(record, Ended | Patched)
 
@@ -333,8 +339,11 @@ class Driver:
             replay.finish("")
         status = self.status
         is_reported = (status.signals_read, status.progress) == (self._reported.signals_read, self._reported.progress)
-        if self.page.room < len(replay.outbox):  # Only steps and timers that were never waited for are lost.
-            replay.outbox = deque(record for record in replay.outbox if not isinstance(record, Called))
+        if self.page.room < sum([not isinstance(record, Observed) for record in replay.outbox]):
+            # Only steps and timers that were never waited for are lost.
+            kept = [record for record in replay.outbox if not isinstance(record, Called)]
+            replay.outbox.clear()
+            replay.outbox.extend(kept)
         if records or replay.outbox or not is_reported:
             self._append(records)
 

@@ -5,6 +5,7 @@ Invariant: once the attempt has started to unwind, its outcome is fixed, whateve
 
 import asyncio
 import contextlib
+import functools
 import inspect
 import logging
 import sys
@@ -18,7 +19,7 @@ from quorate.conversion.plain import decode_exact
 from quorate.errors import TaskFailedError
 from quorate.node.handlers.context import Context, reset_current, set_current
 from quorate.node.handlers.values import NoRoomError
-from quorate.node.workers.arguments import encode_result, prepare_arguments
+from quorate.node.workers.arguments import encode_result, prepare_arguments, stall
 from quorate.node.workers.errors import flatten_group, skip_own_frames, to_task_error
 from quorate.node.workers.interruption import call_interruptibly
 from quorate.node.workers.invocation import CoroutineRunner, log_failure
@@ -26,11 +27,12 @@ from quorate.node.workers.output import finish_printed_lines
 from quorate.node.workers.workflows.body import Body, find_causes, find_restart
 from quorate.node.workers.workflows.driver import Driver, Unwind
 from quorate.node.workers.workflows.loop import end_tasks, install_guards, watch_task
+from quorate.scheduling.model.declaration import accepts_arguments, declare
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.journal import AcceptCancel, Restart, Suspend
 from quorate.scheduling.model.outcomes import Cancelled
 from quorate.scheduling.model.task import NO_ROOM, AttemptOutcome, Failed, Returned, Succeeded, TaskError
-from quorate.scheduling.workflows.replay import DivergenceError, Replay, Trigger
+from quorate.scheduling.workflows.replay import Replay, Trigger
 
 log = logging.getLogger("quorate.worker")
 
@@ -40,7 +42,7 @@ def invoke_workflow(handler: Handler, context: Context, run: CoroutineRunner | N
     if context.phase == "failure" or not context.fence:
         problem = f"the workflow {handler.name} cannot run as a failure handler or without a quorum"
         return Failed(TaskError("BadArguments", problem), retry_override="fail")
-    replay = Replay(context.task, compare_arguments=handler.compare_arguments)
+    replay = Replay(context.task)
     body = context.workflow = Body(handler, replay, Driver(replay, context, run))
     with contextlib.ExitStack() as stack:
         for middleware in context.hooks.attempt_middleware:
@@ -62,9 +64,8 @@ def run_attempt(body: Body, context: Context) -> AttemptOutcome:
             driver.open()
             body.replayed = driver.page.seen
             body.replay.start()
-            if (error := prepare_arguments(body.handler, context)) is not None:
-                _skip_rest(body, f"rejected its arguments: {error.message}")
-                return _fail(body, context, error)
+            if (outcome := _read_arguments(body, context)) is not None:
+                return outcome
             return _conclude(body, context, *_call(body, context))
     except Unwind:
         assert driver.outcome is not None
@@ -81,6 +82,24 @@ def run_attempt(body: Body, context: Context) -> AttemptOutcome:
         body.has_ended = True
         finish_printed_lines(context)
         reset_current(token)
+
+
+def _read_arguments(body: Body, context: Context) -> AttemptOutcome | None:
+    """Set the context's arguments, or return the outcome of the attempt."""
+    handler, attempt = body.handler, context.assignment
+    problem = prepare_arguments(handler, context, functools.partial(body.values.read_argument, handler.converter))
+    if problem is None:
+        with body.outside_body():
+            context.args = body.values.add_defaults(handler.converter, context.args)
+        return None
+    if isinstance(problem, Suspend):
+        return problem
+    # A peer has checked a client's arguments against the types. If that check fails now, a deploy has changed them.
+    was_checked = attempt.lineage is None and not accepts_arguments(declare(handler), attempt.args)
+    if body.replay.observations.has_progress or was_checked:
+        return stall("diverged", f"the code no longer accepts the workflow's arguments: {problem.message}")
+    _skip_rest(body, f"rejected its arguments: {problem.message}")
+    return _fail(body, context, problem)
 
 
 def _call(body: Body, context: Context) -> tuple[Any, BaseException | None]:
@@ -141,10 +160,9 @@ def _run_loop(body: Body, context: Context, coroutine: Any) -> Any:
 
 def _skip_rest(body: Body, how: str) -> None:
     body.driver.check_active()
-    try:
+    with body.outside_body():
+        body.check_generators()
         body.replay.finish(how)
-    except DivergenceError as error:
-        body.diverge(error)
 
 
 def _conclude(body: Body, context: Context, value: Any, exception: BaseException | None) -> AttemptOutcome:

@@ -32,7 +32,9 @@ def bulk() -> None:
     """
 
 
-def _execute(connection: CliConnection, action: BulkAction, options: dict[str, Any], *arguments: Any) -> None:
+def _execute(
+    connection: CliConnection, action: BulkAction, options: dict[str, Any], *arguments: Any, **keywords: Any
+) -> None:
     """Count the matching tasks, and apply the action to them once the user has confirmed it."""
     dry_run, yes = options.pop("dry_run"), options.pop("yes")
     renamed = {"state_reason": "reason", "everything": "all"}
@@ -42,7 +44,7 @@ def _execute(connection: CliConnection, action: BulkAction, options: dict[str, A
     if not dry_run:
         _confirm(action, matches.matched, yes)
         apply = actions.set_priority if action == "priority" else getattr(actions, action)
-        _print_report(connection, apply(*arguments, **selection))
+        _print_report(connection, apply(*arguments, **keywords, **selection))
     elif output.is_json:
         output.document(matches)
     else:
@@ -93,10 +95,13 @@ def retry(connection: CliConnection, **options: Any) -> None:
 
 
 @bulk.command(epilog=examples("task bulk ready --queue imports"))
+@click.option("--accept", metavar="NAME", help="Let diverged workflows pass other arguments to the step or task NAME.")
 @with_options(_SELECTION)
-def ready(connection: CliConnection, **options: Any) -> None:
+def ready(connection: CliConnection, accept: str | None, **options: Any) -> None:
     """Allow matching held tasks to run."""
-    _execute(connection, "ready", options)
+    if accept and not options["state_reason"]:
+        options |= {"state_reason": "diverged", "everything": False}  # The count must cover the same tasks.
+    _execute(connection, "ready", options, accept=accept)
 
 
 @bulk.command(epilog=examples("task bulk set-priority 50 --label customer=acme"))

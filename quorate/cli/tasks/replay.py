@@ -180,7 +180,7 @@ def parse_entry(info: JournalEntryInfo) -> JournalEntry:
     """Convert an entry of the HTTP API back to the stored form."""
     fields = msgspec.structs.asdict(info) | {
         "due_ms": _to_ms(info.due),
-        "value": encode_json(info.value),
+        "value": encode_json(info.value) if info.has_value or info.event != "observed" else None,
         "result": encode_json(info.value) if info.outcome == "succeeded" else None,
         "error": info.error and msgspec.convert(info.error, TaskError, from_attributes=True),
         "retry_ms": None if info.retry_s is None else round(info.retry_s * 1000),

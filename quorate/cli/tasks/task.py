@@ -184,9 +184,10 @@ def signal(connection: CliConnection, task_id: str, name: str, value: str, key: 
 @click.argument("task_id", metavar="ID")
 @click.option("--not-before", metavar="TIME", help="New earliest start time, such as 2026-11-20T18:00:00Z.")
 @click.option("--skip", is_flag=True, help="Make a workflow omit the compensation that has failed.")
-def ready(connection: CliConnection, task_id: str, not_before: str | None, skip: bool) -> None:
+@click.option("--accept", metavar="NAME", help="Let a diverged workflow pass other arguments to the step or task NAME.")
+def ready(connection: CliConnection, task_id: str, not_before: str | None, skip: bool, accept: str | None) -> None:
     """Allow a held task to run."""
-    _print_task(connection, connection.client().ready(task_id, not_before, skip=skip))
+    _print_task(connection, connection.client().ready(task_id, not_before, skip=skip, accept=accept))
 
 
 @task.command(epilog=examples("task retry 01JD2X5Q8ZK4M7N9P3R6T1V0WB"))

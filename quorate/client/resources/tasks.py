@@ -78,16 +78,17 @@ class AsyncBulk(AsyncResource):
         """
         return await self._apply(build_bulk_request("retry", filters))
 
-    async def ready(self, **filters: Unpack[BulkFilters]) -> BulkReport:
+    async def ready(self, *, accept: str | None = None, **filters: Unpack[BulkFilters]) -> BulkReport:
         """Allow the matching held tasks to run, as `client.ready` does for one task.
 
         Args:
+            accept: As for `client.ready`. It limits the action to diverged workflows.
             **filters: See `BulkFilters`.
 
         Returns:
             The number of tasks with each outcome.
         """
-        return await self._apply(build_bulk_request("ready", filters))
+        return await self._apply(build_bulk_request("ready", filters, accept=accept))
 
     async def set_priority(self, priority: int, /, **filters: Unpack[BulkFilters]) -> BulkReport:
         """Change the priority of the matching unfinished tasks.
@@ -270,13 +271,17 @@ class AsyncTaskMethods(AsyncResource):
         query: Query = {"limit": MAX_PAGE_SIZE, "consistency": consistency}
         return self._transport.paginate(workflows_api.JOURNAL, lambda page: page.entries, query, task)
 
-    async def ready(self, task: str, not_before: datetime | str | None = None, *, skip: bool = False) -> TaskInfo:
+    async def ready(
+        self, task: str, not_before: datetime | str | None = None, *, skip: bool = False, accept: str | None = None
+    ) -> TaskInfo:
         """Allow a held task to run.
 
         Args:
             task: Task ID.
             not_before: New earliest start time, with a time zone.
             skip: Make a workflow omit the compensation that has failed, instead of running it again.
+            accept: The name of a step or task. A diverged workflow then continues although it now passes other
+                arguments to the calls of that name which it has recorded.
 
         Returns:
             The updated task.
@@ -285,7 +290,8 @@ class AsyncTaskMethods(AsyncResource):
             NotFoundError: The task does not exist or has expired from history.
             ConflictError: The task is not held.
         """
-        return await self._transport.call(tasks_api.READY, task, body={"not_before": not_before, "skip": skip})
+        body = {"not_before": not_before, "skip": skip, "accept": accept}
+        return await self._transport.call(tasks_api.READY, task, body=body)
 
     async def cancel(self, task: str, reason: str = "", *, force: bool = False) -> TaskInfo:
         """Cancel a task. Cancelling it again has no effect.

@@ -179,7 +179,7 @@ async def test_journal_is_paged_by_count_and_by_size(site: Site) -> None:
 ERROR = TaskError("ExceptionGroup", "two", "7", "line 1", ("a:B",), (RaisedError("KeyError", "k"),))
 EVENTS: list[journal.JournalEvent] = [
     journal.Started(b"\xff" * 16, (5, 6)),
-    journal.Called(CALL, "timer", "sleep", "[1]", "shop.py:3", START_MS + 1, True, 2),
+    journal.Called(CALL, "timer", "sleep", "[1]", "shop.py:3", START_MS + 1, True, 2, '[{"n":"00"}]'),
     journal.Ended(CALL, b"null", peer="a"),
     journal.Ended(CALL, b'{"b":[1],"a":2}'),
     journal.Ended(CALL, error=ERROR, retry_ms=0),
@@ -192,7 +192,10 @@ EVENTS: list[journal.JournalEvent] = [
     journal.SignalSkipped(0, "expected a boolean"),
     journal.CancelRequested("duplicate"),
     journal.TimedOut(),
-    journal.Released(skip=True),
+    journal.Released(skip=True, accept="shop.reserve"),
+    journal.Observed("signal", "3", is_verifiable=False),
+    journal.Observed("argument", "note", b"null"),
+    journal.Observed("result", CALL, b'{"id":1}', namespace="billing"),
     journal.Raised((CALL,), "it has compensated"),
     journal.Retried(),
 ]

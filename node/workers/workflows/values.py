@@ -1,0 +1,228 @@
+"""Convert the arguments, results and signals of a workflow, so that its body sees the same values in every replay.
+
+The first conversion of a value applies its validators and fills in its defaults. If the data does not determine the
+outcome, the journal records the converted form. Every later conversion restores the value from that form.
+
+Invariants:
+- A value that the current types cannot restore raises `DivergenceError`, which never reaches the body.
+- A field that a deploy adds receives its default once. A rollback returns to the form that the older code saw.
+"""
+
+import contextlib
+import logging
+import sys
+from collections.abc import Callable, Sequence
+from random import Random
+from typing import TYPE_CHECKING, Any, Literal
+
+import msgspec
+from msgspec.structs import replace
+
+from quorate.conversion.blobs import JOURNALED_INLINE_BYTES
+from quorate.conversion.codec import Codec, find_change, has_record
+from quorate.conversion.converter import Argument, Converter, join_arguments, split_arguments
+from quorate.conversion.plain import ConversionError, convert_named, decode_exact
+from quorate.conversion.restoration import normalize, restoring
+from quorate.conversion.untyped import AnyCodec, decode_untyped
+from quorate.node.handlers.values import NoRoomError, ValueStore
+from quorate.node.workers.arguments import restore_value
+from quorate.scheduling.model.handler import Arguments
+from quorate.scheduling.model.journal import TEXT_MAX, Observed
+from quorate.scheduling.workflows.arguments import CallArguments
+from quorate.scheduling.workflows.replay import Call, DivergenceError, Replay, describe_call
+
+if TYPE_CHECKING:
+    from quorate.workflows import Signal
+
+Parser = Callable[[bytes], Any]
+
+log = logging.getLogger("quorate.workflow")
+
+
+class RecordedValues:
+    """The values of one attempt. The methods raise `ValueLostError` if they need a blob that no peer has."""
+
+    def __init__(self, replay: Replay, store: ValueStore) -> None:
+        self._replay = replay
+        self._observations = replay.observations
+        self._store = store
+
+    def read_argument(self, converter: Converter, argument: Argument, is_accepted: bool) -> Any:
+        """Convert an argument of the workflow. Unless it `is_accepted` already, this may raise `ConversionError`."""
+        source, parse = Observed("argument", argument.name[:TEXT_MAX]), _find_parser(converter)
+        if is_accepted or self._observations.has_progress or self._find(source):
+            subject = f"the argument `{argument.name}`"
+            return self._restore(source, argument.codec, lambda: argument.value, parse, subject)
+        value, observed = self._accept(source, argument.codec, argument.value, argument.name)
+        # Without validators, the next attempt decides in the same way, and the write can be saved.
+        if observed != source or converter.traits.has_validators:
+            self._observations.record(observed)
+        return value
+
+    def add_defaults(self, converter: Converter, arguments: Arguments) -> Arguments:
+        """Pass the original default for each omitted parameter whose default has changed since the workflow started."""
+        positional, keywords = split_arguments(arguments)
+        given = {*keywords, *[name for name, _ in converter.codecs.positional[: len(positional)]]}
+        named = converter.codecs.named
+        current = {name: data for name, data in converter.defaults.items() if name in named and name not in given}
+        if not current:
+            return arguments
+        source = Observed("defaults", "")
+        recorded: dict[str, Any] = {}
+        for observed in self._find(source)[-1:]:
+            recorded = self._store.load(observed.value or b"{}", _find_parser(converter))
+        if current.keys() - recorded.keys():
+            self._observations.record(self._attach(source, current | recorded))
+        restored = {}
+        for name, data in current.items():
+            if name in recorded and normalize(recorded[name]) != normalize(data):
+                restored[name], _ = restore_value(named[name], recorded[name], f"the default of `{name}`")
+        return join_arguments(positional, {**keywords, **restored}) if restored else arguments
+
+    def read_result(self, call: Call, converter: Converter | None) -> Any:
+        """Convert the result of a call that has succeeded. The worker that produced it has accepted it."""
+        assert call.outcome is not None
+        stored = call.outcome.result or b""
+        if converter is None:
+            return decode_untyped(self._store.load(stored))
+        source = Observed("result", call.id, namespace=call.outcome.namespace)
+        subject = f"the result of {describe_call(call.record)}"
+        codec = converter.codecs.result
+        return self._restore(source, codec, lambda: self._store.load(stored), msgspec.json.decode, subject)
+
+    def find_signal(self, signal: "Signal[Any]") -> list[Any]:
+        """Return a list with the next value of a signal, or an empty one. Skip new values that do not convert."""
+        replay = self._replay
+        while unread := replay.signals[signal.name]:
+            position, stored = unread[0]
+            if position not in self._observations.skipped_signals:
+                try:
+                    return [self._read_signal(signal, position, stored)]
+                except (ConversionError, msgspec.DecodeError, RecursionError) as error:
+                    problem = str(error).encode(errors="replace").decode()
+                    self._observations.skip_signal(position, problem)
+                    log.warning("Skipped a value of the signal %s: %s", signal.name, problem)
+            replay.take_signal(signal.name)
+        return []
+
+    def _read_signal(self, signal: "Signal[Any]", position: int, stored: bytes) -> Any:
+        source, parse = Observed("signal", str(position)), _find_parser(signal.converter)
+        codec = signal.converter.codecs.named["value"]
+        if self._find(source):
+            subject = f"the value of the signal {signal.name} (entry {position})"
+            return self._restore(source, codec, lambda: self._store.load(stored, parse), parse, subject)
+        value, observed = self._accept(source, codec, self._store.load(stored, parse), "value")
+        self._observations.record(observed)
+        return value
+
+    def encode_accepted(self, converter: Converter, arguments: list[Any] | dict[str, Any]) -> Any:
+        """Encode arguments that a validator rejects now, if it has accepted them before. Otherwise return None.
+
+        The validators of an object ran when it was created. Other values were accepted if the journal has the call.
+        """
+        with contextlib.suppress(ConversionError):
+            with restoring():
+                encoded = converter.encode_arguments(arguments)
+            if not self._replay.has_call(converter.name, CallArguments(encoded, converter)):
+                for argument in converter.locate_arguments(arguments):
+                    if not has_record(argument.value):
+                        argument.codec.encode(argument.value, True)
+            return encoded
+        return None
+
+    def _find(self, source: Observed) -> Sequence[Observed]:
+        return self._observations.find(source.kind, source.name)
+
+    def _accept(self, source: Observed, codec: Codec, data: Any, name: str) -> tuple[Any, Observed]:
+        """Convert new input. Return its value, and the record from which `_restore` gets the same value."""
+        value = convert_named(name, codec.decode, data)
+        if type(data) in codec.unchanged or isinstance(codec, AnyCodec):
+            return value, source
+        with contextlib.suppress(DivergenceError):
+            restored, has_new_fields = restore_value(codec, data, name)
+            if not has_new_fields and find_change(value, restored) is None:
+                return value, source
+        try:
+            with restoring():
+                form = convert_named(name, codec.encode, value, True)
+        except ConversionError as error:
+            if find_change(value, convert_named(name, codec.decode, data)) is not None:
+                problem = "the value differs each time that it is converted, and a workflow cannot record it"
+                raise ConversionError(f"{problem}: {error.problem}", error.path) from None
+            return value, replace(source, is_verifiable=False)
+        return value, self._attach(source, form)
+
+    def _restore(self, source: Observed, codec: Codec, load: Callable[[], Any], parse: Parser, subject: str) -> Any:
+        """Convert the latest form of a value, or an earlier one if the code has been rolled back."""
+        recorded = self._find(source)
+        *earlier, latest = [source, *recorded] if source.kind == "result" or not recorded else recorded
+
+        def restore(observed: Observed) -> tuple[Any, bool]:
+            data = load() if observed.value is None else self._store.load(observed.value, parse)
+            return restore_value(codec, data, subject, is_exact=observed.is_verifiable)
+
+        try:
+            value, has_new_fields = restore(latest)
+        except DivergenceError:
+            for observed in reversed(earlier):
+                with contextlib.suppress(DivergenceError):
+                    value, has_new_fields = restore(observed)
+                    if not has_new_fields:
+                        return value
+            raise
+        if has_new_fields and latest.is_verifiable:
+            self._record_new_fields(source, codec, value, subject)
+        return value
+
+    def _record_new_fields(self, source: Observed, codec: Codec, value: Any, subject: str) -> None:
+        try:
+            with restoring():
+                form = convert_named("", codec.encode, value, True)
+        except ConversionError as error:
+            raise DivergenceError(f"the defaults of the new fields in {subject} cannot be recorded: {error}") from None
+        if source.kind != "result" and not self._find(source):
+            self._observations.record(source)  # The original data remains the form for a rollback.
+        self._observations.record(self._attach(source, form))
+
+    def _attach(self, source: Observed, form: Any) -> Observed:
+        try:
+            stored, _ = self._store.dump(form, sys.maxsize, inline_bytes=JOURNALED_INLINE_BYTES)
+        except OSError as error:
+            raise NoRoomError(f"cannot store a large value: {error}") from error
+        return replace(source, value=stored)
+
+
+class RandomStream:
+    """A generator that repeats its values in every replay, and detects that new code has shifted them."""
+
+    def __init__(self, replay: Replay, kind: Literal["random", "uuid"]) -> None:
+        self.generator = Random(replay.seed + kind.encode())
+        self._replay = replay
+        self._kind = kind
+        self._mark = self._read_mark()
+
+    def _read_mark(self) -> bytes:
+        """Identify how far the generator has advanced, by a word of its current block and the position in it."""
+        state = self.generator.getstate()[1]
+        return b"[%d,%d]" % (state[0], state[-1])
+
+    def check(self) -> None:
+        """Compare the values that the code has used since it last waited with the journal, or record them."""
+        mark = self._read_mark()
+        if mark == self._mark:
+            return
+        self._mark = mark
+        observed = Observed(self._kind, self._replay.moment, mark)
+        recorded = self._replay.observations.find(observed.kind, observed.name)
+        if not recorded:
+            self._replay.observations.record(observed)
+        elif msgspec.json.decode(recorded[0].value or b"null") != msgspec.json.decode(mark):
+            use = "`uuid()`" if self._kind == "uuid" else "`random`"
+            raise DivergenceError(
+                f"the code uses {use} more or less often than before {self._replay.describe_last_request()}, "
+                "which changes the values that it gets"
+            )
+
+
+def _find_parser(converter: Converter) -> Parser:
+    return decode_exact if converter.codecs.needs_exact_numbers else msgspec.json.decode

@@ -1,0 +1,150 @@
+"""Read the core schema of a Pydantic type, and derive one whose validators can neither reject nor change a value.
+
+The derived schema still calls the validators, because they also convert types and set private attributes.
+"""
+
+import contextlib
+import functools
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, Final
+
+from quorate.conversion.restoration import RecordTraits, merge_traits
+
+_CHILDREN: Final = (
+    "schema", "definitions", "fields", "choices", "steps", "items_schema", "keys_schema", "values_schema",
+    "extras_schema", "lax_schema", "strict_schema", "json_schema", "python_schema", "arguments_schema",
+)  # fmt: skip
+"""The keys under which a node has other nodes."""
+_MODEL_STATE: Final = ("__dict__", "__pydantic_fields_set__", "__pydantic_extra__", "__pydantic_private__")
+
+Node = dict[str, Any]
+
+
+class _Fields:
+    """Receives the fields of a model or dataclass. Given the real class, Pydantic would use its original validator."""
+
+    __slots__ = _MODEL_STATE
+
+
+def _is_node(value: object) -> bool:
+    return isinstance(value, dict) and isinstance(value.get("type"), str)
+
+
+def _walk(value: Any) -> Iterator[Node]:
+    if _is_node(value):
+        yield value
+        value = [value.get(key) for key in _CHILDREN]
+    if isinstance(value, dict | list | tuple):
+        for item in value.values() if isinstance(value, dict) else value:
+            yield from _walk(item)
+
+
+def read_traits(schema: Mapping[str, Any]) -> RecordTraits:
+    return merge_traits(map(_read_node, _walk(dict(schema))))
+
+
+def _read_node(node: Node) -> RecordTraits:
+    fields, optional, generated = set(), set(), set()
+    declared = node.get("fields", ())
+    if not isinstance(declared, dict):
+        declared = {field["name"]: field for field in declared if isinstance(field, dict)}
+    for name, field in declared.items():
+        keys = {name, field.get("serialization_alias") or name}
+        fields |= keys
+        if field["schema"]["type"] == "default":
+            optional |= keys
+        if "default_factory" in field["schema"]:
+            generated |= keys
+    has_hooks = any(node.get(key) for key in ("now_op", "post_init", "custom_init"))
+    return RecordTraits(
+        frozenset(fields),
+        frozenset(optional),
+        frozenset(generated),
+        has_arrays=node["type"] in ("call", "named-tuple"),
+        has_validators=has_hooks or node["type"] in _VALIDATORS,
+    )
+
+
+def make_lenient(value: Any) -> Any:
+    """Return a copy of a schema that accepts every value of the right type and within the declared constraints."""
+    if isinstance(value, list | tuple):
+        return type(value)(map(make_lenient, value))
+    if not isinstance(value, dict):
+        return value
+    if not _is_node(value):
+        return {key: make_lenient(item) for key, item in value.items()}
+    node = {key: make_lenient(item) if key in _CHILDREN else item for key, item in value.items() if key != "now_op"}
+    if node["type"] in _VALIDATORS:
+        guarded = functools.partial(_VALIDATORS[node["type"]], node["function"]["function"])
+        function = node["function"] | {"function": guarded}
+        return node | {"type": node["type"].replace("before", "wrap"), "function": function}
+    if node["type"] in ("model", "dataclass"):
+        return _replace_class(node)
+    return node
+
+
+def _replace_class(node: Node) -> Node:
+    build = _build_model if node["type"] == "model" else _build_dataclass
+    function = {"type": "no-info", "function": functools.partial(build, node["cls"], node.get("post_init"))}
+    omitted = ("ref", "post_init", "custom_init", "slots", "generic_origin")
+    inner = {key: item for key, item in node.items() if key not in omitted} | {"cls": _Fields}
+    reference = {"ref": node["ref"]} if "ref" in node else {}
+    return {"type": "function-after", "function": function, "schema": inner, **reference}
+
+
+def _build_model(cls: Any, post_init: str | None, fields: _Fields) -> Any:
+    instance = cls.__new__(cls)
+    for name in _MODEL_STATE:
+        if hasattr(fields, name):
+            object.__setattr__(instance, name, getattr(fields, name))
+    if post_init:
+        _run_after(lambda model: getattr(model, post_init)(None) or model, instance)
+    return instance
+
+
+def _build_dataclass(cls: Any, post_init: bool | None, fields: _Fields) -> Any:
+    instance = cls.__new__(cls)
+
+    def assign() -> None:
+        for name, value in vars(fields).items():
+            object.__setattr__(instance, name, value)
+
+    assign()
+    if post_init:
+        with contextlib.suppress(Exception):
+            instance.__post_init__()
+        assign()
+    return instance
+
+
+def _run_before(validator: Callable[..., Any], value: Any, convert: Callable[[Any], Any], *info: object) -> Any:
+    """Call the validator only if the data needs it, as the output of a custom serializer does."""
+    try:
+        return convert(value)
+    except ValueError:
+        return convert(validator(value, *info))
+
+
+def _run_after(validator: Callable[..., Any], value: Any, *info: object) -> Any:
+    """Keep the validator's result only if it converts the value to another type."""
+    is_record = hasattr(value, "__pydantic_fields_set__") or hasattr(value, "__dataclass_fields__")
+    fields = dict(getattr(value, "__dict__", ())) if is_record else {}
+    result = value
+    with contextlib.suppress(Exception):
+        result = validator(value, *info)
+    if fields:
+        vars(value).update(fields)
+    return value if type(result) is type(value) else result
+
+
+def _run_around(validator: Callable[..., Any], value: Any, convert: Callable[[Any], Any], *info: object) -> Any:
+    with contextlib.suppress(Exception):
+        return validator(value, convert, *info)
+    return convert(value)
+
+
+_VALIDATORS: Final[dict[str, Callable[..., Any]]] = {
+    "function-before": _run_before,
+    "function-after": _run_after,
+    "function-wrap": _run_around,
+}

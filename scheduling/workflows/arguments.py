@@ -1,0 +1,204 @@
+"""Compare the arguments of a call with those of a recorded call, of which the journal has only a fingerprint.
+
+A fingerprint has a digest of each argument, and lists the fields that its records had. Newer code removes its other
+fields, and compares the digest of the rest. It then checks that it has removed only default values.
+
+Invariants:
+- Two calls match if and only if their arguments are equal, apart from new fields and parameters that have their default
+  and apart from what `normalize` removes. If the fields cannot be told apart, the calls do not match.
+- The size of a fingerprint does not depend on the size of the arguments.
+"""
+
+import functools
+from hashlib import blake2b
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from quorate.conversion.codec import Codec
+from quorate.conversion.converter import POSITIONAL_KEY, Converter, split_arguments
+from quorate.conversion.plain import ConversionError
+from quorate.conversion.restoration import RecordTraits, normalize, restoring
+from quorate.scheduling.model.journal import FINGERPRINT_MAX
+
+PREVIEW_BYTES: Final = 80
+DIGEST_BYTES: Final = 6
+NAMES_MAX_BYTES: Final = 1_024
+"""If the names and digests of the arguments need more room, all of them share one digest."""
+ALL: Final = "*"
+"""Stands for all arguments, and for the keys of a mapping."""
+
+_encode_sorted = msgspec.json.Encoder(order="sorted").encode
+
+
+class Fingerprint(msgspec.Struct, array_like=True, omit_defaults=True):
+    """`fields` and `lengths` describe the objects and arrays by the name of the argument or field that has them."""
+
+    digests: dict[str, str] = {}
+    fields: dict[str, set[str]] = {}
+    lengths: dict[str, int] = {}
+
+
+_decode_fingerprint = msgspec.json.Decoder(Fingerprint).decode
+
+
+class Difference(NamedTuple):
+    """An argument that does not match. `value` is the beginning of its new JSON form, or "" if it is now omitted."""
+
+    name: str
+    value: str
+
+
+class CallArguments:
+    """The JSON arguments of a call. `converter` is that of the handler, unless the call has only its name."""
+
+    def __init__(self, data: list[Any] | dict[str, Any], converter: Converter | None = None) -> None:
+        self._converter = converter
+        self._traits = RecordTraits() if converter is None else converter.traits
+        positional, keywords = split_arguments(data)
+        self._positional = [normalize(value) for value in positional]
+        self._keywords = {name: normalize(value) for name, value in keywords.items()}
+        names = [] if converter is None else [name for name, _ in converter.codecs.positional]
+        names += [f"args[{position}]" for position in range(len(names), len(positional))]
+        self._values = dict(zip(names, self._positional, strict=False)) | self._keywords
+        self._is_lumped = sum([len(name.encode()) + 3 * DIGEST_BYTES for name in self._values]) > NAMES_MAX_BYTES
+        if self._is_lumped:
+            self._values = {ALL: self._values}
+        self._digests = {name: _digest(value) for name, value in self._values.items()}
+        self._differences: dict[str, Difference | None] = {}
+
+    @property
+    def is_compared(self) -> bool:
+        return self._converter is None or self._converter.compare_arguments
+
+    @property
+    def preview(self) -> str:
+        if not self._positional:
+            return _preview(self._keywords)
+        return _preview({POSITIONAL_KEY: self._positional, **self._keywords} if self._keywords else self._positional)
+
+    @property
+    def identity(self) -> str:
+        """A digest that compatible changes do not affect. A step that a crash interrupted thus keeps its call ID."""
+        if not self.is_compared:
+            return ""
+        optional = self._traits.optional
+        if not optional:
+            return _digest(self._digests)
+        return _digest({name: _digest(_remove_keys(value, optional)) for name, value in self._values.items()})
+
+    @functools.cached_property
+    def fingerprint(self) -> str:
+        fingerprint = Fingerprint(self._digests)
+        if self._traits.fields:
+            for name, value in self._values.items():
+                self._list_fields(value, name, fingerprint)
+        encoded = _encode_sorted(fingerprint)
+        return (encoded if len(encoded) <= FINGERPRINT_MAX else _encode_sorted(Fingerprint(self._digests))).decode()
+
+    def _list_fields(self, data: Any, owner: str, fingerprint: Fingerprint) -> None:
+        if type(data) is list:
+            if self._traits.has_arrays:
+                fingerprint.lengths[owner] = max(len(data), fingerprint.lengths.get(owner, 0))
+            for item in data:
+                self._list_fields(item, f"{owner}[]", fingerprint)
+        elif type(data) is dict:
+            known = fingerprint.fields.setdefault(owner, set())
+            for key, item in data.items():
+                is_field = key in self._traits.fields
+                known.add(key if is_field else ALL)
+                self._list_fields(item, key if is_field else owner + ALL, fingerprint)
+
+    def find_difference(self, recorded: str) -> Difference | None:
+        """Return the first argument that does not match a fingerprint, or None if all of them do."""
+        if recorded == self.fingerprint:
+            return None
+        if recorded not in self._differences:
+            self._differences[recorded] = self._compare(_decode_fingerprint(recorded))
+        return self._differences[recorded]
+
+    def _compare(self, recorded: Fingerprint) -> Difference | None:
+        defaults = {} if self._converter is None else self._converter.defaults
+        for name in {**self._values, **recorded.digests}:
+            if name not in self._values:
+                if name not in defaults or not self._matches(name, normalize(defaults[name]), recorded):
+                    return Difference(name, "")
+            elif name not in recorded.digests:
+                if name not in defaults or _digest(normalize(defaults[name])) != self._digests[name]:
+                    return Difference(name, _preview(self._values[name]))
+            elif self._digests[name] != recorded.digests[name] and not self._matches(
+                name, self._values[name], recorded
+            ):
+                return Difference(name, _preview(self._values[name]))
+        return None
+
+    def _matches(self, name: str, data: Any, recorded: Fingerprint) -> bool:
+        old = self._remove_new_fields(data, name, recorded) if self._traits.optional else data
+        if _digest(old) != recorded.digests[name]:
+            return False
+        if old == data:
+            return True
+        codec = self._find_codec(name)
+        try:
+            with restoring():
+                completed = normalize(codec.encode(codec.decode(old), False))
+        except ConversionError:
+            return False
+        return self._has_only_defaults(data, old, completed)
+
+    def _find_codec(self, name: str) -> Codec:
+        assert self._converter is not None
+        codecs = self._converter.codecs
+        variadic = codecs.var_keyword if name in self._keywords else codecs.var_positional
+        return codecs.named.get(name) or dict(codecs.positional).get(name, variadic)
+
+    def _remove_new_fields(self, data: Any, owner: str, recorded: Fingerprint) -> Any:
+        if type(data) is list:
+            items = data[: recorded.lengths.get(owner)]
+            return [self._remove_new_fields(item, f"{owner}[]", recorded) for item in items]
+        if type(data) is not dict or owner not in recorded.fields:
+            return data
+        known = recorded.fields[owner]
+        return {
+            key: self._remove_new_fields(item, key if key in known else owner + ALL, recorded)
+            for key, item in data.items()
+            if key in known or ALL in known or key not in self._traits.optional
+        }
+
+    def _has_only_defaults(self, data: Any, old: Any, completed: Any) -> bool:
+        """Return whether `data` adds the same to `old` as its conversion does. A generated value can be anything."""
+        if type(old) is list:
+            if type(completed) is not list or len(completed) != len(data) or completed[len(old) :] != data[len(old) :]:
+                return False
+            return all(map(self._has_only_defaults, data, old, completed))
+        if type(old) is not dict:
+            return True
+        if type(completed) is not dict or completed.keys() != data.keys():
+            return False
+        for key, item in data.items():
+            if key in old:
+                if not self._has_only_defaults(item, old[key], completed[key]):
+                    return False
+            # A function such as `list` only avoids a shared default, and always returns the same.
+            elif item != completed[key] and (key not in self._traits.generated or completed[key] in ([], {})):
+                return False
+        return True
+
+
+NO_ARGUMENTS: Final = CallArguments({})
+
+
+def _digest(data: Any) -> str:
+    return blake2b(_encode_sorted(data), digest_size=DIGEST_BYTES).hexdigest()
+
+
+def _preview(data: Any) -> str:
+    return _encode_sorted(data)[:PREVIEW_BYTES].decode(errors="ignore")
+
+
+def _remove_keys(data: Any, keys: frozenset[str]) -> Any:
+    if type(data) is list:
+        return [_remove_keys(item, keys) for item in data]
+    if type(data) is dict:
+        return {key: _remove_keys(item, keys) for key, item in data.items() if key not in keys}
+    return data

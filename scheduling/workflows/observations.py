@@ -1,0 +1,69 @@
+"""What the attempts of a workflow have seen and decided about its values, so that no replay decides it again.
+
+Invariant: a decision applies to the whole replay, wherever its entry is in the journal.
+"""
+
+from collections.abc import Callable, Sequence
+
+from quorate.scheduling.model.journal import (
+    TEXT_MAX,
+    Called,
+    JournalEvent,
+    Observed,
+    ObservedKind,
+    Patched,
+    Record,
+    Released,
+    Retried,
+    SignalSkipped,
+)
+
+
+class Observations:
+    """The decisions in a journal, and those of the current attempt, which `write` queues for the journal."""
+
+    def __init__(self, write: Callable[[Record], None]) -> None:
+        self.skipped_signals: set[int] = set()
+        """The positions of the signals whose values did not convert."""
+        self.accepted_names: set[str] = set()
+        """The steps and tasks whose other arguments an operator has accepted since the last recorded call."""
+        self.has_progress = False
+        """Whether the journal shows that the code has run, so that it has accepted its arguments."""
+        self._write = write
+        self._records: dict[tuple[ObservedKind, str], list[Observed]] = {}
+
+    def load(self, event: JournalEvent) -> None:
+        """Take note of the next committed entry."""
+        match event:
+            case Called():
+                self.has_progress = True
+                self.accepted_names.clear()
+            case Observed():
+                self.has_progress |= event.kind != "argument"  # The next argument may have been rejected.
+                self._add(event)
+            case Patched():
+                self.has_progress = True
+            case SignalSkipped():
+                self.has_progress = True
+                self.skipped_signals.add(event.position)
+            case Released() if event.accept:
+                self.accepted_names.add(event.accept)
+            case Retried():  # The code may have used random values in the cleanup that it now omits.
+                self._records = {key: each for key, each in self._records.items() if key[0] not in ("random", "uuid")}
+
+    def find(self, kind: ObservedKind, name: str) -> Sequence[Observed]:
+        """Return the records of one value, oldest first."""
+        return self._records.get((kind, name), ())
+
+    def record(self, observed: Observed) -> None:
+        self._add(observed)
+        self._write(observed)
+
+    def _add(self, observed: Observed) -> None:
+        known = self._records.setdefault((observed.kind, observed.name), [])
+        if observed not in known:  # An attempt reads its own records back.
+            known.append(observed)
+
+    def skip_signal(self, position: int, problem: str) -> None:
+        self.skipped_signals.add(position)
+        self._write(SignalSkipped(position, problem[:TEXT_MAX]))
