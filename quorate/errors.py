@@ -11,7 +11,10 @@ The errors of `quorate.context`, `quorate.guards` and `quorate.testing` also der
 """
 
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import Any, NamedTuple
+
+ORIGIN = "__quorate_origin__"
+"""The key of the `ErrorOrigin` in the `__dict__` of a task's error."""
 
 
 class PicklableError(Exception):
@@ -99,11 +102,31 @@ class PipelineError(QuorateError):
         )
 
 
+class ErrorOrigin(NamedTuple):
+    """The task that an error came from, and the fields of its `ErrorInfo`. For internal use."""
+
+    task: str
+    error: Mapping[str, Any]
+
+    def __str__(self) -> str:
+        return f"task {self.task} failed: {self.error.get('type', '')}: {self.error.get('message', '')}"
+
+    def __repr__(self) -> str:
+        return f"<error of task {self.task}>"
+
+
+def find_origin(error: BaseException) -> ErrorOrigin | None:
+    """Return the origin of a task's error, or None for any other exception. For internal use."""
+    origin: ErrorOrigin | None = object.__getattribute__(error, "__dict__").get(ORIGIN)
+    return origin
+
+
 class TaskFailedError(QuorateError):
     """The awaited task failed.
 
     The error is also an instance of the exception class that the handler raised, or of the nearest base class that this
-    process has imported, so `except ZeroDivisionError` catches it. It does not have that exception's own attributes.
+    process has imported, so `except ZeroDivisionError` catches it. It has the plain attributes of that exception, which
+    take precedence over the following ones. The `code` of an `HTTPError`, for example, is an integer.
 
     Attributes:
         task: Task ID.
@@ -119,7 +142,8 @@ class TaskFailedError(QuorateError):
         self.message: str = error.get("message", "")
         self.code: str = error.get("code", "")
         self.traceback: str = error.get("traceback", "")
-        super().__init__(f"task {task} failed: {self.type}: {self.message}")
+        origin = vars(self)[ORIGIN] = ErrorOrigin(task, error)
+        super().__init__(str(origin))
         if self.traceback:
             self.add_note(f"\nRemote traceback of task {task}:\n{self.traceback.rstrip()}")
 

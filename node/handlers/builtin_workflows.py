@@ -16,7 +16,7 @@ from typing import Annotated, Any, TypedDict, Unpack
 from msgspec import Meta, convert
 
 from quorate.conversion.converter import split_arguments
-from quorate.errors import TaskCancelledError, TaskFailedError
+from quorate.errors import TaskCancelledError, find_origin
 from quorate.node.handlers.context import current
 from quorate.node.handlers.effects import build_request
 from quorate.scheduling.model.handler import Handler
@@ -148,7 +148,9 @@ async def run_batch(job: Job, items: list[Any], share: float = 100) -> Outcome:
                     value = await _submit(job, stage, [value] if job.stages else None if is_complete else job.previous)
                 results[position] = value
                 job.previous = None if job.previous is None else [value]
-            except (TaskFailedError, TaskCancelledError) as error:
+            except Exception as error:
+                if not _is_from_task(error):
+                    raise
                 errors[position] = error
             is_failing = len(errors) > job.allowed_failures
             _report(share, len(results) + len(errors), len(items), len(errors), is_failing=is_failing)
@@ -198,9 +200,14 @@ def _report(share: float, done: int, total: int, failed: int, *, is_failing: boo
 def _reporting_failure(share: float, done: int, total: int, failed: int) -> Iterator[None]:
     try:
         yield
-    except (TaskFailedError, TaskCancelledError):
-        _report(share, done, total, failed, is_failing=True)
+    except Exception as error:
+        if _is_from_task(error):
+            _report(share, done, total, failed, is_failing=True)
         raise
+
+
+def _is_from_task(error: Exception) -> bool:
+    return isinstance(error, TaskCancelledError) or find_origin(error) is not None
 
 
 def ready_made_workflows() -> Iterator[Handler]:

@@ -12,7 +12,6 @@ from quorate.api.pauses import PauseInfo
 from quorate.api.task_options import render_options
 from quorate.api.tasks import (
     ErrorInfo,
-    GroupedErrorInfo,
     HandlerCallInfo,
     RecoveryPlanInfo,
     RetryInfo,
@@ -48,8 +47,7 @@ _OPTIONAL_FIELDS: Final = (OMITTED,) * len(TaskInfo.__struct_fields__[TaskInfo._
 def render_error(error: TaskError | None) -> ErrorInfo | None:
     if error is None:
         return None
-    members = tuple(GroupedErrorInfo(part.type, part.message, part.code, part.classes) for part in error.members)
-    return ErrorInfo(error.type, expand_message(error.message), error.code, error.traceback, error.classes, members)
+    return msgspec.convert(error.to_fields() | {"message": expand_message(error.message)}, ErrorInfo)
 
 
 def render_retry(retry: Retry) -> RetryInfo:

@@ -5,8 +5,21 @@ Invariant: the conversion never raises, and its result is valid text of bounded 
 
 import errno
 import traceback
+from collections.abc import Iterable
 from types import TracebackType
 
+from msgspec.structs import asdict, replace
+
+from quorate.conversion.error_attributes import encode_attributes
+from quorate.conversion.error_classes import (
+    CLASSES_MAX,
+    is_importable,
+    list_namesakes,
+    may_match,
+    name_class,
+)
+from quorate.conversion.plain import encode_json
+from quorate.errors import find_origin
 from quorate.scheduling.model.task import TaskError
 from quorate.scheduling.model.types import RaisedError
 
@@ -16,12 +29,12 @@ TRACEBACK_MAX = 8_000
 DETAIL_LEVELS = ((20, 1_000), (8, 400), (2, 200))
 """Frames per exception and characters per message. A traceback uses the first level at which it fits."""
 CODE_MAX = 100
-CLASSES_MAX = 16
-"""Maximum number of classes recorded from the exception's MRO."""
+ATTRIBUTES_MAX_BYTES = 16 * 1024
 CLASS_NAME_MAX = 200
 MEMBERS_MAX = 16
 """Maximum number of exceptions recorded from a group. Those that differ in class or code come first."""
 MEMBER_MESSAGE_MAX = 200
+MEMBER_ATTRIBUTES_MAX_BYTES = 2 * 1024
 CODE_ATTRIBUTES = ("code", "sqlstate", "pgcode", "status_code", "status", "errno")
 """Attributes in which HTTP clients, database drivers and the OS store error codes."""
 
@@ -34,7 +47,15 @@ def to_task_error(exception: BaseException, raised: BaseException | None = None)
     """
     members = _describe_members(exception) if isinstance(exception, BaseExceptionGroup) else ()
     trace = _traceback(exception if raised is None else raised)
-    return TaskError(*_summarize(exception, MESSAGE_MAX), trace, _class_names(exception), members)
+    described = _describe(exception, MESSAGE_MAX, ATTRIBUTES_MAX_BYTES)
+    return TaskError(**asdict(replace(described, traceback=trace)), members=members)
+
+
+def pass_on_error(exception: BaseException) -> TaskError:
+    """Like `to_task_error`, but the error of another task keeps its description, apart from a longer traceback."""
+    error = to_task_error(exception)
+    described = _describe_original(exception, MESSAGE_MAX, ATTRIBUTES_MAX_BYTES)
+    return replace(error, **asdict(replace(described, traceback=error.traceback)))
 
 
 def flatten_group(exception: BaseException) -> list[BaseException]:
@@ -54,7 +75,47 @@ def _describe_members(group: BaseException) -> tuple[RaisedError, ...]:
     first = {(type(leaf), _code(leaf)): n for n, leaf in reversed(list(enumerate(leaves)))}
     chosen = list(dict.fromkeys([*sorted(first.values()), *range(len(leaves))]))[:MEMBERS_MAX]
     members = [leaves[n] for n in sorted(chosen)]
-    return tuple(RaisedError(*_summarize(leaf, MEMBER_MESSAGE_MAX), "", _class_names(leaf)) for leaf in members)
+    return tuple(_describe_original(leaf, MEMBER_MESSAGE_MAX, MEMBER_ATTRIBUTES_MAX_BYTES) for leaf in members)
+
+
+def _describe(exception: BaseException, message_chars: int, attributes_bytes: int) -> RaisedError:
+    # A caller finds each class through its bases, so a very deep hierarchy keeps the general ones.
+    classes = [cls for cls in type(exception).__mro__ if issubclass(cls, BaseException)][-CLASSES_MAX:]
+    importable = [cls for cls in classes if may_match(cls) and is_importable(cls)]
+    try:
+        attributes, omitted = encode_attributes(exception, attributes_bytes)
+    # A user-defined `__getattribute__` or time zone can raise anything.
+    except Exception:  # noqa: BLE001
+        attributes, omitted = {}, []
+    return RaisedError(
+        *_summarize(exception, message_chars),
+        classes=tuple(sanitize(name_class(cls), CLASS_NAME_MAX) for cls in classes),
+        attributes=encode_json(attributes).decode() if attributes else "",
+        omitted=tuple(omitted),
+        importable=_select_names(map(name_class, importable)),
+        namesakes=_select_names(list_namesakes(importable)),
+    )
+
+
+def _describe_original(exception: BaseException, message_chars: int, attributes_bytes: int) -> RaisedError:
+    """Like `_describe`, but the error of another task has the classes that it had there, which may be unknown here."""
+    described = _describe(exception, message_chars, attributes_bytes)
+    origin = find_origin(exception)
+    if origin is None:
+        return described
+    original = origin.error
+    return replace(
+        described,
+        type=sanitize(original.get("type", ""), CODE_MAX),
+        message=sanitize(original.get("message", ""), message_chars),
+        classes=_select_names(original.get("classes", ())),
+        importable=_select_names(original.get("importable", ())),
+        namesakes=_select_names(original.get("namesakes", ())),
+    )
+
+
+def _select_names(names: Iterable[str]) -> tuple[str, ...]:
+    return tuple([name for name in names if name == sanitize(name, CLASS_NAME_MAX)][:CLASSES_MAX])
 
 
 def _summarize(exception: BaseException, message_chars: int) -> tuple[str, str, str]:
@@ -67,13 +128,10 @@ def _summarize(exception: BaseException, message_chars: int) -> tuple[str, str, 
     return sanitize(type(exception).__name__, CODE_MAX), sanitize(message, message_chars), _code(exception)
 
 
-def _class_names(exception: BaseException) -> tuple[str, ...]:
-    # A caller finds each class through its bases, so a very deep hierarchy keeps the general ones.
-    classes = [cls for cls in type(exception).__mro__ if issubclass(cls, BaseException)][-CLASSES_MAX:]
-    return tuple(sanitize(f"{cls.__module__}:{cls.__qualname__}", CLASS_NAME_MAX) for cls in classes)
-
-
 def _code(exception: BaseException) -> str:
+    origin = find_origin(exception)
+    if origin is not None:
+        return sanitize(origin.error.get("code", ""), CODE_MAX)
     for source in (exception, _safe_getattr(exception, "response")):
         for name in CODE_ATTRIBUTES:
             code = _safe_getattr(source, name)

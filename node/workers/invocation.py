@@ -19,7 +19,7 @@ from dataclasses import FrozenInstanceError
 from typing import Any, NoReturn
 
 from quorate.conversion.converter import split_arguments
-from quorate.errors import TaskFailedError
+from quorate.errors import find_origin
 from quorate.node.handlers.context import Context, reset_current, set_current
 from quorate.node.handlers.values import NoRoomError
 from quorate.node.workers.arguments import encode_result, prepare_arguments
@@ -243,7 +243,7 @@ def _find_instruction(exception: BaseException) -> Fail | RetryAfter | Snooze | 
     """Return the instruction that decides the outcome. In an exception group, `Snooze` must not hide a failure."""
     leaves = flatten_group(exception)
     # The error of another task has that task's exception class, but is no instruction for this one.
-    own = [leaf for leaf in leaves if not isinstance(leaf, TaskFailedError)]
+    own = [leaf for leaf in leaves if find_origin(leaf) is None]
     if failures := [leaf for leaf in own if isinstance(leaf, Fail)]:
         return failures[0]
     if retries := [leaf for leaf in own if isinstance(leaf, RetryAfter)]:

@@ -317,12 +317,20 @@ class GroupedErrorInfo(msgspec.Struct):
         message: The start of the exception message.
         code: Application-specific error code, if any.
         classes: The exception's class and its bases, each as `module:qualified_name`, most specific first.
+        attributes: As in `ErrorInfo`, but at most 2 KiB.
+        omitted: As in `ErrorInfo`.
+        importable: As in `ErrorInfo`.
+        namesakes: As in `ErrorInfo`.
     """
 
     type: str = ""
     message: str = ""
     code: str = ""
     classes: tuple[str, ...] = ()
+    attributes: dict[str, Any] = {}
+    omitted: tuple[str, ...] = ()
+    importable: tuple[str, ...] = ()
+    namesakes: tuple[str, ...] = ()
 
 
 class ErrorInfo(msgspec.Struct):
@@ -336,6 +344,10 @@ class ErrorInfo(msgspec.Struct):
         classes: The exception's class and its bases, each as `module:qualified_name`, most specific first. It is empty
             if the cluster detected the error, as it does a timeout.
         members: Up to 16 of the exceptions inside an exception group, at any depth.
+        attributes: Up to 16 KiB of the exception's attributes, in the JSON form of arguments that have no annotation.
+        omitted: The names of the attributes that were too large or had no such form.
+        importable: The `classes` that were attributes of their modules. A caller finds them even if they have moved.
+        namesakes: Unrelated classes that had the name of an importable one.
     """
 
     type: str = ""
@@ -344,6 +356,10 @@ class ErrorInfo(msgspec.Struct):
     traceback: str = ""
     classes: tuple[str, ...] = ()
     members: tuple[GroupedErrorInfo, ...] = ()
+    attributes: dict[str, Any] = {}
+    omitted: tuple[str, ...] = ()
+    importable: tuple[str, ...] = ()
+    namesakes: tuple[str, ...] = ()
 
 
 class RetryInfo(msgspec.Struct, omit_defaults=True):

@@ -4,7 +4,7 @@ The format of `traceparent` is defined at https://www.w3.org/TR/trace-context/.
 """
 
 from enum import StrEnum
-from typing import Annotated, NewType
+from typing import Annotated, Any, NewType
 
 import msgspec
 
@@ -68,6 +68,22 @@ class RaisedError(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
     traceback: str = ""
     classes: tuple[str, ...] = ()
     """The exception's class and its bases, each as `module:qualified_name`, most specific first."""
+    attributes: str = ""
+    """The exception's plain attributes as a JSON object, or "". Like a result, they are never logged."""
+    omitted: tuple[str, ...] = ()
+    """The names of its other attributes."""
+    importable: tuple[str, ...] = ()
+    """The `classes` that were attributes of their modules, without the built-in ones."""
+    namesakes: tuple[str, ...] = ()
+    """Other classes that had the name of an importable one, which therefore has not moved there."""
+
+    def to_fields(self) -> dict[str, Any]:
+        """Return the fields as an `ErrorInfo` has them."""
+        try:
+            attributes = msgspec.json.decode(self.attributes or "{}", type=dict[str, Any])
+        except (msgspec.DecodeError, RecursionError, UnicodeError):
+            attributes = {}
+        return msgspec.structs.asdict(self) | {"attributes": attributes}
 
     @property
     def kinds(self) -> tuple[str, ...]:
@@ -81,6 +97,19 @@ class TaskError(RaisedError, frozen=True, gc=False):
 
     members: tuple[RaisedError, ...] = ()
     """The exceptions inside an exception group, at any depth."""
+
+    def to_fields(self) -> dict[str, Any]:
+        return super().to_fields() | {"members": [member.to_fields() for member in self.members]}
+
+    @classmethod
+    def from_fields(cls, fields: dict[str, Any]) -> "TaskError":
+        """Reverse `to_fields`."""
+        members = [RaisedError(**_encode_attributes(member)) for member in fields["members"]]
+        return cls(**_encode_attributes(fields | {"members": tuple(members)}))
+
+
+def _encode_attributes(fields: dict[str, Any]) -> dict[str, Any]:
+    return fields | {"attributes": msgspec.json.encode(fields["attributes"]).decode() if fields["attributes"] else ""}
 
 
 TRACEPARENT_PATTERN = r"(?!ff)[0-9a-f]{2}-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2}"

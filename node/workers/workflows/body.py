@@ -18,16 +18,14 @@ from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator, 
 from random import Random, SystemRandom
 from typing import TYPE_CHECKING, Any, Literal, NoReturn
 
-from msgspec.structs import asdict
-
 from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.conversion.plain import encode_json
 from quorate.conversion.references import HasOutput
 from quorate.conversion.requests import find_converter, normalize_request
 from quorate.conversion.restoration import find_restoration
-from quorate.conversion.task_errors import make_task_error
-from quorate.errors import TaskCancelledError, TaskFailedError
+from quorate.conversion.task_errors import describe_change, make_task_error
+from quorate.errors import TaskCancelledError, TaskFailedError, find_origin
 from quorate.node.handlers.effects import StagedHandle
 from quorate.node.handlers.values import NoRoomError, ValueLostError
 from quorate.node.workers.arguments import stall
@@ -40,7 +38,7 @@ from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.journal import CallKind, Released
 from quorate.scheduling.model.outcomes import Cancelled, RestartRequested
 from quorate.scheduling.model.task import NO_ROOM, Failed
-from quorate.scheduling.model.types import TaskId
+from quorate.scheduling.model.types import TaskError, TaskId
 from quorate.scheduling.workflows.arguments import CallArguments
 from quorate.scheduling.workflows.replay import Call, DivergenceError, Replay, Trigger, describe_call
 
@@ -104,8 +102,7 @@ class ChildHandle(_HandleInBody):
         outcome = self._call.outcome
         assert outcome is not None
         if outcome.error is not None:
-            members = [asdict(member) for member in outcome.error.members]
-            return make_task_error(self.id, asdict(outcome.error) | {"members": members})
+            return self._workflow.restore_error(self._call, outcome.error)
         return TaskCancelledError(self.id, "") if outcome.result is None else None
 
     def result(self, timeout: Duration | None = None) -> Any:
@@ -289,6 +286,15 @@ class Body:
 
     def diverge(self, error: DivergenceError) -> NoReturn:
         self.driver.unwind(stall("diverged", str(error)))
+
+    def restore_error(self, call: Call, error: TaskError) -> TaskFailedError:
+        """Return the exception of a failed call. Hold the workflow if an `except` clause could now miss it."""
+        fields = error.to_fields()
+        if not self.handler.name.startswith("builtin."):  # A ready-made workflow treats all errors alike.
+            change = describe_change(fields, was_raised_here=call.record.kind == "step")
+            if change:
+                self.diverge(DivergenceError(f"{describe_call(call.record)} failed with {error.type}, but {change}"))
+        return make_task_error(call.id, fields)
 
     def block(self, *triggers: Trigger, is_shielded: bool = False) -> None:
         """Block until one of the triggers has fired. Unless the wait is shielded, raise `Cancelled` once."""
@@ -581,8 +587,9 @@ def find_restart(error: BaseException) -> RestartRequested | None:
 def find_causes(error: BaseException, expired: list[TaskId], seen: set[int] | None = None) -> Iterator[TaskId]:
     """Yield the IDs of the calls whose errors led to an exception. A timeout results from the `expired` timer."""
     seen = set() if seen is None else seen
-    if isinstance(error, TaskFailedError | TaskCancelledError):
-        yield TaskId(error.task)
+    origin = error if isinstance(error, TaskCancelledError) else find_origin(error)
+    if origin is not None:
+        yield TaskId(origin.task)
         return
     seen.add(id(error))
     yield from expired if isinstance(error, TimeoutError) else ()

@@ -12,15 +12,12 @@ import sys
 import traceback
 from typing import Any
 
-import msgspec
-
 from quorate.conversion.converter import split_arguments
 from quorate.conversion.plain import decode_exact
-from quorate.errors import TaskFailedError
 from quorate.node.handlers.context import Context, reset_current, set_current
 from quorate.node.handlers.values import NoRoomError
 from quorate.node.workers.arguments import encode_result, prepare_arguments, stall
-from quorate.node.workers.errors import flatten_group, skip_own_frames, to_task_error
+from quorate.node.workers.errors import flatten_group, pass_on_error, skip_own_frames, to_task_error
 from quorate.node.workers.interruption import call_interruptibly
 from quorate.node.workers.invocation import CoroutineRunner, log_failure
 from quorate.node.workers.output import finish_printed_lines
@@ -171,7 +168,7 @@ def _conclude(body: Body, context: Context, value: Any, exception: BaseException
     if exception is not None:
         trace = skip_own_frames(exception.__traceback__, __file__, call_interruptibly.__code__.co_filename)
         BaseException.with_traceback(exception, trace)
-    error = None if exception is None else _describe(exception)
+    error = None if exception is None else pass_on_error(exception)
     _skip_rest(body, "returned" if error is None else f"raised {error.type}: {error.message}")
     leaves = [] if exception is None else flatten_group(exception)
     if body.has_seen_cancellation:
@@ -193,15 +190,6 @@ def _conclude(body: Body, context: Context, value: Any, exception: BaseException
         return _fail(body, context, result)
     driver.finish()
     return Succeeded(result, ran_ms=context.elapsed_ms)
-
-
-def _describe(exception: BaseException) -> TaskError:
-    """Describe an exception. The uncaught error of a call keeps its type and message."""
-    error = to_task_error(exception)
-    if not isinstance(exception, TaskFailedError):
-        return error
-    classes = tuple(getattr(exception, "_record", {}).get("classes", error.classes))
-    return msgspec.structs.replace(error, type=exception.type, message=exception.message, classes=classes)
 
 
 def _fail(body: Body, context: Context, error: TaskError, exception: BaseException | None = None) -> Failed:

@@ -15,6 +15,7 @@ from quorate.errors import (
     RequestRejectedError,
     TaskCancelledError,
     TaskFailedError,
+    find_origin,
 )
 
 
@@ -67,8 +68,8 @@ def describe_error(error: BaseException) -> CommandError | None:
 def _advise(error: QuorateError) -> tuple[str, ExitCode]:
     """Return the hint and the exit code for an error of the client."""
     match error:
-        case TaskFailedError():
-            return f"Run `quorate task show {error.task}` for details.", ExitCode.FAILED
+        case TaskFailedError() if (origin := find_origin(error)) is not None:
+            return f"Run `quorate task show {origin.task}` for details.", ExitCode.FAILED
         case TaskCancelledError():
             return f"`quorate events {error.task}` shows its timeline.", ExitCode.FAILED
         case ConnectError():

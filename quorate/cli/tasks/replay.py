@@ -182,7 +182,7 @@ def parse_entry(info: JournalEntryInfo) -> JournalEntry:
         "due_ms": _to_ms(info.due),
         "value": encode_json(info.value) if info.has_value or info.event != "observed" else None,
         "result": encode_json(info.value) if info.outcome == "succeeded" else None,
-        "error": info.error and msgspec.convert(info.error, TaskError, from_attributes=True),
+        "error": info.error and TaskError.from_fields(msgspec.to_builtins(info.error)),
         "retry_ms": None if info.retry_s is None else round(info.retry_s * 1000),
     }
     kind = _EVENTS[info.event]

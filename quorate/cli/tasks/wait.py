@@ -16,7 +16,7 @@ from quorate.client.handle import Handle, as_completed
 from quorate.client.protocol.responses import task_error
 from quorate.conversion.formats import parse_formatted
 from quorate.conversion.plain import convert_named
-from quorate.errors import TaskFailedError
+from quorate.errors import TaskFailedError, find_origin
 from quorate.scheduling.model.task import State
 
 COLUMNS = ("id", "state", "attempt", "result", "error", "reason")
@@ -80,8 +80,8 @@ def print_results(
     failures = [failure for task in ended if (failure := task_error(task))]
     if len(failures) == 1:
         # Click and the CLI would mistake the task's `OSError` or `EOFError` for their own.
-        error = failures[0]
-        raise TaskFailedError(error.task, vars(error)) if isinstance(error, TaskFailedError) else error
+        origin = find_origin(failures[0])
+        raise failures[0] if origin is None else TaskFailedError(*origin)
     if failures:
         message = f"{len(failures)} of {len(ended)} tasks did not succeed."
         raise CommandError(message, "Run `quorate task show ID` for details.", ExitCode.FAILED)

@@ -176,7 +176,15 @@ async def test_journal_is_paged_by_count_and_by_size(site: Site) -> None:
     assert (await site.get(f"/v1/tasks/{task}/journal?cursor=-1"))[0] == 400
 
 
-ERROR = TaskError("ExceptionGroup", "two", "7", "line 1", ("a:B",), (RaisedError("KeyError", "k"),))
+ERROR = TaskError(
+    "ExceptionGroup",
+    "two",
+    "7",
+    "line 1",
+    ("a:B",),
+    '{"n":1}',
+    members=(RaisedError("KeyError", "k", attributes='{"n":2}'),),
+)
 EVENTS: list[journal.JournalEvent] = [
     journal.Started(b"\xff" * 16, (5, 6)),
     journal.Called(CALL, "timer", "sleep", "[1]", "shop.py:3", START_MS + 1, True, 2, '[{"n":"00"}]'),

@@ -1,0 +1,261 @@
+"""Tests for the errors that a workflow receives from its calls, also after a deploy has changed their classes."""
+
+import asyncio
+import importlib
+import shutil
+import sys
+import urllib.error
+from collections.abc import Callable, Iterator
+from email.message import Message
+from pathlib import Path
+from typing import Any
+
+import pydantic
+import pydantic_core
+import pytest
+
+import quorate
+from quorate import patterns
+from quorate.testing import Cluster
+
+kinds = pytest.mark.parametrize("kind", ["step", "task"])
+
+
+class RoutingError(Exception):
+    def __init__(self) -> None:
+        self.task, self.type, self.message, self.code = 1, 2, 3, 4
+
+
+def fail(how: str) -> None:
+    if how == "http":
+        raise urllib.error.HTTPError("http://localhost", 404, "gone", Message(), None)
+    if how == "validation":
+        pydantic.TypeAdapter(int).validate_python("x")
+    if how == "final":
+        raise pydantic_core.PydanticSerializationError("unknown type")
+    raise RoutingError
+
+
+failing_task = quorate.task("errors.fail")(fail)
+failing_step = quorate.step(fail)
+
+
+@quorate.workflow("errors.child")
+def failing_workflow(how: str) -> None:
+    failing_task(how)
+
+
+@pytest.mark.parametrize("call", [failing_step, failing_task, failing_workflow], ids=["step", "task", "workflow"])
+def test_workflow_reads_the_attributes_of_an_error(cluster: Cluster, call: Any) -> None:
+    @quorate.workflow("errors.flow")
+    def flow() -> list[Any]:
+        with pytest.raises(urllib.error.HTTPError) as http:
+            call("http")
+        with pytest.raises(pydantic.ValidationError) as validation:
+            call("validation")
+        with pytest.raises(RoutingError) as routing:
+            call("routing")
+        with pytest.raises(pydantic_core.PydanticSerializationError):
+            call("final")
+        return [http.value.code, validation.value.errors()[0]["type"], routing.value.task, routing.value.message]
+
+    cluster.register(flow, failing_task, failing_workflow)
+    assert cluster.run(flow) == [404, "int_parsing", 1, 3]
+
+
+def test_task_group_passes_on_the_errors_of_its_calls(cluster: Cluster) -> None:
+    @quorate.workflow("errors.flow")
+    async def flow() -> None:
+        async def branch() -> None:
+            await failing_task.submit("http")
+
+        async with asyncio.TaskGroup() as group:
+            group.create_task(branch())
+
+    cluster.register(flow, failing_task)
+    with pytest.raises(ExceptionGroup) as raised:
+        cluster.run(flow)
+    member: Any = raised.value.exceptions[0]
+    assert (member.type, member.code) == ("HTTPError", 404)
+
+
+@pytest.mark.parametrize("how", ["routing", "validation", "final"])
+def test_retry_repeats_the_call_that_an_error_came_from(cluster: Cluster, how: str) -> None:
+    is_broken = [True]
+
+    @quorate.task("errors.flaky")
+    def flaky() -> str:
+        if is_broken:
+            fail(how)
+        return "fixed"
+
+    @quorate.workflow("errors.flow")
+    def flow(cleans_up: bool) -> str:
+        try:
+            return flaky()
+        finally:
+            if cleans_up:
+                quorate.step("clean_up")(lambda: None)()
+
+    cluster.register(flow, flaky)
+    plain, cleaned = flow.submit(False), flow.submit(True)
+    assert plain.exception()
+    assert cleaned.exception()
+    error = plain.info().error
+    assert error is not None
+    assert error.type in ("RoutingError", "ValidationError", "PydanticSerializationError")
+    is_broken.clear()
+    cluster.retry(plain.id)
+    assert plain.result() == "fixed"
+    with pytest.raises(quorate.ConflictError, match="further calls after the error"):
+        cluster.retry(cleaned.id)
+
+
+def test_ready_made_workflow_tolerates_the_error_of_a_final_class(cluster: Cluster) -> None:
+    cluster.register(failing_task)
+    assert patterns.worker_pool(["final"], failing_task, failure_tolerance=100).submit().result() == [None]
+
+
+# --- Deploys ---
+
+ERRORS = """
+import enum
+class Reason(enum.Enum):
+    FUNDS = "funds"
+class Base(Exception): pass
+class Declined(Base): pass
+"""
+FLOW = """
+import quorate
+{imports}
+
+@quorate.{kind}("errors.charge")
+def charge() -> None:
+    error = Declined()
+    error.reason = next(iter(Reason))
+    raise error
+
+@quorate.workflow("errors.sale")
+def sale() -> str:
+    try:
+        charge()
+    except Declined as error:
+        outcome = error.reason.name
+    except Exception:
+        outcome = "unexpected"
+    quorate.Signal("go").get()
+    return outcome
+"""
+Deploy = Callable[..., None]
+
+
+@pytest.fixture
+def deploy(cluster: Cluster, kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Deploy]:
+    """Return a function that replaces the package `errors_shop`, as a new worker process would see it."""
+    package = tmp_path / "errors_shop"
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(sys, "dont_write_bytecode", True)
+
+    def unload() -> None:
+        for name in [name for name in sys.modules if name.partition(".")[0] == package.name]:
+            del sys.modules[name]
+
+    def deploy(imports: str = "from .errors import *", **modules: str) -> None:
+        unload()
+        shutil.rmtree(package, ignore_errors=True)
+        package.mkdir()
+        for name, code in {"__init__": FLOW.format(imports=imports, kind=kind), **modules}.items():
+            (package / f"{name}.py").write_text(code)
+        importlib.invalidate_caches()
+        cluster.deploy(importlib.import_module(package.name))
+
+    yield deploy
+    unload()
+
+
+def start_sale(cluster: Cluster) -> quorate.Handle[Any]:
+    handle: quorate.Handle[Any] = cluster.submit("errors.sale")
+    cluster.run(30)
+    return handle
+
+
+RENAMED = ERRORS.replace("Declined", "Refused")
+COMPATIBLE = {
+    "moved, old module deleted": {"imports": "from .new import *", "new": ERRORS},
+    "moved, old module not imported": {"imports": "from .new import *", "new": ERRORS, "errors": ""},
+    "moved, old module imported": {"imports": "from . import errors\nfrom .new import *", "new": ERRORS, "errors": ""},
+    "moved and exported": {"new": ERRORS, "errors": "from .new import *"},
+    "renamed with an alias": {"errors": f"{RENAMED}Declined = Refused"},
+    "new base": {"errors": ERRORS.replace("class Base(Exception)", "class Root(OSError): pass\nclass Base(Root)")},
+}
+
+
+@kinds
+@pytest.mark.parametrize("release", COMPATIBLE.values(), ids=COMPATIBLE)
+def test_recorded_error_matches_after_a_compatible_deploy(cluster: Cluster, deploy: Deploy, release: Any) -> None:
+    deploy(errors=ERRORS)
+    handle = start_sale(cluster)
+    deploy(**release)
+    handle.signal("go", None)
+    assert handle.result(timeout=60) == "FUNDS"
+
+
+USES_RENAMED = "from .{0} import *\nfrom .{0} import Refused as Declined"
+INCOMPATIBLE = {
+    "renamed": ({"imports": USES_RENAMED.format("errors"), "errors": RENAMED}, "Declined was renamed or removed"),
+    "moved and renamed": ({"imports": USES_RENAMED.format("new"), "new": RENAMED}, "Declined was renamed or removed"),
+    "base renamed": ({"errors": ERRORS.replace("Base", "Root")}, "Base was renamed or removed"),
+    "base lost": ({"errors": ERRORS.replace("(Base)", "(Exception)")}, "no longer derives from"),
+    "member removed": ({"errors": ERRORS.replace('FUNDS = "funds"', "FRAUD = 1")}, "no longer a member"),
+}
+
+
+@kinds
+@pytest.mark.parametrize(("release", "problem"), INCOMPATIBLE.values(), ids=INCOMPATIBLE)
+def test_changed_class_holds_the_workflow_until_a_rollback(
+    cluster: Cluster, deploy: Deploy, release: Any, problem: str
+) -> None:
+    deploy(errors=ERRORS)
+    handle = start_sale(cluster)
+    deploy(**release)
+    handle.signal("go", None)
+    cluster.run(30)
+    assert not handle.done()
+    assert problem in str(handle.info())
+    deploy(errors=ERRORS)
+    assert handle.result() == "FUNDS"
+
+
+@pytest.mark.parametrize("kind", ["task"])
+def test_class_does_not_move_to_a_namesake_that_already_existed(cluster: Cluster, deploy: Deploy) -> None:
+    other = "from .errors import Base\nclass Declined(Base): pass"
+    deploy("from . import other\nfrom .errors import *", errors=ERRORS, other=other)
+    handle = start_sale(cluster)
+    deploy(f"from . import other\n{USES_RENAMED.format('errors')}", errors=RENAMED, other=other)
+    handle.signal("go", None)
+    cluster.run(30)
+    assert "Declined was renamed or removed" in str(handle.info())
+
+
+UNCHECKABLE = {
+    "local": "def make():\n  class Declined(Exception): pass\n  return Declined",
+    "dynamic": "def make(): return type('Declined', (Exception,), {})",
+    "not imported": "def make():\n  from .lazy import Declined\n  return Declined",
+}
+
+
+@kinds
+@pytest.mark.parametrize("code", UNCHECKABLE.values(), ids=UNCHECKABLE)
+def test_class_that_the_worker_does_not_have_yet_holds_nothing(cluster: Cluster, deploy: Deploy, code: str) -> None:
+    imports = f"from .errors import Reason\n{code}\nclass Caught(Exception):\n  def __new__(cls): return make()()"
+    imports += "\nDeclined = Caught"
+    release = {
+        "imports": imports,
+        "errors": ERRORS.partition("class Base")[0],
+        "lazy": "class Declined(Exception): ...",
+    }
+    deploy(**release)
+    handle = start_sale(cluster)
+    deploy(**release)
+    handle.signal("go", None)
+    assert handle.result(timeout=60) == "unexpected"
