@@ -126,7 +126,7 @@ def test_result_raises_the_original_class(client: quorate.Client) -> None:
     with pytest.raises(app.DeclinedError, match="visa was declined") as raised:
         app.decline.submit("visa").result(WAIT_S)
     assert isinstance(raised.value, quorate.TaskFailedError)
-    assert not hasattr(raised.value, "card")
+    assert raised.value.card == "visa"
 
 
 @row("`result.get()` inside a task")
