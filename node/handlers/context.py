@@ -161,6 +161,8 @@ class Context:
     """Internal runtime of the workflow whose body has this context."""
     origin: "Context | None" = None
     """Internal link from the context of an inline step to that of its workflow."""
+    is_dry_run = False
+    """Internal mark of an attempt that only checks new code, whose failures are therefore not reported."""
     _deadline: Deadline | None = None
     _log: "structlog.stdlib.BoundLogger | None" = None
     _results: dict[TaskId, Any] | None = None

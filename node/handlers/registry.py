@@ -154,18 +154,18 @@ class HandlerRegistry:
         if len(owners) > MAX_DECLARED:
             raise ValueError(f"the handlers declare {len(owners):,} schedules, expected at most {MAX_DECLARED:,}")
 
-    def load(self, module: str) -> None:
+    def load(self, module: str, *, may_be_empty: bool = False) -> None:
         """Import a module and register the handlers and hooks that it and its imported submodules declare or import.
 
         If the module defines a function `__quorate_discover__`, the handlers and hooks that it returns are registered
         instead. Framework integrations use this to find tasks in other modules.
 
         Raises:
-            HandlerModuleError: The import failed, or no handlers or hooks were found.
+            HandlerModuleError: The import failed, or no handlers or hooks were found and `may_be_empty` is false.
             DuplicateHandlerError: Two handlers have the same name and version.
         """
         found = _import(module, _find_definitions)
-        if not found:
+        if not found and not may_be_empty:
             advice = (
                 "decorate a function with `@quorate.task(...)` or remove the module from the cluster file's `modules`"
             )

@@ -118,6 +118,8 @@ def render_task(task: Task, machine: StateMachine, caller: Caller) -> TaskInfo:
         info.parent, info.root = task.lineage.visible_in(caller.permissions.namespaces)
     if workflow is not None:
         info.workflow = workflow
+    if task.has_recorded_arguments:
+        info.has_recorded_arguments = True
     return info
 
 

@@ -254,6 +254,8 @@ def _find_instruction(exception: BaseException) -> Fail | RetryAfter | Snooze | 
 
 def log_failure(context: Context, error: TaskError, exception: BaseException | None = None) -> None:
     """Log a failed attempt. If no exception caused the failure, log one that has the error's type and message."""
+    if context.is_dry_run:
+        return
     if exception is None:
         exception = type(error.type, (Exception,), {"__module__": "builtins"})(error.message)
     # An application's log filter or handler can raise anything, and must not change the attempt's outcome.

@@ -523,6 +523,8 @@ class TaskInfo(msgspec.Struct):
         parent: ID of the task that created this task. Null if there is none, or if the caller may not read it.
         root: ID of the ancestor that has no parent itself. Null if there is none, or if the caller may not read it.
         workflow: The wait, journal and progress of a workflow. Null for other tasks.
+        has_recorded_arguments: Whether a workflow has produced the arguments, by a call or a restart. The task is then
+            held instead of failed if its handler no longer accepts them.
     """
 
     id: str
@@ -575,6 +577,7 @@ class TaskInfo(msgspec.Struct):
     parent: str | None = None
     root: str | None = None
     workflow: WorkflowInfo | None = None
+    has_recorded_arguments: bool = False
 
     @property
     def has_ended(self) -> bool:

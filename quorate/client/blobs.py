@@ -68,11 +68,11 @@ async def load_result(transport: HttpTransport, info: TaskInfo) -> TaskInfo:
 async def load_value(transport: HttpTransport, data: Any, decode: Callable[[bytes], Any] = msgspec.json.decode) -> Any:
     """Return JSON data with the content of its blobs in place of the references."""
     stored = encode_json(data)
-    contents = {blob: await _download(transport, blob) for blob in dict.fromkeys(find_blobs(stored))}
+    contents = {blob: await download_blob(transport, blob) for blob in dict.fromkeys(find_blobs(stored))}
     return unpack(stored, contents.__getitem__, decode) if contents else data
 
 
-async def _download(transport: HttpTransport, blob: BlobId) -> bytes:
+async def download_blob(transport: HttpTransport, blob: BlobId) -> bytes:
     content = await transport.call(DOWNLOAD_BLOB, blob, namespace=namespace_of(blob), transfer_bytes=size_of(blob))
     if not is_intact(blob, [content]):
         raise DOWNLOAD_BLOB.invalid_response(ValueError("the content does not match its checksum"))

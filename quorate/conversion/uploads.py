@@ -9,6 +9,7 @@ from quorate.conversion.blobs import REFERENCE, BlobId, identify, pack, size_of
 
 DOCUMENT_TAG: Final = b'{"$quorate":"document"'
 _UNLINKED: Final = re.compile(REFERENCE.pattern + rb'(?!,"size":)')
+_LINKED: Final = re.compile(rb'(%b),"size":[0-9]+,"url":"[^"]*"' % REFERENCE.pattern)
 
 
 class PendingBlobs(dict[BlobId, bytes]):
@@ -42,3 +43,8 @@ def add_links(stored: bytes) -> bytes:
     return _UNLINKED.sub(
         lambda found: b'%b,"size":%d,"url":"/v1/blobs/%b"' % (found[0], size_of(found[2].decode()), found[2]), stored
     )
+
+
+def remove_links(rendered: bytes) -> bytes:
+    """Undo `add_links`."""
+    return _LINKED.sub(rb"\1", rendered)

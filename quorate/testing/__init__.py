@@ -13,6 +13,9 @@ if TYPE_CHECKING:
     from quorate.testing.cluster import Cluster
     from quorate.testing.driver import WaitLimitError
     from quorate.testing.effects import Effect, MissingEffectWarning, UnknownEffectError
+    from quorate.testing.journals.check import ReplayError, ReplayWarning, replay_journals
+    from quorate.testing.journals.download import save_journal
+    from quorate.testing.journals.files import JournalError
     from quorate.testing.ledger import Ledger, LedgerFenceError
     from quorate.testing.lockstep import HandlerStuckError, PeerDied, WrongThreadError
     from quorate.testing.workflows import NondeterminismError
@@ -22,19 +25,34 @@ __all__ = [
     "Effect",
     "HandlerStuckError",
     "InjectedFault",
+    "JournalError",
     "Ledger",
     "LedgerFenceError",
     "MissingEffectWarning",
     "NondeterminismError",
     "PeerDied",
+    "ReplayError",
+    "ReplayWarning",
     "UnknownEffectError",
     "UnsupportedOperationError",
     "Violation",
     "WaitLimitError",
     "WrongThreadError",
+    "replay_journals",
+    "save_journal",
 ]
 
-_MODULES = ("cluster", "backend", "driver", "effects", "ledger", "lockstep", "workflows")
+_MODULES = (
+    "cluster",
+    "backend",
+    "driver",
+    "effects",
+    "ledger",
+    "lockstep",
+    "workflows",
+    "journals.download",
+    "journals.check",
+)
 """The modules that provide the exports. They are imported on first use, because every pytest run loads this package."""
 
 

@@ -2,8 +2,10 @@
 
 import json
 import shutil
+import subprocess
 import sys
 from collections.abc import Callable, Iterator
+from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +15,7 @@ import quorate
 from quorate.api.tasks import TaskInfo
 from quorate.cli import main
 from quorate.errors import ConflictError
+from quorate.platforms.launcher import QUORATE_COMMAND
 from tests.live import operated_workflows as flows
 from tests.live.processes import LiveCluster
 from tests.live.secure_shards import SecureCluster
@@ -151,9 +154,9 @@ def test_replay_command_finds_divergence_and_missing_versions(
 @pytest.mark.parametrize(
     ("module", "declaration", "expected"),
     [
-        ("operated", "workflow('operated.renamed')", (7, "no workflow named operated.approve")),
-        ("operated", "task('operated.approve')", (7, "no workflow named operated.approve")),
-        ("one_of_several", "workflow('operated.renamed')", (0, "operated.approve was not checked")),
+        ("operated", "workflow('operated.renamed')", "no workflow named operated.approve"),
+        ("operated", "task('operated.approve')", "is a plain task in the local code"),
+        ("unrelated", "task('unrelated.approve')", "no workflow named operated.approve"),
     ],
 )
 def test_replay_command_reports_a_workflow_that_is_no_longer_declared(
@@ -163,16 +166,46 @@ def test_replay_command_reports_a_workflow_that_is_no_longer_declared(
     tmp_path: Path,
     module: str,
     declaration: str,
-    expected: tuple[int, str],
+    expected: str,
 ) -> None:
     monkeypatch.setattr("sys.path", [*sys.path])
     monkeypatch.chdir(tmp_path)
-    kept = "import quorate\n@quorate.workflow('operated.kept')\ndef kept(): ...\n"
-    (tmp_path / f"{module}.py").write_text(f"{kept}@quorate.{declaration}\ndef approve(order: str): ...\n")
+    (tmp_path / f"{module}.py").write_text(f"import quorate\n@quorate.{declaration}\ndef approve(order: str): ...\n")
     wait_until_waiting(client, client.options(namespace="renamed").submit(flows.approve, "o-1").id, "approval")
     code, output = cli("task", "replay", module, "--namespace", "renamed")
     del sys.modules[module]
-    assert (code, expected[1] in output) == (expected[0], True), output
+    assert (code, expected in output) == (7, True), output
+
+
+def test_saved_journals_find_changed_types_without_the_cluster(
+    client: quorate.Client, live: LiveCluster, tmp_path: Path
+) -> None:
+    def replay(*options: str, **environment: str) -> tuple[int, str]:
+        command = [*QUORATE_COMMAND, "task", "replay", "local", *options]
+        env = live.environment({"PYTHONDONTWRITEBYTECODE": "1", **environment})
+        ended = subprocess.run(command, cwd=tmp_path, env=env, capture_output=True, text=True, timeout=90, check=False)
+        return ended.returncode, ended.stdout + ended.stderr
+
+    submitter = client.options(namespace="saved")
+    finished, waiting = submitter.submit(flows.quote, Decimal("19.90")), submitter.submit(flows.nap, 86_400)
+    finished.signal(flows.price, Decimal("0.10"))
+    for handle in (finished, waiting):
+        handle.signal(flows.approval, True)
+    finished.result(30)
+    wait_until_waiting(client, waiting.id, "timer")
+    source = Path(flows.__file__).read_text()
+    (tmp_path / "local.py").write_text(source)
+    summary = "Replayed 1 unfinished and 1 finished workflows, and none diverged.\n"
+    code, output = replay("--namespace", "saved", "--finished", "1", "--save", "saved", QUORATE_ENDPOINTS=live.url("a"))
+    assert (code, summary in output, "Saved 2 journals" in output) == (0, True, True), output
+    assert replay("--from", "saved") == (0, summary)
+
+    (tmp_path / "local.py").write_text(source.replace('"approval", bool', '"approval", str'))
+    for code, output in (
+        replay("--from", "saved"),
+        replay("--id", finished.id, "--id", waiting.id, QUORATE_ENDPOINTS=live.url("b")),
+    ):
+        assert (code, "2 of 2" in output, "would skip the signal approval" in output) == (7, True, True), output
 
 
 def test_signal_command_accepts_a_negative_number(client: quorate.Client, cli: Cli) -> None:

@@ -70,7 +70,7 @@ class _HandleInBody(HasOutput[Any]):
 class ChildHandle(_HandleInBody):
     """The handle of a workflow's child task or step. It is awaitable, and `asyncio.wait` accepts it."""
 
-    __slots__ = ("_call", "_converter", "_workflow")
+    __slots__ = ("__weakref__", "_call", "_converter", "_workflow")
 
     def __init__(self, workflow: "Body", call: Call, converter: Converter | None) -> None:
         self.id = call.id

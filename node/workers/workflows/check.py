@@ -1,42 +1,215 @@
-"""Replay a journal without running or writing anything, to check new code before a deploy."""
+"""Replay a journal without running or writing anything, to check new code before a deploy.
 
-from collections.abc import Iterable, Mapping
+Invariant: the function runs on the runtime of a real attempt. Only the driver differs, which stops where the real one
+would begin to work.
+"""
+
+import asyncio
+import functools
+import weakref
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from quorate.conversion.blobs import BlobId
+from quorate.conversion.plain import ConversionError, decode_exact
+from quorate.conversion.references import is_reference, may_have_references
 from quorate.node.handlers.context import Context
 from quorate.node.handlers.effects import DEFAULT_STAGING
-from quorate.node.handlers.values import DetachedFiles
-from quorate.node.workers.workflows.body import Body
+from quorate.node.handlers.registry import HandlerRegistry
+from quorate.node.handlers.values import DetachedFiles, ValueLostError
+from quorate.node.workers.arguments import prepare_arguments
+from quorate.node.workers.workflows.body import Body, ChildHandle
 from quorate.node.workers.workflows.driver import Driver
 from quorate.node.workers.workflows.run import run_attempt
-from quorate.scheduling.model.handler import Handler
-from quorate.scheduling.model.journal import JournalEntry, Suspend
-from quorate.scheduling.model.task import Attempt, Returned
-from quorate.scheduling.workflows.replay import Replay
+from quorate.node.workers.workflows.values import RecordedValues
+from quorate.scheduling.model.handler import BadArguments, Handler
+from quorate.scheduling.model.journal import CallCancelled, JournalEntry, Signalled, SignalSkipped, Suspend
+from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, Returned, Succeeded
+from quorate.scheduling.workflows.replay import DivergenceError, Replay, describe_call
+
+if TYPE_CHECKING:
+    from quorate.workflows import Signal
+
+_BLOCKED = Returned("the journal has no further entry")
+
+
+@dataclass
+class DryRun:
+    """What the code did with a journal."""
+
+    outcome: AttemptOutcome = _BLOCKED
+    """`Suspend` if the workflow would be held, `Returned` if it would go on, and otherwise how the function ended."""
+    has_accepted_arguments: bool = False
+    problems: list[str] = field(default_factory=list)
+    """The signals that the code skipped, and the results that it has yet to read and cannot convert."""
+    cancelled: list[str] = field(default_factory=list)
+    """The children that the code cancelled, although the journal does not have that."""
+    signals: dict[str, list["Signal[Any]"]] = field(default_factory=dict)
+    """By name, the latest object with which the code has read or awaited a signal."""
+    unread_signals: dict[int, Signalled] = field(default_factory=dict)
+    """The signals that the workflow may still read, by position."""
+
+
+class _MemoryFiles(DetachedFiles):
+    """Keeps what is written, because a replay reads back the values that it records."""
+
+    def write(self, namespace: str, data: bytes) -> BlobId:
+        blob = super().write(namespace, data)
+        self[blob] = data
+        return blob
 
 
 class _DryDriver(Driver):
+    on_blocked: Callable[[], None] | None = None
+
     def open(self) -> None:
         self.page = msgspec.structs.replace(self.page, seen=len(self._replay.entries) + 1)
 
     def work(self) -> None:
-        self.unwind(Returned(""))
+        if self.on_blocked is not None and self.outcome is None:
+            self.on_blocked()
+        self.unwind(_BLOCKED)
 
     def finish(self, _records: object = ()) -> None:
-        self.work()
+        self.check_active()
 
 
-def check_replay(
-    handler: Handler, attempt: Attempt, entries: Iterable[JournalEntry], blobs: Mapping[BlobId, bytes] | None = None
-) -> str:
-    """Replay a journal without running or writing anything. Return how the code diverges, or "" if it does not."""
+class _DryBody(Body):
+    """Notes the types with which the function can read further signals and results."""
+
+    def __init__(self, handler: Handler, replay: Replay, driver: Driver, run: DryRun) -> None:
+        super().__init__(handler, replay, driver)
+        self._run = run
+        self._handles = weakref.WeakValueDictionary[str, ChildHandle]()
+        """The function can never read the result of a handle that it has dropped."""
+
+    def prepare(self, *args: Any, **kwargs: Any) -> Callable[[], Any]:
+        start = super().prepare(*args, **kwargs)
+
+        def start_and_note() -> Any:
+            handle = start()
+            if isinstance(handle, ChildHandle) and not handle._call.record.compensates:
+                self._handles[handle.id] = handle
+            return handle
+
+        return start_and_note
+
+    def _find_signal(self, signal: "Signal[Any]") -> list[Any]:
+        self._run.signals[signal.name] = [signal]
+        return super()._find_signal(signal)
+
+    def read_ahead(self) -> None:
+        """Read the recorded results and errors of the handles that the function still has."""
+        for handle in list(self._handles.values()):
+            call = handle._call
+            if call.outcome is not None and call.outcome.error is not None:
+                self.restore_error(call, call.outcome.error)
+            if call.outcome is None or call.outcome.result is None:
+                continue
+            try:
+                self.values.read_result(call, handle._converter)
+            except DivergenceError as error:
+                self._run.problems.append(str(error))
+            except ValueLostError as error:
+                self._run.problems.append(f"the result of {describe_call(call.record)} cannot be read: {error}")
+
+
+def create_context(attempt: Attempt, blobs: Mapping[BlobId, bytes], registry: HandlerRegistry) -> Context:
+    """Create the context of an attempt that has no peer."""
     context = Context(attempt, DEFAULT_STAGING)
-    context.blob_files = DetachedFiles(blobs or {})
-    replay = Replay(attempt.task)
+    context.blob_files, context.find_handler, context.is_dry_run = _MemoryFiles(blobs), registry.get, True
+    return context
+
+
+def dry_run(handler: Handler, context: Context, entries: Sequence[JournalEntry], *, reads_ahead: bool) -> DryRun:
+    """Replay the journal of a started workflow. With `reads_ahead`, also look at the values that it has yet to read."""
+    run, replay = DryRun(), Replay(context.task)
     replay.load(entries)
-    if not replay.seed:
+    driver = _DryDriver(replay, context, None)
+    body = _DryBody(handler, replay, driver, run)
+    driver.on_blocked = body.read_ahead if reads_ahead else None
+    unconverted = context.args
+    run.outcome = _run_without_loop(body, context)
+    run.has_accepted_arguments = context.args is not unconverted
+    for record in replay.outbox:
+        if isinstance(record, SignalSkipped):
+            skipped = entries[record.position].event
+            assert isinstance(skipped, Signalled)
+            run.problems.append(_describe_skip(skipped.name, record.position, record.problem))
+        elif isinstance(record, CallCancelled) and replay.calls[record.call].record.kind != "timer":
+            run.cancelled.append(describe_call(replay.calls[record.call].record))
+    if reads_ahead and not isinstance(run.outcome, Succeeded | Failed):
+        run.unread_signals = _list_unread_signals(replay)
+    return run
+
+
+def _run_without_loop(body: Body, context: Context) -> AttemptOutcome:
+    """Run an attempt as a worker's thread does, even if the caller is a coroutine."""
+    loop = asyncio._get_running_loop()
+    asyncio._set_running_loop(None)
+    try:
+        outcome = run_attempt(body, context)
+    finally:
+        asyncio._set_running_loop(loop)
+    if isinstance(outcome, Failed) and outcome.error.type == "KeyboardInterrupt":
+        raise KeyboardInterrupt  # An attempt turns every exception into its outcome.
+    return outcome
+
+
+def _list_unread_signals(replay: Replay) -> dict[int, Signalled]:
+    """List the signals that no attempt has converted. A replay that has restarted has not delivered all of them."""
+    return {
+        position: entry.event
+        for position, entry in enumerate(replay.entries)
+        if isinstance(entry.event, Signalled)
+        and position not in replay.observations.skipped_signals
+        and not replay.observations.find("signal", str(position))
+    }
+
+
+def check_arguments(handler: Handler, context: Context) -> str:
+    """Return why a handler would not accept the arguments of a task that has not started, or "" if it would."""
+    values = RecordedValues(Replay(context.task), context.open_values())
+    read = functools.partial(values.read_argument, handler.converter) if handler.is_workflow else None
+    try:
+        problem = prepare_arguments(handler, context, read)
+    except ValueLostError as error:
+        return str(error)
+    if problem is None:
         return ""
-    outcome = run_attempt(Body(handler, replay, _DryDriver(replay, context, None)), context)
-    return outcome.reason if isinstance(outcome, Suspend) else ""
+    return problem.reason if isinstance(problem, Suspend) else problem.message
+
+
+def check_known_arguments(handler: Handler, context: Context) -> str:
+    """Like `check_arguments`, but omit the values that refer to the results of other tasks."""
+    attempt, converter, store = context.assignment, handler.converter, context.open_values()
+    values = RecordedValues(Replay(context.task), store)
+    try:
+        data = store.load(attempt.args, decode_exact if converter.codecs.needs_exact_numbers else msgspec.json.decode)
+        if is_reference(data):
+            return ""
+        handler.check_arguments(data)
+        for argument in converter.locate_arguments(data):
+            if not may_have_references(argument.value):
+                values.read_argument(converter, argument, attempt.has_recorded_arguments)
+    except (BadArguments, ConversionError, DivergenceError, ValueLostError) as error:
+        return str(error)
+    return ""
+
+
+def check_signal(signal: "Signal[Any]", position: int, value: bytes, context: Context) -> str:
+    """Return why a workflow could not read the stored value of an unread signal, or "" if it could."""
+    try:
+        RecordedValues(Replay(context.task), context.open_values()).read_signal(signal, position, value)
+    except (ConversionError, msgspec.DecodeError, RecursionError) as error:
+        return _describe_skip(signal.name, position, str(error))
+    except ValueLostError as error:
+        return f"the signal {signal.name} (entry {position}) cannot be read: {error}"
+    return ""
+
+
+def _describe_skip(name: str, position: int, problem: str) -> str:
+    return f"the local code would skip the signal {name} (entry {position}): {problem}"

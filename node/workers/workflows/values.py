@@ -97,7 +97,7 @@ class RecordedValues:
             position, stored = unread[0]
             if position not in self._observations.skipped_signals:
                 try:
-                    return [self._read_signal(signal, position, stored)]
+                    return [self.read_signal(signal, position, stored)]
                 except (ConversionError, msgspec.DecodeError, RecursionError) as error:
                     problem = str(error).encode(errors="replace").decode()
                     self._observations.skip_signal(position, problem)
@@ -105,7 +105,8 @@ class RecordedValues:
             replay.take_signal(signal.name)
         return []
 
-    def _read_signal(self, signal: "Signal[Any]", position: int, stored: bytes) -> Any:
+    def read_signal(self, signal: "Signal[Any]", position: int, stored: bytes) -> Any:
+        """Convert the value of a signal. If no attempt has read it before, this may raise `ConversionError`."""
         source, parse = Observed("signal", str(position)), _find_parser(signal.converter)
         codec = signal.converter.codecs.named["value"]
         if self._find(source):

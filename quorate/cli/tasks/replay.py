@@ -1,193 +1,265 @@
-"""The `quorate task replay` command, which checks unfinished workflows against local code."""
+"""The `quorate task replay` command, which checks workflows against local code and saves their journals."""
 
 import contextlib
+import itertools
 import os
 import sys
 import warnings
-from dataclasses import replace
-from datetime import datetime
-from typing import TYPE_CHECKING, Any, TypeVar, get_args
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
+from fnmatch import fnmatchcase
+from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
-import msgspec
 
-from quorate.api import tasks as tasks_api
-from quorate.api import workflows as workflows_api
-from quorate.api.endpoint import Endpoint
-from quorate.api.tasks import TaskInfo
-from quorate.api.types import MAX_PAGE_SIZE
-from quorate.api.workflows import JournalEntryInfo
 from quorate.cli.common.connection import CliConnection, ClientCommand
 from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
-from quorate.cli.common.output import warn
-from quorate.client.blobs import load_value
+from quorate.cli.common.output import Output, warn
 from quorate.client.sync import Client
-from quorate.conversion.blobs import find_blobs
-from quorate.conversion.plain import decode_exact, encode_json, parse_exact_number
 from quorate.errors import IncompleteListWarning, NotFoundError
-from quorate.scheduling.model.journal import JournalEntry, JournalEvent
-from quorate.scheduling.model.task import TERMINAL_STATES, Attempt, State, TaskError, TaskId
+from quorate.scheduling.model.task import TERMINAL_STATES, State
 
 if TYPE_CHECKING:
     from quorate.node.handlers.registry import HandlerRegistry
+    from quorate.testing.journals.check import DeployChecker, Findings
+    from quorate.testing.journals.files import SavedJournal, SavedTask
 
-T = TypeVar("T")
-
-_EVENTS = {kind.__struct_config__.tag: kind for kind in get_args(JournalEvent)}
 _UNFINISHED = [state for state in State if state not in TERMINAL_STATES]
+_HINT = "Guard the change with `quorate.patched`, or keep the old code and declare the new as another version."
+_UNDECLARED_HINT = (
+    "Keep a workflow until its runs have ended. If another application serves it, name that module too, or narrow the "
+    "check with --namespace or --handler."
+)
 
 
-@click.command(cls=ClientCommand, epilog=examples("task replay shop.workflows"))
+@dataclass(frozen=True)
+class _Selection:
+    namespace: str | None
+    patterns: Sequence[str]
+    ids: Sequence[str]
+
+    def includes_handler(self, name: str) -> bool:
+        return not self.patterns or any(fnmatchcase(name, pattern) for pattern in self.patterns)
+
+    def includes(self, task: str, handler: str, namespace: str) -> bool:
+        is_listed = not self.ids or task in self.ids
+        return is_listed and self.namespace in (None, namespace) and self.includes_handler(handler)
+
+
+@click.command(
+    cls=ClientCommand,
+    epilog=examples(
+        "task replay shop.workflows",
+        "task replay shop.workflows --handler 'shop.*' --finished 5 --save tests/journals",
+        "task replay shop.workflows --from tests/journals",
+    ),
+)
 @click.argument("modules", metavar="MODULE...", nargs=-1, required=True)
 @click.option("--namespace", help="Check only this namespace.")
-def replay(connection: CliConnection, modules: tuple[str, ...], namespace: str | None) -> None:
+@click.option(
+    "--handler",
+    "patterns",
+    metavar="PATTERN",
+    multiple=True,
+    help="Check only these names, as in 'shop.*'. Repeatable.",
+)
+@click.option("--id", "ids", metavar="ID", multiple=True, help="Check only this workflow, even if it has finished.")
+@click.option(
+    "--finished",
+    type=click.IntRange(min=0),
+    default=0,
+    metavar="N",
+    help="Also check the N latest finished runs of each workflow in MODULE.",
+)
+@click.option(
+    "--save",
+    type=click.Path(file_okay=False, path_type=Path),
+    metavar="DIRECTORY",
+    help="Write a file for each workflow. It contains arguments and results, so only you can read it.",
+)
+@click.option(
+    "--from",
+    "source",
+    type=click.Path(exists=True, path_type=Path),
+    metavar="PATH",
+    help="Replay a saved file, or a directory of them, without a cluster.",
+)
+def replay(
+    connection: CliConnection,
+    modules: tuple[str, ...],
+    namespace: str | None,
+    patterns: tuple[str, ...],
+    ids: tuple[str, ...],
+    finished: int,
+    save: Path | None,
+    source: Path | None,
+) -> None:
     """Check unfinished workflows against local code.
 
-    Run this before a deploy. It replays the workflows that MODULE declares, but runs no step and writes nothing. Exits
-    with code 7 if a workflow would diverge, or if MODULE no longer has that workflow or the version that it runs on.
+    Run this before a deploy. It replays every unfinished workflow with the code in MODULE, but runs no task or step and
+    changes nothing in the cluster. Exits with code 7 if the deploy would hold or fail a workflow or skip one of its
+    signals, or if MODULE does not have the workflow or the version that it runs on.
     """
-    from quorate.node.handlers.registry import HandlerRegistry
     from quorate.node.workers.output import capture_log_records, copy_printed_lines
+    from quorate.testing.journals.check import DeployChecker
 
+    if source is not None and (save is not None or finished):
+        raise click.UsageError("--from cannot be combined with --save or --finished, which need a cluster.")
+    if ids and finished:
+        raise click.UsageError("--id cannot be combined with --finished.")
+    selection = _Selection(namespace, patterns, ids)
     sys.path.insert(0, os.getcwd())
     capture_log_records()
-    registry = HandlerRegistry()
     # What the application prints must not corrupt the command's output.
-    with connection.client() as client, contextlib.redirect_stdout(sys.stderr):
+    with contextlib.redirect_stdout(sys.stderr):
         copy_printed_lines()
-        for module in modules:
-            registry.load(module)
-        names = sorted({handler.name for handler in registry if handler.is_workflow})
-        if not names:
-            raise click.BadParameter("it declares no workflow", param_hint="MODULE")
-        # A workflow that was renamed or removed is only known to the cluster, by a name with a familiar prefix.
-        prefixes = {*modules, *(name.rpartition(".")[0] for name in names)} - {""}
-        filters = [{"handler": name} for name in names if "." not in name] + [{"search": f"{p}."} for p in prefixes]
-        found, unchecked = [], set()
-        for task, name in _list_unfinished(client, filters, namespace).items():
-            prefix = name.rpartition(".")[0]
-            if registry.get(name) or prefix in modules:
-                found.append(task)
-            elif prefix in prefixes:
-                unchecked.add(name)
-        for name in sorted(unchecked):
-            warn(f"Warning: {name} was not checked, because MODULE does not declare it. Was it renamed or removed?")
-        rows = [row for task in found if (row := _check(client, registry, task))]
-    problems = [row for row in rows if row["problem"]]
-    if connection.output.is_json or problems:
-        connection.output.rows(("id", "handler", "version", "problem"), problems)
-    if problems:
-        hint = "Guard the change with `quorate.patched`, or keep the old code and declare the new as another version."
-        raise CommandError(f"{len(problems)} of {len(rows)} workflows cannot be replayed.", hint, ExitCode.FAILED)
-    click.echo(f"Replayed {len(rows)} unfinished workflows, and none diverged.", err=connection.output.is_json)
+        report = _Report(DeployChecker(modules), save)
+        if source is not None:
+            report.add_journals(_read(source, selection))
+        else:
+            with connection.client() as client:
+                _check_cluster(client, selection, finished, report)
+    report.show(connection.output)
 
 
-def _list_unfinished(client: Client, filters: list[dict[str, Any]], namespace: str | None) -> dict[str, str]:
-    """Return the handlers of unfinished workflows by ID. Fail if a shard is unavailable, because it may hold some."""
-    scope: dict[str, Any] = {"namespace": namespace}
-    # A workflow that changes its state between two listings is found by the second pass.
-    listings = [client.tasks(state=state, **match, **scope) for match in filters for state in _UNFINISHED * 2]
+@dataclass
+class _Report:
+    checker: "DeployChecker"
+    directory: Path | None
+    """Where the journals are saved."""
+    rows: list[dict[str, str]] = field(default_factory=list)
+    counts: Counter[str] = field(default_factory=Counter)
+    children: set[str] = field(default_factory=set)
+    """The tasks that were checked together with their workflow."""
+
+    def add_journals(self, journals: Iterable["SavedJournal"]) -> None:
+        from quorate.testing.journals.files import write_journal
+
+        for journal in journals:
+            if self.directory is not None:
+                write_journal(journal, self.directory)
+            self.counts["finished" if journal.has_ended else "unfinished"] += 1
+            self.children.update(child.id for child in journal.children)
+            self.add(journal.workflow, self.checker.check(journal), "failed workflows")
+
+    def add(self, task: "SavedTask", findings: "Findings", counter: str) -> None:
+        for warning in findings.warnings:
+            warn(f"Warning: {task.handler} {task.id}: {warning}")
+        if findings.problems:
+            self.counts[counter] += 1
+            problem = "; ".join(findings.problems)
+            self.rows.append({"id": task.id, "handler": task.handler, "version": task.version, "problem": problem})
+
+    def show(self, output: Output) -> None:
+        unfinished, finished = self.counts["unfinished"], self.counts["finished"]
+        if self.directory is not None:
+            saved = f"Saved {unfinished + finished} journals in {self.directory}."
+            click.echo(f"{saved} They contain arguments, results and signals.", err=True)
+        if output.is_json or self.rows:
+            output.rows(("id", "handler", "version", "problem"), self.rows)
+        if self.rows:
+            message = f"{self.counts['failed workflows']} of {unfinished + finished} workflows cannot be replayed"
+            if self.counts["failed tasks"]:
+                message += f", and {self.counts['failed tasks']} tasks that workflows have submitted cannot run"
+            is_undeclared = any(self.checker.registry.get(row["handler"]) is None for row in self.rows)
+            raise CommandError(f"{message}.", _UNDECLARED_HINT if is_undeclared else _HINT, ExitCode.FAILED)
+        replayed = f"{unfinished} unfinished" + (f" and {finished} finished" if finished else "")
+        click.echo(f"Replayed {replayed} workflows, and none diverged.", err=output.is_json)
+
+
+def _read(source: Path, selection: _Selection) -> Iterator["SavedJournal"]:
+    from quorate.testing.journals.files import read_journals
+
+    selected = set()
+    for _, journal in read_journals(source):
+        task = journal.workflow
+        if selection.includes(task.id, task.handler, task.namespace):
+            selected.add(task.id)
+            yield journal
+    if missing := sorted(set(selection.ids) - selected):
+        raise CommandError(f"{source} has no selected journal of {', '.join(missing)}.", code=ExitCode.NOT_FOUND)
+    if not selected:
+        raise CommandError(f"No journal in {source} matches --namespace and --handler.", code=ExitCode.NOT_FOUND)
+
+
+def _check_cluster(client: Client, selection: _Selection, finished: int, report: _Report) -> None:
+    from quorate.testing.journals.download import download_child
+
+    if selection.ids:
+        report.add_journals(_download_chosen(client, selection))
+        return
+    registry = report.checker.registry
+    names = sorted({each.name for each in registry if each.is_workflow and selection.includes_handler(each.name)})
+    with _requiring_all_shards():
+        workflows, children = _list_unfinished(client, selection)
+        latest = [itertools.islice(_list_finished(client, selection, registry, name), finished) for name in names]
+        ended = set(itertools.chain(*latest))
+    report.add_journals(_download_listed(client, workflows, ended))
+    # These tasks are detached, or their workflow has ended or restarted.
+    for task in sorted(children - report.children):
+        if (found := download_child(client, task)) is not None:
+            report.add(found[0], report.checker.check_child(*found), "failed tasks")
+
+
+def _download_chosen(client: Client, selection: _Selection) -> Iterator["SavedJournal"]:
+    from quorate.testing.journals.download import download_journal
+
+    for task in dict.fromkeys(selection.ids):
+        journal = download_journal(client, task)
+        if not selection.includes(task, journal.workflow.handler, journal.workflow.namespace):
+            raise click.UsageError(f"The workflow {task} does not match --namespace and --handler.")
+        yield journal
+
+
+def _download_listed(client: Client, unfinished: set[str], ended: set[str]) -> Iterator["SavedJournal"]:
+    from quorate.testing.journals.download import download_journal
+    from quorate.testing.journals.files import JournalError
+
+    for task in sorted(unfinished | ended):
+        try:
+            journal = download_journal(client, task)
+        except (NotFoundError, JournalError):
+            continue  # It has ended since it was listed, and its journal is gone.
+        if task in ended or not journal.has_ended:
+            yield journal
+
+
+@contextlib.contextmanager
+def _requiring_all_shards() -> Iterator[None]:
+    """Fail if a listing lacks a shard, because it may hold some of the workflows."""
     try:
         with warnings.catch_warnings(action="error", category=IncompleteListWarning):
-            return {info.id: info.handler for listing in listings for info in listing if info.workflow}
+            yield
     except IncompleteListWarning as incomplete:
         message = f"cannot check the workflows of these unavailable shards: {', '.join(incomplete.shards)}"
         hint = "Try again later, or select a shard with --shard."
         raise CommandError(message, hint, ExitCode.CANNOT_CONNECT) from None
 
 
-def _check(client: Client, registry: "HandlerRegistry", task: str) -> dict[str, str] | None:
-    """Replay one workflow. Return None if it has not started or no longer needs its code."""
-    from quorate.node.workers.workflows.check import check_replay
-
-    try:
-        entries = _read_journal(client, task)
-        info = _fetch(client, tasks_api.GET, task)
-    except NotFoundError:
-        return None
-    starts = [entry for entry in entries if entry.event == "started"]
-    if info.has_ended or not starts:
-        return None
-    if _fetch(client, workflows_api.JOURNAL, task, cursor=starts[0].number, limit=1).entries != starts[:1]:
-        return _check(client, registry, task)  # It has restarted, so the journal may not belong to the arguments.
-    handler = registry.get(info.handler, info.version)
-    if not any(each.name == info.handler and each.is_workflow for each in registry):
-        problem = f"the local code has no workflow named {info.handler}"
-    elif handler is None or not handler.is_workflow:
-        problem = f"the workflow runs on version {info.version}, which the local code does not have"
-    else:
-        try:
-            problem = check_replay(handler, _build_attempt(client, info), list(map(parse_entry, entries)))
-        except NotFoundError as error:
-            problem = f"the result of a dependency cannot be read: {error}"
-        hidden = [entry.namespace for entry in entries if _is_hidden(entry)]
-        if problem and hidden:
-            problem = f"replaying a call needs the `read` permission in the namespace {hidden[0]}"
-    return {"id": task, "handler": info.handler, "version": info.version, "problem": problem}
+def _list_unfinished(client: Client, selection: _Selection) -> tuple[set[str], set[str]]:
+    """Return the IDs of the unfinished workflows, and those of the other tasks that workflows have submitted."""
+    workflows, children, parents = set(), set(), {}
+    # A task that changes its state between two listings is found by the second pass.
+    for state in _UNFINISHED * 2:
+        for info in client.tasks(state=state, namespace=selection.namespace or ""):
+            if not selection.includes_handler(info.handler):
+                continue
+            if info.workflow is not None:
+                workflows.add(info.id)
+            elif info.has_recorded_arguments:
+                children.add(info.id)
+            elif info.parent is not None:  # A workflow may have called it by name.
+                parents[info.id] = info.parent
+    return workflows, children | {task for task, parent in parents.items() if parent in workflows}
 
 
-def _is_hidden(entry: JournalEntryInfo) -> bool:
-    """Return whether the cluster has withheld the outcome of a child in another namespace."""
-    return bool(entry.namespace) and entry.outcome != "cancelled" and not (entry.peer or entry.error)
-
-
-def _fetch(client: Client, endpoint: Endpoint[T], task: str, **query: str | int | None) -> T:
-    """Read a resource without rounding its numbers, which would change the arguments of the replayed calls."""
-    untyped: Endpoint[Any] = replace(endpoint, response=bytes)  # type: ignore[arg-type]
-    body = client._runner.run(lambda core: core.transport.call(untyped, task, query=query))
-    if find_blobs(body):
-        value = client._runner.run(lambda core: load_value(core.transport, decode_exact(body), decode_exact))
-        body = encode_json(value)
-    return msgspec.json.Decoder(endpoint.response, float_hook=parse_exact_number).decode(body)
-
-
-def _read_journal(client: Client, task: str) -> list[JournalEntryInfo]:
-    entries: list[JournalEntryInfo] = []
-    while True:
-        page = _fetch(client, workflows_api.JOURNAL, task, cursor=len(entries), limit=MAX_PAGE_SIZE)
-        entries += page.entries
-        if page.cursor is None:
-            return entries
-
-
-def _build_attempt(client: Client, info: TaskInfo) -> Attempt:
-    after = [_fetch(client, tasks_api.GET, task) for task in info.after]
-    succeeded = {TaskId(task.id): task for task in after if task.state is State.SUCCEEDED}
-    return Attempt(
-        task=TaskId(info.id),
-        handler=info.handler,
-        args=encode_json(info.args),
-        attempt=info.attempt,
-        fence=info.fence,
-        timeout_ms=0,
-        deadline_ms=_to_ms(info.deadline),
-        results={task: encode_json(found.result) for task, found in succeeded.items()},
-        namespace=info.namespace,
-        queue=info.queue,
-        principal=info.principal,
-        labels=dict(info.labels),
-        trace="",
-        schedule=info.schedule or "",
-        occurrence_ms=_to_ms(info.occurrence),
-        version=info.version,
-        rollouts=info.workflow.rollouts if info.workflow else (),
-        producers={task: (found.handler, found.version) for task, found in succeeded.items()},
-    )
-
-
-def parse_entry(info: JournalEntryInfo) -> JournalEntry:
-    """Convert an entry of the HTTP API back to the stored form."""
-    fields = msgspec.structs.asdict(info) | {
-        "due_ms": _to_ms(info.due),
-        "value": encode_json(info.value) if info.has_value or info.event != "observed" else None,
-        "result": encode_json(info.value) if info.outcome == "succeeded" else None,
-        "error": info.error and TaskError.from_fields(msgspec.to_builtins(info.error)),
-        "retry_ms": None if info.retry_s is None else round(info.retry_s * 1000),
-    }
-    kind = _EVENTS[info.event]
-    return JournalEntry(_to_ms(info.at), kind(*[fields[name] for name in kind.__struct_fields__]))
-
-
-def _to_ms(at: datetime | None) -> int:
-    return 0 if at is None else round(at.timestamp() * 1000)
+def _list_finished(client: Client, selection: _Selection, registry: "HandlerRegistry", name: str) -> Iterator[str]:
+    """Yield the finished runs of a workflow that still have their journal, newest first."""
+    for info in client.tasks(handler=name, namespace=selection.namespace or ""):
+        has_journal = info.workflow is not None and info.workflow.journal_length > 0
+        # A finished run no longer needs its version.
+        if info.has_ended and has_journal and registry.get(name, info.version) is not None:
+            yield info.id

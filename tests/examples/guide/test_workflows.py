@@ -14,14 +14,15 @@ import pytest
 
 import quorate
 from quorate.cli import main
-from quorate.testing import Cluster
+from quorate.platforms.launcher import QUORATE_COMMAND
+from quorate.testing import Cluster, ReplayError, save_journal
 from tests.live.processes import ROOT, LiveCluster
 
 PAGE = (ROOT / "docs/guide/workflows.md").read_text("utf-8")
 BLOCKS: list[str] = re.findall(r"^```python\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
-(CRASH_TEST,) = [block for block in BLOCKS if "def test_" in block]
+CRASH_TEST, REPLAY_TEST = [block for block in BLOCKS if "def test_" in block]
 DEFINITIONS = [block for block in BLOCKS if "@quorate." in block]
-SCRIPTS = [block for block in BLOCKS if block not in (CRASH_TEST, *DEFINITIONS)]
+SCRIPTS = [block for block in BLOCKS if block not in (CRASH_TEST, REPLAY_TEST, *DEFINITIONS)]
 BANK = """
 booked, refused = [], set()
 
@@ -128,11 +129,22 @@ def test_patch_applies_only_to_new_workflows(cluster: Cluster, app: Any) -> None
     assert app.bank.booked == ["pay", "reserve", "pay"]
 
 
+def test_saved_journal_is_a_test(cluster: Cluster, app: Any, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(folder)
+    (handle := app.refund.submit("o-1", 500)).result()
+    save_journal(cluster, handle.id, "tests/journals")
+    exec(REPLAY_TEST, scope := dict[str, Any]())  # noqa: S102
+    scope["test_running_refunds_survive_this_code"]()
+    monkeypatch.setattr(quorate, "sleep", lambda _duration: None)
+    with pytest.raises(ReplayError, match="a timer"):
+        scope["test_running_refunds_survive_this_code"]()
+
+
 @pytest.mark.slow
 def test_commands_run_against_a_real_peer(
     folder: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    (block,) = re.findall(r"^```sh\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
+    *checks, block = re.findall(r"^```sh\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
     with LiveCluster(folder, "a", "modules: [refunds]\n").running() as peer, quorate.Client(peer.url("a")) as client:
         monkeypatch.setenv("QUORATE_ENDPOINTS", peer.url("a"))
         task = ""
@@ -141,3 +153,7 @@ def test_commands_run_against_a_real_peer(
             assert main(shlex.split(line.replace(" ID", f" {task}"), comments=True)[1:]) == 0, line
         assert "900" in capsys.readouterr().out
         assert isinstance(client.task(task).exception(60), quorate.TaskCancelledError)
+        for line in "".join(checks).splitlines():
+            command = [*QUORATE_COMMAND, *shlex.split(line, comments=True)[1:]]
+            if "replay" in command:
+                subprocess.run(command, cwd=folder, env=peer.environment({}), check=True, timeout=90)

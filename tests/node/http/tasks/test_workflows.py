@@ -7,7 +7,6 @@ import pytest
 import structlog
 
 from quorate.api.workflows import JournalEntryInfo
-from quorate.cli.tasks.replay import parse_entry
 from quorate.consensus.protocol.commands import (
     AppendJournal,
     Finish,
@@ -28,6 +27,7 @@ from quorate.scheduling.model.islands import PartitionRule
 from quorate.scheduling.model.journal import Hold, JournalEntry, Suspend, WorkflowStatus
 from quorate.scheduling.model.task import NewTask, Retry, TaskError, TaskId
 from quorate.scheduling.model.types import RaisedError
+from quorate.testing.journals.files import parse_entry
 from tests.node.http.conftest import OpenSite, Site
 from tests.node.http.fake_peer import HANDLERS, ME, SESSION_MS, START_MS
 from tests.node.http.tasks.test_bulk import post_bulk

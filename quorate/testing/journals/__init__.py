@@ -1,0 +1,1 @@
+"""Save the journals of workflows, and check new code against them."""
