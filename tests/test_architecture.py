@@ -49,6 +49,8 @@ VIRTUAL_SLEEPS: dict[str, str] = {
     "tests/quorate/testing/test_workflows.py": "handlers of a simulated cluster",
     "tests/workflows/test_branches.py": "handlers of a simulated cluster",
     "tests/workflows/test_closures.py": "handlers of a simulated cluster",
+    "tests/workflows/test_endings.py": "handlers of a simulated cluster",
+    "tests/workflows/test_races.py": "handlers of a simulated cluster",
     "tests/workflows/test_interactions.py": "handlers of a simulated cluster",
     "tests/workflows/test_misuse.py": "handlers of a simulated cluster",
     "tests/workflows/test_natural_code.py": "handlers of a simulated cluster",

@@ -7,11 +7,11 @@ example with a connection error, the caller can wait again.
 
 import asyncio
 import os
-from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from concurrent.futures import as_completed as futures_as_completed
 from functools import partial
-from typing import Any, TypeVar, cast
+from typing import Any, Generic, Self, TypeVar, cast
 
 from quorate.api.tasks import TaskInfo
 from quorate.client.base import HandleBase
@@ -230,20 +230,82 @@ def _find_workflow(items: Sequence[object]) -> Any:
     return getattr(items[0], "_workflow", None) if items else None
 
 
-def as_completed(handles: Iterable[Awaited], timeout: Duration | None = None) -> Iterator[Awaited]:
+def _find_async_workflow() -> Any:
+    """Return the workflow whose event loop is running."""
+    return getattr(asyncio._get_running_loop(), "workflow", None)
+
+
+class Completions(Generic[Awaited]):
+    """The iterator that `quorate.as_completed` returns. Use it with either `for` or `async for`."""
+
+    def __init__(self, items: Iterable[Awaited], timeout: Duration | None) -> None:
+        self._items = items
+        self._timeout = timeout
+        self._iterator: Iterator[Awaited] | None = None
+        self._async_iterator: AsyncIterator[Awaited] | None = None
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Awaited:
+        if self._iterator is None:
+            body = _find_async_workflow()
+            iterate = _iterate_blocking if body is None else body.as_completed
+            self._iterator = iterate(self._items, self._timeout)
+        return next(self._iterator)
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Awaited:
+        if self._async_iterator is None:
+            body = _find_async_workflow()
+            iterate = _iterate_outside_workflow if body is None else body.as_completed_async
+            self._async_iterator = iterate(self._items, self._timeout)
+        return await anext(self._async_iterator)
+
+
+async def _iterate_outside_workflow(items: Iterable[Any], timeout: Duration | None) -> AsyncIterator[Any]:  # noqa: ASYNC109
+    """Serve a workflow that is called directly, as a plain function."""
+    seconds = to_seconds(timeout)
+    deadline = None if seconds is None else asyncio.get_running_loop().time() + seconds
+    futures = {asyncio.ensure_future(item): item for item in dict.fromkeys(items)}
+    ended = asyncio.Queue[asyncio.Future[Any]](len(futures))
+    for future in futures:
+        future.add_done_callback(ended.put_nowait)
+    for _ in futures:
+        async with asyncio.timeout_at(deadline):
+            future = await ended.get()
+        item = futures[future]
+        if asyncio.iscoroutine(item):
+            item = future
+        elif item is not future and not future.cancelled():
+            future.exception()  # The caller gets it from the handle, so asyncio must not log it.
+        yield item
+
+
+def as_completed(handles: Iterable[Awaited], timeout: Duration | None = None) -> Completions[Awaited]:
     """Iterate over handles in the order in which their tasks finish.
 
-    Args:
-        handles: Handles to wait for. A synchronous workflow can include signals, which are yielded when they have a
-            value to read.
-        timeout: Seconds to wait for all tasks, counted from the first iteration, or None to wait indefinitely.
+    An async workflow uses `async for`, and awaits each item to get its result. In any workflow, the order is that of
+    the journal, so every replay has the same one. Leaving the loop early or a timeout cancels nothing.
 
-    Yields:
-        Each handle, once its task has succeeded, failed or been cancelled.
+    Args:
+        handles: Handles to wait for. A workflow can include signals, which are yielded when they have a value to read.
+            `async for` also accepts asyncio tasks and coroutines. The first iteration starts the coroutines in the
+            given order, and each is yielded as its asyncio task.
+        timeout: Seconds to wait for all items, counted from the first iteration, or None to wait indefinitely.
+
+    Returns:
+        An iterator that yields each item once, when it has succeeded, failed or been cancelled.
 
     Raises:
-        TimeoutError: Some tasks did not finish in time.
+        TimeoutError: Some items did not finish in time. The iteration raises this error.
     """
+    return Completions(handles, timeout)
+
+
+def _iterate_blocking(handles: Iterable[Awaited], timeout: Duration | None) -> Iterator[Awaited]:
     pending: list[Any] = list(handles)
     if (workflow := _find_workflow(pending)) is not None:
         yield from workflow.as_completed(pending, timeout)

@@ -13,8 +13,8 @@ import functools
 import math
 import threading
 import weakref
-from collections import Counter, deque
-from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator, Mapping, Sequence
+from collections import Counter
+from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterable, Iterator, Mapping, Sequence
 from random import Random, SystemRandom
 from typing import TYPE_CHECKING, Any, Literal, NoReturn
 
@@ -30,9 +30,11 @@ from quorate.node.handlers.effects import StagedHandle
 from quorate.node.handlers.values import NoRoomError, ValueLostError
 from quorate.node.workers.arguments import stall
 from quorate.node.workers.errors import flatten_group, to_task_error
+from quorate.node.workers.workflows.branches import Branch
 from quorate.node.workers.workflows.closures import find_variables
 from quorate.node.workers.workflows.driver import ChildPayload, Driver, StepPayload
-from quorate.node.workers.workflows.loop import SAGAS, WorkflowLoop, end_tasks, find_source_line, reject_step
+from quorate.node.workers.workflows.loop import SAGAS, WorkflowLoop, find_source_line, reject_step
+from quorate.node.workers.workflows.races import Race, listening
 from quorate.node.workers.workflows.values import RandomStream, RecordedValues
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.journal import CallKind, Released
@@ -115,7 +117,8 @@ class ChildHandle(_HandleInBody):
         try:
             yield from self._workflow.until(self._call).__await__()
         except asyncio.CancelledError:
-            if self._workflow.is_active and not self._workflow.has_returned:
+            branch = self._workflow.branch
+            if self._workflow.is_active and not (branch is not None and branch.spare(self._call)):
                 self.cancel()
             raise
         return self.result()
@@ -181,8 +184,6 @@ class Body:
         self.is_in_body = False
         """Whether the application's code is running, and not the driver."""
         self.main: asyncio.Task[Any] | None = None
-        self.has_returned = False
-        """Whether an async function has returned or restarted, so that the children of its other tasks run on."""
         self.has_ended = False
         self.has_seen_cancellation = False
         self.replayed = 0
@@ -217,9 +218,14 @@ class Body:
     def is_replaying(self) -> bool:
         return self.is_in_body and (self.driver.outcome is not None or self.replay.position <= self.replayed)
 
+    @property
+    def branch(self) -> Branch | None:
+        """The asyncio task that is running, in an async body."""
+        return None if self.loop is None else self.loop.branches.current
+
     def create_loop(self) -> None:
         """Make the body async. Under a regular decorator, only calling the function shows that it is."""
-        self.loop = WorkflowLoop(self.replay, self._start_timer)
+        self.loop = WorkflowLoop(self.replay, self._start_timer, self)
 
     def check_active(self) -> None:
         reject_step()
@@ -316,7 +322,7 @@ class Body:
             raise TypeError(f"the workflow {self.handler.name} cannot await, because it is not an `async def` function")
         if not trigger.has_fired:
             future = self.loop.create_future()
-            with _listening(trigger, lambda: None if future.done() else future.set_result(None)):
+            with listening(trigger, lambda: None if future.done() else future.set_result(None)):
                 await future
 
     async def await_shielded(self, triggers: Iterable[Trigger]) -> None:
@@ -396,12 +402,16 @@ class Body:
 
         def start() -> ChildHandle | StagedHandle:
             self.check_active()
+            if self.loop is not None and not compensates:
+                self.loop.branches.check_due()
             call = self.replay.request(kind, request["handler"], arguments, line, compensates=compensates)
             call.payload = payload
             if kind == "detached":
                 return StagedHandle(call.id)
             for calls in () if compensates else SAGAS.get():
                 calls.append(call)
+            if self.branch is not None:
+                self.branch.add(call)
             return ChildHandle(self, call, converter)
 
         return start
@@ -470,7 +480,7 @@ class Body:
         self.require_sync("`signal.get()`", "`await signal`, inside `asyncio.timeout` if needed")
         with self.timeout(timeout, f"the signal {signal.name} did not arrive") as wait:
             while not (found := self._find_signal(signal)):
-                with _listening(arrival := self.replay.wait_for_signal(signal.name, find_source_line()), lambda: None):
+                with listening(arrival := self.replay.wait_for_signal(signal.name, find_source_line()), lambda: None):
                     wait(arrival)
         self.replay.take_signal(signal.name)
         return found[0]
@@ -495,35 +505,47 @@ class Body:
 
     def as_completed(self, items: Iterable[Any], timeout: Duration | None) -> Iterator[Any]:
         """Yield each handle when it has ended and each signal when it has a value, in journal order."""
-        self.require_sync("`quorate.as_completed`", "`asyncio.wait` or `asyncio.as_completed`")
-        pending = list(dict.fromkeys(items))
-        handles = [item for item in pending if isinstance(item, ChildHandle)]
-        signals = [item for item in pending if not isinstance(item, ChildHandle)]
-        ended: deque[ChildHandle] = deque()
-        change = Trigger()
-
-        def on_change(handle: ChildHandle | None = None) -> None:
-            ended.extend([] if handle is None else [handle])
-            change.fire(1)
-
-        for handle in sorted(handles, key=lambda handle: handle._call.position):
-            handle._call.on_fire(functools.partial(on_change, handle))
+        self.require_sync("iterating over `quorate.as_completed`", "`async for`")
+        items = list(dict.fromkeys(items))
+        race = self._start_race(items)
         with self.timeout(timeout, "the tasks and signals did not complete") as wait:
-            for _ in pending:
-                while not (arrived := [signal for signal in signals if self._find_signal(signal)]) and not ended:
-                    change = Trigger()
-                    with contextlib.ExitStack() as stack:
-                        for signal in signals:
-                            arrival = self.replay.wait_for_signal(signal.name, find_source_line())
-                            stack.enter_context(_listening(arrival, on_change))
+            for _ in items:
+                while (item := race.take()) is None:
+                    with race.watch() as change:
                         wait(change)
-                positions = {self.replay.signals[signal.name][0][0]: signal for signal in reversed(arrived)}
-                if ended and ended[0]._call.position <= min(positions, default=math.inf):
-                    ended[0].done()
-                    yield ended.popleft()
-                else:
-                    signals.remove(first := positions[min(positions)])
-                    yield first
+                yield item
+
+    async def as_completed_async(self, items: Iterable[Any], timeout: Duration | None) -> AsyncIterator[Any]:  # noqa: ASYNC109
+        """Like `as_completed`, but also yield futures, and the branch of each coroutine."""
+        self.check_active()
+        self.check_awaited()
+        deadline = None if timeout is None else self.replay.now_ms / 1000 + _to_seconds(timeout)
+        items = [asyncio.create_task(item) if asyncio.iscoroutine(item) else item for item in dict.fromkeys(items)]
+        race = self._start_race(items)
+        for _ in items:
+            while (item := race.take()) is None:
+                with race.watch() as change:
+                    async with asyncio.timeout_at(deadline):  # It must not span the `yield`.
+                        await self.until(change)
+            yield item
+
+    def _start_race(self, items: Iterable[Any]) -> Race:
+        race = Race(self.replay, self._find_signal)
+        for item in items:
+            if isinstance(item, ChildHandle):
+                race.add_call(item, item._call)
+            elif isinstance(item, AsyncChildHandle):
+                race.add_call(item, item._handle._call)
+            elif asyncio.isfuture(item):
+                race.add_future(item)
+            elif not isinstance(item, HasOutput) and hasattr(item, "_workflow"):
+                race.add_signal(item)
+            else:
+                raise TypeError(
+                    f"quorate.as_completed: got {item!r:.80}, expected a handle from `f.submit(...)`, a signal or, "
+                    "in an async workflow, a coroutine or an asyncio task"
+                )
+        return race
 
     # --- Sagas ---
 
@@ -540,7 +562,8 @@ class Body:
         SAGAS.set(tuple([each for each in SAGAS.get() if each is not started]))
         if raised is None or not self.is_active or find_restart(raised):
             return
-        yield from end_tasks(started)
+        if self.loop is not None:
+            yield self.loop.branches.end(started, (each for each in started if isinstance(each, Call)))
         for call in (calls := [each for each in started if isinstance(each, Call)]):
             self.replay.cancel(call)
             self.replay.observe(call)  # A retry must not repeat it after its compensation.
@@ -560,16 +583,6 @@ class Body:
                     break
                 yield (call := self.replay.repeat(call))
         self._check_cancellation()  # It would otherwise interrupt the cleanup that follows.
-
-
-@contextlib.contextmanager
-def _listening(trigger: Trigger, callback: Callable[[], object]) -> Iterator[None]:
-    trigger.on_fire(callback)
-    try:
-        yield
-    finally:
-        if callback in trigger.callbacks:
-            trigger.callbacks.remove(callback)
 
 
 def _to_seconds(duration: Duration) -> float:

@@ -16,12 +16,13 @@ import sys
 import traceback
 import warnings
 from collections import deque
-from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Iterator
+from collections.abc import AsyncGenerator, Callable, Collection, Generator, Iterable
 from types import FrameType
 from typing import Any, NoReturn
 
 from quorate.node.handlers.context import current_or_none
-from quorate.scheduling.workflows.replay import Call, Replay, Trigger
+from quorate.node.workers.workflows.branches import Branch, Branches
+from quorate.scheduling.workflows.replay import Call, Replay
 
 CLOSE_ROUNDS = 100
 _NETWORK_EVENTS = frozenset({"socket.getaddrinfo", "socket.connect", "http.client.send", "smtplib.send"})
@@ -35,33 +36,34 @@ SAGAS = contextvars.ContextVar[tuple[list[Any], ...]]("quorate_sagas", default=(
 log = logging.getLogger("quorate.worker")
 
 
-class _Numbered:
-    number: int
+class _Future(asyncio.Future[Any]):
+    def __init__(self, loop: asyncio.AbstractEventLoop, branches: Branches, number: int) -> None:
+        self._branches = branches
+        self._number = number
+        super().__init__(loop=loop)
 
     def __hash__(self) -> int:
-        return self.number
+        return self._number
 
-
-class _Future(_Numbered, asyncio.Future[Any]):
-    pass
-
-
-class _Task(_Numbered, asyncio.Task[Any]):
-    survived = 0
-    """How many cancellations the task had received when it last waited outside of any cleanup."""
-
-    def __init__(self, number: int, *args: Any, **kwargs: Any) -> None:
-        self.number = number
-        super().__init__(*args, **kwargs)
+    def __await__(self) -> Generator[Any, None, Any]:
+        branch = self._branches.observe()
+        try:
+            return (yield from super().__await__())
+        except asyncio.CancelledError as error:
+            if branch is not None:
+                branch.on_cancelled(error)
+            raise
 
 
 class _Loop:
     """The methods of an event loop that asyncio's tasks, timeouts and synchronization primitives use."""
 
-    def __init__(self, replay: Replay, start_timer: Callable[[int], Call]) -> None:
+    def __init__(self, replay: Replay, start_timer: Callable[[int], Call], workflow: object) -> None:
+        self.workflow = workflow
+        """The body, for `quorate.as_completed`, which has no other way to find it from a list of coroutines."""
         self.ready: deque[asyncio.Handle] = deque()
-        self.tasks: dict[asyncio.Task[Any], None] = {}
         self._loop: Any = self
+        self.branches = Branches(self._loop, replay)
         self._replay = replay
         self._start_timer = start_timer
         self._numbers = itertools.count()
@@ -91,24 +93,27 @@ class _Loop:
             self._replay.cancel(timer)
 
     def create_future(self) -> asyncio.Future[Any]:
-        if isinstance(task := asyncio.current_task(self._loop), _Task) and sys.exception() is None:
-            task.survived = task.cancelling()
-        future = _Future(loop=self._loop)
-        future.number = next(self._numbers)
-        return future
+        return _Future(self._loop, self.branches, next(self._numbers))
 
-    def create_task(self, coro: Any, *, name: str | None = None, context: Any = None, **_: Any) -> asyncio.Task[Any]:
+    def create_task(self, coro: Any, *, name: str | None = None, context: Any = None, **_: Any) -> Branch:
+        creator = self.branches.observe()
+        branch = self._start_branch(coro, name, context)
+        if creator is not None:
+            creator.add(branch)
+        return branch
+
+    def _start_branch(self, coroutine: Any, name: str | None = None, context: Any = None) -> Branch:
         number = next(self._numbers)  # The default name would count the tasks of the whole process.
-        task = _Task(number, coro, loop=self, name=name or f"Task-{number}", context=context)
-        self.tasks[task] = None
-        task.add_done_callback(self.tasks.pop, context=contextvars.Context())
+        branch = Branch(self.branches, number, coroutine, loop=self, name=name or f"Task-{number}", context=context)
+        self.branches.unfinished[branch] = None
+        branch.add_done_callback(self.branches.on_done, context=contextvars.Context())
         for started in SAGAS.get():
-            started.append(task)
-        return task
+            started.append(branch)
+        return branch
 
     def finalize_generator(self, generator: AsyncGenerator[Any, Any]) -> None:
         if not self._is_closing:
-            self.create_task(generator.aclose())
+            self._start_branch(generator.aclose()).is_stopped = True  # Closing a generator is a cleanup.
 
     def get_task_factory(self) -> NoReturn:
         # Only anyio calls this. It cancels tasks in the order of memory addresses, which differs between replays.
@@ -131,12 +136,12 @@ class _Loop:
         """Unwind the remaining tasks now. The garbage collector would run their cleanup outside the workflow."""
         self._is_closing = True
         for _ in range(CLOSE_ROUNDS):
-            for task in list(self.tasks):
+            for task in list(self.branches.unfinished):
                 task.cancel()
             for _ in range(len(self.ready)):
                 if not (handle := self.ready.popleft()).cancelled():
                     handle._run()
-        for task in self.tasks:
+        for task in self.branches.unfinished:
             with contextlib.suppress(BaseException):
                 task.get_coro().close()
 
@@ -159,20 +164,6 @@ def reject_step() -> None:
             f"step {context.handler} cannot use the handles, sagas, context or asyncio objects of its workflow, "
             "because a replay does not run the step again; pass it arguments, and act on its result in the body"
         )
-
-
-def watch_task(task: asyncio.Task[Any]) -> Trigger:
-    """Return a trigger that fires when a task has ended."""
-    ended = Trigger()
-    task.add_done_callback(lambda _: ended.fire(1))
-    return ended
-
-
-def end_tasks(items: Collection[object]) -> Iterator[Trigger]:
-    """Cancel the other tasks among the items, after those in their cleanup. The caller must wait for each trigger."""
-    while tasks := [t for t in items if isinstance(t, _Task) and not t.done() and t is not asyncio.current_task()]:
-        cleaning_up = [task for task in tasks if task.cancelling() > task.survived]
-        yield from map(watch_task, cleaning_up or [task for task in tasks if task.cancel()])
 
 
 def _create_set(items: Iterable[Any] = ()) -> Collection[Any]:

@@ -23,7 +23,7 @@ from quorate.node.workers.invocation import CoroutineRunner, log_failure
 from quorate.node.workers.output import finish_printed_lines
 from quorate.node.workers.workflows.body import Body, find_causes, find_restart
 from quorate.node.workers.workflows.driver import Driver, Unwind
-from quorate.node.workers.workflows.loop import end_tasks, install_guards, watch_task
+from quorate.node.workers.workflows.loop import install_guards
 from quorate.scheduling.model.declaration import accepts_arguments, declare
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.journal import AcceptCancel, Restart, Suspend
@@ -126,6 +126,8 @@ def _run_loop(body: Body, context: Context, coroutine: Any) -> Any:
     def run_until(trigger: Trigger) -> None:
         while not trigger.has_fired:
             body.driver.check_active()
+            if loop.branches.advance(is_idle=not loop.ready):
+                continue
             if not loop.ready:
                 body.advance()
             elif not (handle := loop.ready.popleft()).cancelled():
@@ -138,10 +140,10 @@ def _run_loop(body: Body, context: Context, coroutine: Any) -> Any:
     try:
         main = body.main = loop.create_task(coroutine)
         body.replay.cancellation.on_fire(lambda: loop.call_soon(cancel))
-        run_until(watch_task(main))
-        body.has_returned = not main.cancelled() and ((error := main.exception()) is None or bool(find_restart(error)))
-        for trigger in end_tasks(loop.tasks):  # As in `asyncio.run`, the remaining tasks can clean up.
-            run_until(trigger)
+        run_until(main.ended)
+        spares_children = _has_returned(main) and not body.has_seen_cancellation
+        calls = () if spares_children else body.replay.calls.values()
+        run_until(loop.branches.end(loop.branches.unfinished, calls, spares_children=spares_children))
         value = main.result()
         body.check_awaited()
         return value
@@ -153,6 +155,14 @@ def _run_loop(body: Body, context: Context, coroutine: Any) -> Any:
         body.main = None
         for unused in list(body.coroutines) if body.driver.outcome is not None else ():
             unused.close()
+
+
+def _has_returned(main: asyncio.Task[Any]) -> bool:
+    """Return whether the function has returned or restarted."""
+    if main.cancelled():
+        return False
+    error = main.exception()
+    return error is None or find_restart(error) is not None
 
 
 def _skip_rest(body: Body, how: str) -> None:

@@ -1,0 +1,287 @@
+"""The asyncio tasks of a body, and the rule that ends them with the function or with a failed saga.
+
+Invariants:
+- An ending acts only when no callback is ready, and before the next event is delivered. It is thus deterministic, and
+  the driver never submits a call that an ending is about to cancel.
+- An ending cancels a branch once, and never during its cleanup, unless nothing else can wake the workflow.
+"""
+
+import asyncio
+import sys
+import traceback
+from collections.abc import Collection, Generator, Iterable
+from dataclasses import dataclass, field
+from typing import Any
+
+from quorate.scheduling.workflows.replay import Call, Replay, Trigger
+
+BUSY_CALLBACKS_MAX = 100_000
+"""How many callbacks may run before an ending acts, although a branch such as a loop of `sleep(0)` is still ready."""
+DEADLOCKS_MAX = 100
+"""How often an ending cancels branches that nothing can wake, before it abandons them."""
+
+
+class Branch(asyncio.Task[Any]):
+    """An asyncio task that knows whether it is cleaning up. It hashes by its number, which every replay agrees on."""
+
+    def __init__(self, branches: "Branches", number: int, *args: Any, **kwargs: Any) -> None:
+        self.number = number
+        self.ended = Trigger()
+        """Fires with the number of entries that had been delivered when the branch ended."""
+        self.rank = 0
+        """How many branches had ended before this one."""
+        self.is_due = False
+        """Whether an ending will cancel the branch as soon as its cleanup is over."""
+        self.is_stopped = False
+        """Whether an ending has cancelled the branch. All that it does from then on is cleanup."""
+        self.cleanup: list[Branch | Call] = []
+        """What the current cleanup has started. For a branch that a cleanup has started, this is everything."""
+        self.group_owner: Branch | None = None
+        """The branch that has added this one to a `TaskGroup`."""
+        self._branches = branches
+        self._is_part_of_cleanup = False
+        self._handled = 0
+        """How many of the requests that `cancelling` counts the branch has finished handling."""
+        self._is_just_stopped = False
+        """Whether the branch has not waited again since an ending cancelled it."""
+        self._stop_error: BaseException | None = None
+        """The cancellation by an ending, until the application's code has received it."""
+        self._spares_children = False
+        self._spared: list[Call] = []
+        self._dependents: list[Branch] = []
+        """The branches to which this one has passed on its cancellation by an ending."""
+        self._is_unwanted = False
+        """Whether the application has cancelled the branch too, after the ending."""
+        super().__init__(*args, **kwargs)
+
+    def __hash__(self) -> int:
+        return self.number
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        self._branches.observe()
+        return super().__await__()
+
+    @property
+    def is_cleaning_up(self) -> bool:
+        return self.is_stopped or self.cancelling() > self._handled
+
+    def observe(self) -> None:
+        """Update the state of the running branch. Only now can it be seen which exception the branch is handling."""
+        self._is_just_stopped = self._spares_children = False
+        if self._stop_error is not None:
+            self._check_stop_error(self._stop_error)
+        if not _is_handling_cancellation():
+            self._handled = self.cancelling()
+        if not (self.is_cleaning_up or self._is_part_of_cleanup):
+            self.cleanup.clear()
+
+    def add(self, started: "Branch | Call") -> None:
+        """Note a branch or call that this branch has started."""
+        is_cleanup = self.is_cleaning_up or self._is_part_of_cleanup
+        if is_cleanup:
+            self.cleanup.append(started)
+        if isinstance(started, Branch):
+            started._is_part_of_cleanup = is_cleanup
+            started.is_due = self.is_due and not self.is_cleaning_up
+
+    def stop(self, *, spares_children: bool = False) -> None:
+        """Cancel the branch for an ending."""
+        self.is_stopped = self._is_just_stopped = True
+        self._spares_children = spares_children
+        super().cancel()
+
+    def on_cancelled(self, error: BaseException) -> None:
+        """Note the error that has interrupted a wait."""
+        if self._is_just_stopped:
+            self._stop_error = error
+
+    def _check_stop_error(self, error: BaseException) -> None:
+        """Repeat a cancellation that asyncio has dropped, as a `TaskGroup` does if one of its tasks has failed."""
+        assert error.__traceback__ is not None
+        catcher = error.__traceback__.tb_frame
+        is_catcher_running = any(frame is catcher for frame, _ in traceback.walk_stack(sys._getframe()))
+        if catcher.f_globals.get("__package__") != "asyncio":
+            self._stop_error = None
+        elif not is_catcher_running and sys.exception() is None:
+            self._stop_error, self.is_stopped, self.is_due = None, False, True
+
+    def spare(self, call: Call) -> bool:
+        """Return whether a call runs on although this branch's wait for it was cancelled."""
+        is_spared = self._spares_children and not self._is_unwanted and call.record.kind == "task"
+        if is_spared:
+            self._spared.append(call)
+        return is_spared
+
+    def cancel_spared(self) -> None:
+        """Cancel the children that cancelling this branch would have reached, if an ending had not come first."""
+        if self._is_unwanted or not self.is_stopped:
+            return
+        self._is_unwanted = True
+        for call in self._spared:
+            self._branches.replay.cancel(call)
+        for branch in self._dependents:
+            branch.cancel_spared()
+
+    def cancel(self, msg: Any = None) -> bool:
+        caller = self._branches.stopping or self._branches.current
+        if caller is None or not caller.is_stopped:
+            self.cancel_spared()
+            return super().cancel(msg)
+        caller._dependents.append(self)
+        if caller._is_unwanted:
+            self.cancel_spared()
+        # After False, a branch that awaits this one receives its own cancellation when this one has ended.
+        return self not in self._branches.guarded and super().cancel(msg)
+
+    def add_done_callback(self, fn: Any, /, **options: Any) -> None:
+        if isinstance(getattr(fn, "__self__", None), asyncio.TaskGroup):
+            self.group_owner = self._branches.current
+        super().add_done_callback(fn, **options)
+
+    def uncancel(self) -> int:
+        if self.is_due and self.cancelling() == self._handled + 1:
+            return self.cancelling()  # The request now stands for the ending's, so a timeout lets the error through.
+        return super().uncancel()
+
+
+@dataclass(eq=False)
+class _Ending:
+    scope: Collection[object]
+    """The branches to end, among other things. It gains those that they create."""
+    calls: Iterable[Call]
+    spares_children: bool
+    owner: Branch | None
+    ended: Trigger = field(default_factory=Trigger)
+    deadlocks: int = 0
+
+    def list_branches(self) -> list[Branch]:
+        return [each for each in self.scope if isinstance(each, Branch) and not each.done() and each is not self.owner]
+
+
+class Branches:
+    """The unfinished branches of one event loop, and the endings that wait for them."""
+
+    def __init__(self, loop: Any, replay: Replay) -> None:
+        self.replay = replay
+        self.unfinished: dict[Branch, None] = {}
+        self.stopping: Branch | None = None
+        """The branch that an ending is cancelling at this moment."""
+        self.guarded: set[Branch] = set()
+        """The branches that the latest ending has dealt with, while asyncio passes its cancellations on."""
+        self._loop = loop
+        self._endings: list[_Ending] = []
+        self._ended_count = 0
+        self._busy_callbacks = 0
+
+    @property
+    def current(self) -> Branch | None:
+        task = asyncio.current_task(self._loop)
+        return task if isinstance(task, Branch) else None
+
+    def observe(self) -> Branch | None:
+        """Return the running branch, which is about to wait or to start something."""
+        branch = self.current
+        if branch is not None:
+            branch.observe()
+        return branch
+
+    def check_due(self) -> None:
+        """Raise the cancellation that has waited for the cleanup of the running branch, if that cleanup is over."""
+        branch = self.observe()
+        if branch is not None and branch.is_due and not branch.is_cleaning_up:
+            branch.is_stopped = True
+            raise asyncio.CancelledError
+
+    def on_done(self, branch: Branch) -> None:
+        del self.unfinished[branch]
+        branch.rank = self._ended_count
+        self._ended_count += 1
+        branch.ended.fire(self.replay.cursor)
+
+    def end(self, scope: Collection[object], calls: Iterable[Call], *, spares_children: bool = False) -> Trigger:
+        """Start to end the branches in `scope`. Return a trigger that fires when they have ended.
+
+        The `calls` are cancelled together with the branches. If no branch is left, the caller must cancel them.
+        """
+        ending = _Ending(scope, calls, spares_children, self.current)
+        self._endings.append(ending)
+        return ending.ended
+
+    def advance(self, *, is_idle: bool) -> bool:
+        """Let one ending act, if it is time. Return whether it has. The loop calls this before each callback."""
+        if not self._endings:
+            return False
+        self._busy_callbacks += 1
+        if not is_idle and self._busy_callbacks < BUSY_CALLBACKS_MAX:
+            return False
+        self._busy_callbacks = 0
+        self.guarded.clear()
+        if any(self._advance_ending(ending) for ending in tuple(self._endings)):
+            return True
+        if not is_idle or _can_wake(self.replay):
+            return False
+        innermost = min(self._endings, key=lambda ending: len(ending.list_branches()))
+        innermost.deadlocks += 1
+        branches = innermost.list_branches()
+        self._stop(branches, branches)
+        return True
+
+    def _advance_ending(self, ending: _Ending) -> bool:
+        branches = ending.list_branches()
+        if not branches or ending.deadlocks >= DEADLOCKS_MAX:
+            self._endings.remove(ending)
+            ending.ended.fire(1)
+            return True
+        protected = _find_cleanup_work(branches)
+        for call in ending.calls:
+            if call.record.kind in ("task", "step") and not call.record.compensates and call not in protected:
+                self.replay.cancel(call)
+        branches = [branch for branch in branches if branch not in protected]
+        for branch in branches:
+            branch.is_due = True
+        targets = [branch for branch in branches if not branch.is_cleaning_up]
+        self._stop(targets, branches, spares_children=ending.spares_children)
+        ending.calls, ending.spares_children = (), False
+        return bool(targets)
+
+    def _stop(self, targets: list[Branch], guarded: list[Branch], *, spares_children: bool = False) -> None:
+        if not targets:
+            return
+        self.guarded.update(guarded)
+        # The cleanup of these owners will leave their groups with an exception, which would cancel the members.
+        unwanted = [each for each in targets if each.group_owner is not None and each.group_owner.is_cleaning_up]
+        for branch in targets:
+            self.stopping = branch
+            branch.stop(spares_children=spares_children)
+        self.stopping = None
+        for branch in unwanted:
+            branch.cancel_spared()
+
+
+def _is_handling_cancellation() -> bool:
+    error, seen = sys.exception(), set[int]()
+    while error is not None and id(error) not in seen:
+        if isinstance(error, asyncio.CancelledError):
+            return True
+        seen.add(id(error))
+        error = error.__context__
+    return False
+
+
+def _find_cleanup_work(branches: Iterable[Branch]) -> set[Branch | Call]:
+    """Return the branches and calls that the current cleanups have started, directly or through other branches."""
+    found: set[Branch | Call] = set()
+    stack = [started for branch in branches if branch.is_cleaning_up for started in branch.cleanup]
+    while stack:
+        started = stack.pop()
+        if isinstance(started, Branch) and started not in found:
+            stack += started.cleanup
+        found.add(started)
+    return found
+
+
+def _can_wake(replay: Replay) -> bool:
+    """Return whether the body waits for anything that the journal can deliver."""
+    calls = (call for call in reversed(replay.calls.values()) if call.record.kind != "timer" or not call.is_cancelled)
+    triggers = (replay.release, *replay.arrivals.values())
+    return any(trigger.callbacks for trigger in triggers) or any(call.callbacks for call in calls)

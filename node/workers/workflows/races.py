@@ -1,0 +1,91 @@
+"""Order the calls, signals and branches that `quorate.as_completed` waits for.
+
+Invariant: items are taken in the order of the journal entries that completed them, however late the body asks.
+"""
+
+import asyncio
+import contextlib
+import heapq
+import itertools
+import math
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any
+
+from quorate.node.workers.workflows.branches import Branch
+from quorate.node.workers.workflows.loop import find_source_line
+from quorate.scheduling.workflows.replay import Call, Replay, Trigger
+
+if TYPE_CHECKING:
+    from quorate.workflows import Signal
+
+
+class Race:
+    """The items that have not been taken yet. `has_value` tells whether a signal can be read."""
+
+    def __init__(self, replay: Replay, has_value: "Callable[[Signal[Any]], object]") -> None:
+        self._replay = replay
+        self._has_value = has_value
+        self._signals: list[Signal[Any]] = []
+        self._calls: dict[object, Call] = {}
+        self._ended: list[tuple[int, float, int, object]] = []
+        """A heap of the position in the journal, the rank within that position, a unique number and the item."""
+        self._numbers = itertools.count()
+        self._change = Trigger()
+
+    def add_signal(self, signal: "Signal[Any]") -> None:
+        self._signals.append(signal)
+
+    def add_call(self, handle: object, call: Call) -> None:
+        self._calls[handle] = call
+        call.on_fire(lambda: self._on_end(handle, call.position, -1))
+
+    def add_future(self, future: asyncio.Future[Any]) -> None:
+        if isinstance(future, Branch):
+            future.ended.on_fire(lambda: self._on_end(future, future.ended.position, future.rank))
+        else:
+            future.add_done_callback(lambda _: self._on_end(future, self._replay.cursor, math.inf))
+
+    def _on_end(self, item: object, position: int, rank: float) -> None:
+        heapq.heappush(self._ended, (position, rank, next(self._numbers), item))
+        self._on_change()
+
+    def _on_change(self) -> None:
+        self._change.fire(1)
+
+    def take(self) -> Any:
+        """Remove and return the item that completed first, or return None if none has."""
+        arrived = [signal for signal in self._signals if self._has_value(signal)]
+        signal = min(arrived, key=self._find_position, default=None)
+        if self._ended and (signal is None or self._ended[0][0] <= self._find_position(signal)):
+            item = heapq.heappop(self._ended)[-1]
+            if item in self._calls:
+                self._replay.observe(self._calls.pop(item))
+            return item
+        if signal is not None:
+            self._signals.remove(signal)
+        return signal
+
+    def _find_position(self, signal: "Signal[Any]") -> int:
+        """Return the number of entries before the next value of a signal."""
+        return self._replay.signals[signal.name][0][0]
+
+    @contextlib.contextmanager
+    def watch(self) -> Iterator[Trigger]:
+        """Yield a trigger that fires when an item may have completed."""
+        self._change = Trigger()
+        with contextlib.ExitStack() as stack:
+            for signal in self._signals:
+                arrival = self._replay.wait_for_signal(signal.name, find_source_line())
+                stack.enter_context(listening(arrival, self._on_change))
+            yield self._change
+
+
+@contextlib.contextmanager
+def listening(trigger: Trigger, callback: Callable[[], object]) -> Iterator[None]:
+    """Call a function if a trigger fires during the block."""
+    trigger.on_fire(callback)
+    try:
+        yield
+    finally:
+        if callback in trigger.callbacks:
+            trigger.callbacks.remove(callback)
