@@ -90,7 +90,7 @@ from quorate.netsim.checkers.requests import (
 )
 from quorate.netsim.checkers.results import AtomicEffects, LineageRecorded, OneResult
 from quorate.netsim.checkers.retention import PermanentPurge, RetentionBounded
-from quorate.netsim.checkers.schedules import DeclaredSchedules, OccurrenceOnce
+from quorate.netsim.checkers.schedules import DeclaredSchedules, OccurrenceOnce, RunsDoNotOverlap
 from quorate.netsim.checkers.streams import EveryEventOnce, WaitersWoken, WaitResults
 from quorate.netsim.checkers.submissions import (
     DebounceEnforced,
@@ -186,6 +186,7 @@ ALL_CHECKERS: tuple[type[Checker], ...] = (
     DebounceEnforced,
     UniqueWhilePending,
     OccurrenceOnce,
+    RunsDoNotOverlap,
     DeclaredSchedules,
     FailureHandledOnce,
     BreakersEnforced,
@@ -272,6 +273,7 @@ that an application need not satisfy:
 - `ExpiryEnforced`: no task with `expires` waits in an outbox.
 - `NoDuplicates`: an idempotency key is reused only after a recorded purge.
 - `OccurrenceOnce` and `DeclaredSchedules`: schedules have a fixed interval and differ in their arguments.
+- `RunsDoNotOverlap`: scheduled workflows are scripted, and wait for all of their children.
 - `BreakersEnforced`: all handlers have the same breaker rule.
 - `VoteOutcome`: every ballot is valid, and a vote has few voters and is never closed early.
 - `RolloutsEnforced`, `ArgumentsAccepted`, `PriorityOrder` and `ConflictResolutionChecker`: tasks use the

@@ -305,6 +305,14 @@ _RANGES = {
         snapshot_entries=(60, 400),
         conditions=Conditions(drift=0.005),
     ),
+    "replaced-runs": Profile(
+        faults={**COMMON_FAULTS, "freeze": 1.0},
+        seconds=9.0,
+        rate=(2.0, 4.0),
+        controls={"replaced_runs": 1.5},
+        snapshot_entries=FREQUENT_SNAPSHOTS,
+        conditions=Conditions(workflows=True),
+    ),
     "deploys": Profile(
         faults={**COMMON_FAULTS, "rolling_restart": 1.0, "kill_all": 0.5, "clock_jump": 0.3},
         always=("kill",),

@@ -81,12 +81,16 @@ class HandlerScript(StrictSpec, frozen=True):
 
 
 class ScheduleParams(StrictSpec, frozen=True, tag="schedule"):
-    """A schedule that creates a task every `every_s` seconds in a dedicated namespace."""
+    """A schedule that creates a task every `every_s` seconds in a dedicated namespace.
+
+    With `runs`, the task is a workflow that abandons its children when it is cancelled, or a saga that compensates.
+    """
 
     every_s: Positive = 1
     overlap: Overlap = "allow"
     catch_up: CatchUp = "all"
     window_s: NonNegative = 300
+    runs: Literal["task", "workflow", "saga"] = "task"
     run_s: Seconds = 0.01
     failures: NonNegative = 0
 

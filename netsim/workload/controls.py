@@ -3,6 +3,8 @@
 from datetime import UTC
 from typing import Literal
 
+import msgspec
+
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import (
     ChangeValue,
@@ -41,7 +43,8 @@ from quorate.netsim.workload.base import Connection, SimClient, SingleRequestCli
 from quorate.netsim.workload.dags import RETRY, TIMEOUT_MS, new_task
 from quorate.netsim.workload.tasks import TaskClient
 from quorate.netsim.world.host import SimHost
-from quorate.netsim.world.workers import HANDLER, HandlerBehavior
+from quorate.netsim.world.workers import HANDLER, WORKFLOW, HandlerBehavior
+from quorate.netsim.world.workflows import WorkflowScript
 from quorate.netsim.world.world import World
 from quorate.scheduling.cron.calendar import next_ms, parse_rule
 from quorate.scheduling.cron.schedule import ScheduleSpec
@@ -49,7 +52,7 @@ from quorate.scheduling.model.breaker import BreakerRule
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.effects import DeleteValue, PutValue
 from quorate.scheduling.model.schedules import ScheduleDeclaration
-from quorate.scheduling.model.task import TaskId
+from quorate.scheduling.model.task import NewTask, TaskId
 
 SCHEDULE_NAMESPACE = "calendar"
 KV_NAMESPACE = "default"
@@ -90,8 +93,7 @@ def _build_command(operation: Operation, peer: Peer, task: TaskId | None) -> Com
     match do:
         case "set_schedule":
             params = operation.params_as(ScheduleParams)
-            rule, behavior = f"every {params.every_s}s", HandlerBehavior(params.run_s, params.failures)
-            template = new_task(TaskId(""), behavior, namespace=SCHEDULE_NAMESPACE, retry=RETRY)
+            rule, template = f"every {params.every_s}s", _build_template(params)
             spec = ScheduleSpec(rule, "UTC", template, 0, params.overlap, params.catch_up, params.window_s * 1000)
             return SetSchedule(SCHEDULE_NAMESPACE, key, spec, *_next_and_now_ms(rule, peer))
         case "delete_schedule" | "pause_schedule":
@@ -115,6 +117,14 @@ def _build_command(operation: Operation, peer: Peer, task: TaskId | None) -> Com
         case "promote" | "roll_back":
             return FinishRollout(key, "promoted" if do == "promote" else "rolled_back")
     return None
+
+
+def _build_template(params: ScheduleParams) -> NewTask:
+    if params.runs == "task":
+        behavior = HandlerBehavior(params.run_s, params.failures)
+        return new_task(TaskId(""), behavior, namespace=SCHEDULE_NAMESPACE, retry=RETRY)
+    script = WorkflowScript(("step", "nested", "child"), params.runs == "saga", params.run_s)
+    return NewTask(TaskId(""), WORKFLOW, msgspec.json.encode(script), SCHEDULE_NAMESPACE)
 
 
 def _next_and_now_ms(rule: str, peer: Peer) -> tuple[int, int]:

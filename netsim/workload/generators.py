@@ -5,7 +5,7 @@ others.
 """
 
 from collections.abc import Callable, Iterator
-from typing import get_args
+from typing import Literal, get_args
 
 from msgspec.structs import replace
 
@@ -161,6 +161,7 @@ EXPIRES_S = (0.005, 0.6)
 TOTAL_S = (0.2, 3.0)
 PAUSED = ("cluster ", "namespace tenant-1", "queue default/urgent", "handler sim.work", "peer a")
 OVERLAPS: tuple[Overlap, ...] = ("allow", "skip", "queue", "replace")
+SCHEDULED_RUNS: tuple[Literal["task", "workflow", "saga"], ...] = ("task", "workflow", "saga")
 CATCH_UPS: tuple[CatchUp, ...] = ("all", "last", "none")
 AT_DEADLINE: tuple[DeadlineAction, ...] = ("cancel", "cancel", "escalate", "nothing")
 ACTIONS: tuple[WorkflowAction, ...] = ("step", "step", "child", "nested", "sleep", "signal", "race", "restart")
@@ -259,6 +260,17 @@ def _schedules(rng: SeededEntropy, at: float, count: int, _conditions: Condition
     yield Operation(at=at, do=verb, key=key)
     if verb == "pause_schedule":
         yield Operation(at=at + rng.random() * MAX_PAUSE_S, do="resume_schedule", key=key)
+
+
+def _replaced_runs(rng: SeededEntropy, at: float, count: int, conditions: Conditions) -> Iterator[Operation]:
+    """Generate a schedule whose runs are often replaced before they end, by an occurrence or by a trigger."""
+    if count and rng.with_probability(0.7):
+        yield Operation(at=at, do="trigger", key="replaced")
+        return
+    runs = rng.choice(SCHEDULED_RUNS) if conditions.workflows else "task"
+    run_s = rng.rounded(0.5, 1.5, 3) if runs == "task" else rng.rounded(0.1, 0.4, 3)
+    params = ScheduleParams(overlap="replace", runs=runs, run_s=run_s)
+    yield Operation(at=at, do="set_schedule", key="replaced", params=params)
 
 
 def _deploys(rng: SeededEntropy, at: float, count: int, conditions: Conditions) -> Iterator[Operation]:
@@ -397,6 +409,7 @@ def _namespace_moves(rng: SeededEntropy, at: float, _count: int, _conditions: Co
 GENERATORS: dict[str, OperationGenerator] = {
     "outbox": _outbox,
     "schedules": _schedules,
+    "replaced_runs": _replaced_runs,
     "deploys": _deploys,
     "unique_keys": _unique_keys,
     "debounce": _debounce,

@@ -271,6 +271,11 @@ class Task(msgspec.Struct, array_like=True, gc=False):
         return self.handler, "" if self.runtime is None else self.runtime.version
 
     @property
+    def schedule(self) -> str:
+        """The full name of the schedule that created the task, or "" if none did."""
+        return "" if self.options is None else self.options.schedule
+
+    @property
     def can_expire(self) -> bool:
         return self.runtime is not None and self.runtime.expires_at_ms > 0
 

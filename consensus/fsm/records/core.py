@@ -103,6 +103,8 @@ class StoppingAttempt(msgspec.Struct, array_like=True):
     """Whether the task's error still lacks the handler's stack, which the peer is about to report."""
     call: tuple[TaskId, Ended] | None = None
     """The workflow that waits for the ended task, and the outcome that it receives once the handler has stopped."""
+    schedule: str = ""
+    """The full name of the task's schedule, whose next run waits for the handler."""
 
 
 class NotifyState(IntEnum):

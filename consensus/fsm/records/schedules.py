@@ -77,6 +77,11 @@ class ScheduleRecord(msgspec.Struct, array_like=True):
         return source is not None and (not is_member or (source.outdated and not self.paused))
 
     @property
+    def has_releasable_run(self) -> bool:
+        """Whether a queued run starts as soon as the earlier ones have ended. A pause does not stop a manual run."""
+        return bool(self.waiting) and not (self.paused and self.waiting[0].occurrence_ms)
+
+    @property
     def address(self) -> Address:
         return self.namespace, self.name
 
@@ -95,25 +100,30 @@ class ScheduleIndex:
         """The schedules whose queued run can start because the previous run has ended."""
         self.live: Groups[str, int] = Groups()
         """The `seq` of the unfinished tasks, by the full name of their schedule."""
+        self.runs: Groups[str, TaskId] = Groups()
+        """The runs that have not ended completely, by the full name of their schedule.
+
+        A run is listed once for each of these: its unfinished task, its stopping handler and its abandoned children.
+        """
         self.stalled: Lookup[Address, ScheduleRecord] = Lookup()
         """The active schedules whose next occurrence could not be computed."""
         self.uncomputed: Lookup[Address, ScheduleRecord] = Lookup()
         """The active schedules that wait for the leader to compute their next occurrence."""
 
     def adjust(self, schedule: ScheduleRecord, change: int) -> None:
+        if schedule.has_releasable_run and schedule.full_name not in self.runs:
+            self.releasable.adjust(schedule.address, change)
         if schedule.paused:
             return
         if schedule.next_ms:
             self.due.adjust((schedule.next_ms, schedule.address), change)
         else:
             (self.stalled if schedule.problem else self.uncomputed).adjust(schedule.address, schedule, change)
-        if schedule.waiting and schedule.full_name not in self.live:
-            self.releasable.adjust(schedule.address, change)
 
-    def adjust_task(self, full_name: str, seq: int, schedules: dict[Address, ScheduleRecord], change: int) -> None:
-        """Add or remove an unfinished task of a schedule, which may have been deleted."""
-        self.live.adjust(full_name, seq, change)
+    def adjust_run(self, full_name: str, run: TaskId, schedules: dict[Address, ScheduleRecord], change: int) -> None:
+        """Add or remove one entry of `runs`. The schedule may have been deleted."""
+        self.runs.adjust(full_name, run, change)
         namespace, _, name = full_name.partition("/")
         schedule = schedules.get((namespace, name))
-        if schedule is not None and schedule.waiting and not schedule.paused:
-            self.releasable.include(schedule.address, full_name not in self.live)
+        if schedule is not None and schedule.has_releasable_run:
+            self.releasable.include(schedule.address, full_name not in self.runs)

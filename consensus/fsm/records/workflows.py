@@ -80,6 +80,8 @@ class AbandonedChildren(msgspec.Struct, array_like=True, gc=False):
     """Those that housekeeping has yet to cancel."""
     call: tuple[TaskId, Ended] | None = None
     """The workflow that waits for `parent`, and the outcome that it receives once no children are left."""
+    schedule: str = ""
+    """The full name of the schedule of `parent`, whose next run waits for the children."""
 
 
 class RetainedJournals:

@@ -118,7 +118,7 @@ def close(store: Store, task: Task, *, has_succeeded: bool) -> None:
     if record.children and not has_succeeded:
         earlier = store.abandoned.records.get(task.id) or AbandonedChildren(task.id)
         children, to_cancel = record.children + earlier.children, record.children + earlier.to_cancel
-        store.abandoned.put(AbandonedChildren(task.id, children, to_cancel))
+        store.abandoned.put(AbandonedChildren(task.id, children, to_cancel, schedule=task.schedule))
     if record.unread_signals:
         runtime_of(task).unread_signals = record.unread_signals
     with store.workflows.edit(record):

@@ -428,7 +428,8 @@ class Store(Tables):
             if (unique_key := unique_key_of(task)) is not None:
                 self.unique_keys.adjust(unique_key, task.seq, change)
             if task.options.schedule:
-                self.schedule_index.adjust_task(task.options.schedule, task.seq, self.schedules.records, change)
+                self.schedule_index.live.adjust(task.options.schedule, task.seq, change)
+                self.schedule_index.adjust_run(task.options.schedule, task.id, self.schedules.records, change)
         if task.lineage is not None:
             self.children.adjust(task.lineage.parent, task.seq, change)
             self.descendants.adjust(task.lineage.root, task.seq, change)
@@ -499,6 +500,8 @@ class Store(Tables):
         for task in ready:
             self._index_ready(task, 1)
         self.stopping_in.adjust(attempt.namespace, change)
+        if attempt.schedule:
+            self.schedule_index.adjust_run(attempt.schedule, attempt.task, self.schedules.records, change)
         self.resource_usage.count_resources(attempt.peer, attempt.requires, change)
         if attempt.throttle is not None:  # The attempt keeps its throttle even if its task has ended.
             self.throttle_index.count((attempt.namespace, attempt.throttle), running=change, live=change)
@@ -584,6 +587,8 @@ class Store(Tables):
     def _index_abandoned(self, record: AbandonedChildren, change: int) -> None:
         if record.to_cancel:
             self.abandoning.adjust(record.parent, change)
+        if record.schedule:
+            self.schedule_index.adjust_run(record.schedule, record.parent, self.schedules.records, change)
 
 
 def _adjust_nested(index: dict[str, dict[TaskId, Any]], group: str, task: TaskId, value: object) -> None:

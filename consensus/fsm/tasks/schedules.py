@@ -7,6 +7,8 @@ that each peer last advertised for it, and the definition with the highest revis
 Invariants:
 - Each occurrence (scheduled run) creates at most one task, because firing it is a compare-and-set on the schedule's
   version and next run time. If the scheduling time goes back, the occurrences that have already fired create no task.
+- Unless the overlap policy is `allow` or a trigger is forced, a run is created only after the earlier runs have ended
+  completely: their tasks have finished, their handlers have stopped, and so have the children that they abandoned.
 - Advertising an unchanged definition changes nothing, so a peer that restarts with old code cannot undo a deploy.
 - A declared schedule is deleted when no peer declares it. The end of a session does not remove a declaration.
 - No declaration resumes a paused schedule, resets its counters or, unless the timing changes, moves its next run.
@@ -180,9 +182,10 @@ def trigger(store: Store, command: TriggerSchedule) -> Done:
         if known.key == command.key:
             return Done([known.task])
     live, overlap = live_tasks(store, schedule), "allow" if command.forced else schedule.spec.overlap
-    if overlap == "skip" and live:
-        raise Rejection("overlaps", task=live[0], schedule=schedule.full_name)
-    if len(schedule.waiting) >= MAX_WAITING and not command.forced:
+    runs = unfinished_runs(store, schedule)
+    if overlap == "skip" and runs:
+        raise Rejection("overlaps", task=runs[0], schedule=schedule.full_name)
+    if len(schedule.waiting) >= MAX_WAITING and overlap != "replace" and not command.forced:
         raise Rejection("overlaps.queued", schedule=schedule.full_name, limit=MAX_WAITING)
     if overlap == "allow" and len(live) >= MAX_LIVE:
         raise Rejection("overlaps.live", schedule=schedule.full_name, limit=MAX_LIVE)
@@ -200,25 +203,43 @@ def live_tasks(store: Store, schedule: ScheduleRecord) -> list[TaskId]:
     return [store.by_seq[seq].id for seq in store.schedule_index.live.get(schedule.full_name, ())]
 
 
+def unfinished_runs(store: Store, schedule: ScheduleRecord) -> list[TaskId]:
+    """Return the IDs of the runs that are unfinished, or that have left a handler or children running."""
+    return list(dict.fromkeys(store.schedule_index.runs.get(schedule.full_name, ())))
+
+
 def _apply_occurrence(store: Store, schedule: ScheduleRecord, occurrence: QueuedOccurrence, overlap: str) -> None:
     """Create a task, queue the occurrence or skip it, according to the overlap policy."""
     store.schedules.touch(schedule.address)
-    live = live_tasks(store, schedule)
-    if overlap == "queue" and (live or schedule.waiting) and len(schedule.waiting) < MAX_WAITING:
+    runs, live_count = unfinished_runs(store, schedule), len(live_tasks(store, schedule))
+    if overlap == "replace":
+        _replace_runs(store, schedule, occurrence)
+    elif overlap == "queue" and (runs or schedule.waiting) and len(schedule.waiting) < MAX_WAITING:
         with store.schedules.edit(schedule):
             schedule.waiting = [*schedule.waiting, occurrence]
-    elif (live and overlap in ("skip", "queue")) or (len(live) >= MAX_LIVE and overlap == "allow"):
+    elif (runs and overlap in ("skip", "queue")) or (live_count >= MAX_LIVE and overlap == "allow"):
         schedule.skipped += 1
         _emit(store, schedule, "skipped", occurrence.occurrence_ms)
     else:
-        _create(store, schedule, occurrence, live if overlap == "replace" else [])
+        _create(store, schedule, occurrence)
 
 
-def _create(store: Store, schedule: ScheduleRecord, occurrence: QueuedOccurrence, replaced: list[TaskId]) -> None:
-    plan = _plan_task(store, schedule, occurrence)
-    for task in replaced:
+def _replace_runs(store: Store, schedule: ScheduleRecord, occurrence: QueuedOccurrence) -> None:
+    """Cancel the earlier runs, and let an occurrence follow them in place of those that are queued."""
+    _plan_task(store, schedule, occurrence)  # An occurrence whose task would be rejected must cancel nothing.
+    for task in live_tasks(store, schedule):
         workflows.cancel(store, store.tasks.records[task], REPLACED)
-    apply_submission(store, plan)
+    for superseded in schedule.waiting:
+        schedule.skipped += 1
+        _emit(store, schedule, "skipped", superseded.occurrence_ms)
+    with store.schedules.edit(schedule):
+        schedule.waiting = [occurrence]
+    if not unfinished_runs(store, schedule):
+        release_queued(store, schedule)
+
+
+def _create(store: Store, schedule: ScheduleRecord, occurrence: QueuedOccurrence) -> None:
+    apply_submission(store, _plan_task(store, schedule, occurrence))
     schedule.fired += 1
     schedule.last_task = occurrence.task
 
@@ -271,7 +292,7 @@ def release_queued(store: Store, schedule: ScheduleRecord) -> None:
     """
     with store.schedules.edit(schedule):
         occurrence, *schedule.waiting = schedule.waiting
-    if (rejection := rejection_of(_create, store, schedule, occurrence, [])) is not None:
+    if (rejection := rejection_of(_create, store, schedule, occurrence)) is not None:
         with store.schedules.edit(schedule):
             schedule.skipped += 1
             schedule.problem = summarize(rejection)[:500]

@@ -217,6 +217,7 @@ def keep_until_stopped(store: Store, task: Task, *, needs_stack: bool) -> None:
         {} if options is None else options.requires,
         # While the failure handler runs, the task's error describes an earlier attempt.
         needs_stack and not (task.runtime is not None and task.runtime.failing),
+        schedule=task.schedule,
     )
     store.stopping.put(attempt)
 

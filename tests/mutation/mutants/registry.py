@@ -263,6 +263,8 @@ _ALL = (
     Mutant(schedules.apply_declaration_on_every_restart, "", (), (("deploys", 7),)),
     Mutant(schedules.recreate_schedule_on_restart, "", (), (("deploys", 0),)),
     Mutant(schedules.keep_undeclared_schedule, "", (), (("deploys", 0),)),
+    Mutant(schedules.replace_run_without_waiting, "", (), (("replaced-runs", 0),)),
+    Mutant(schedules.ignore_remains_of_ended_run, "", (), (("replaced-runs", 0),)),
     Mutant(shards.accept_tasks_in_foreign_namespace, "", (), (("shards", 0),)),
     Mutant(shards.accept_keys_in_foreign_namespace, "", (), (("shards", 0),)),
     Mutant(shards.accept_locks_in_foreign_namespace, "", (), (("shards", 0),)),

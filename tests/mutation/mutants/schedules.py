@@ -5,7 +5,7 @@ from quorate.consensus.fsm.records.schedules import ScheduleRecord, ScheduleSour
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import schedules
 from quorate.consensus.protocol.commands import FireSchedule
-from quorate.scheduling.cron.schedule import ScheduleSpec
+from quorate.scheduling.cron.schedule import QueuedOccurrence, ScheduleSpec
 from tests.mutation.mutants.replication import always
 from tests.mutation.patch import Patcher
 
@@ -48,3 +48,20 @@ def recreate_schedule_on_restart(patch: Patcher) -> None:
 def keep_undeclared_schedule(patch: Patcher) -> None:
     """Keep a peer's declaration after its code has stopped declaring the schedule."""
     patch.setattr(schedules, "_withdraw", always(None))
+
+
+def replace_run_without_waiting(patch: Patcher) -> None:
+    """Create the next run of a schedule with the policy `replace` as soon as the earlier one is asked to cancel."""
+    replace_runs = schedules._replace_runs
+
+    def mutated(store: Store, schedule: ScheduleRecord, occurrence: QueuedOccurrence) -> None:
+        replace_runs(store, schedule, occurrence)
+        if schedule.waiting:
+            schedules.release_queued(store, schedule)
+
+    patch.setattr(schedules, "_replace_runs", mutated)
+
+
+def ignore_remains_of_ended_run(patch: Patcher) -> None:
+    """Treat a run as ended when its task has finished, although its handler or its children are still running."""
+    patch.setattr(schedules, "unfinished_runs", schedules.live_tasks)

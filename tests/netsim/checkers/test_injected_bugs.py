@@ -20,7 +20,7 @@ from quorate.netsim.checkers.requests import ReadsSeeAcknowledged
 from quorate.netsim.runner.play import play, record_run
 from quorate.netsim.runner.profiles import HETEROGENEOUS_PEERS, PROFILES
 from quorate.netsim.runner.swarm import expand_load, generate_scenario
-from quorate.netsim.scenario.operations import DeployParams, LockParams, OutboxParams, WorkflowParams
+from quorate.netsim.scenario.operations import DeployParams, LockParams, OutboxParams, ScheduleParams, WorkflowParams
 from quorate.netsim.scenario.scenario import (
     Conditions,
     Fault,
@@ -226,6 +226,19 @@ CALENDAR = Scenario(
     load=Load(rate=5.0, controls={"schedules": 2.0}),
     faults=repeat_fault("kill", "all", (3.0,), 3.5),
 )
+REPLACED_SAGA, REPLACED_TASK = (
+    Scenario(
+        name=f"a schedule replaces a {params.runs}",
+        seconds=5.0,
+        load=Load(rate=1.0),
+        operations=(Operation(at=1.0, do="set_schedule", key="report", params=params),),
+        conditions=Conditions(workflows=True),
+    )
+    for params in (
+        ScheduleParams(overlap="replace", runs="saga", run_s=0.4),
+        ScheduleParams(overlap="replace", run_s=1.4),
+    )
+)
 DEPLOYS = Scenario(
     name="unique keys, and a peer that restarts with old code during a deploy",
     seconds=10.0,
@@ -424,6 +437,8 @@ INJECTED_BUGS = [
     InjectedBug("delays_enforced", submissions.ignore_delay, DEPLOYS),
     InjectedBug("occurrence_once", scheduler.fire_without_advancing_schedule, CALENDAR),
     InjectedBug("occurrence_once", scheduler.skip_occurrences_missed_during_election, CALENDAR),
+    InjectedBug("runs_do_not_overlap", schedules.replace_run_without_waiting, REPLACED_SAGA),
+    InjectedBug("runs_do_not_overlap", schedules.ignore_remains_of_ended_run, REPLACED_TASK),
     InjectedBug("bounded_timestamps", scheduler.ignore_leader_clock_skew, CLOCK_AHEAD),
     InjectedBug("cluster_time_follows", scheduler.follow_clock_jumps_at_once, YEAR_AHEAD),
     InjectedBug("monotonic_time", scheduler.rewind_cluster_time_on_election, LEADER_DIES),

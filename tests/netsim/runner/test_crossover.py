@@ -47,6 +47,7 @@ FALSE_ALARMS = {
 @pytest.mark.slow
 @pytest.mark.parametrize("case", FALSE_ALARMS)
 def test_checkers_report_no_false_positive(case: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    # A seed selects profiles by position, and these seeds were found without the `deploys` profile.
-    monkeypatch.setattr(profiles, "PROFILES", {name: PROFILES[name] for name in PROFILES if name != "deploys"})
+    # A seed selects profiles by position, and these seeds were found before the following ones were added.
+    added = ("deploys", "replaced-runs")
+    monkeypatch.setattr(profiles, "PROFILES", {name: PROFILES[name] for name in PROFILES if name not in added})
     run(FALSE_ALARMS[case], CROSSED)
