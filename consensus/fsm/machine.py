@@ -23,6 +23,7 @@ from quorate.consensus.fsm.queries.explain import (
     explain_task,
     peer_eligibility,
 )
+from quorate.consensus.fsm.queries.holds import HoldQueries
 from quorate.consensus.fsm.queries.routing import ArgumentRouter
 from quorate.consensus.fsm.queries.tasks import QueueQueries, WorkflowQueries
 from quorate.consensus.fsm.reconciliation.conflicts import ReconciliationQueries, record_ended_tasks
@@ -76,6 +77,7 @@ class StateMachine:
         self.schedules = ScheduleQueries(store)
         self.kv = kv.KvQueries(store)
         self.workflows = WorkflowQueries(store)
+        self.holds = HoldQueries(store)
         self.queues = QueueQueries(store)
         self.coordination = CoordinationQueries(store)
         self.reconciliation = ReconciliationQueries(store)

@@ -98,6 +98,13 @@ groups:
         annotations:
           summary: "The code of {{ $value }} workflows no longer matches their journals"
           runbook: stalled-tasks.md#a-workflow-has-diverged
+      - alert: QuorateSchedulesBlocked
+        expr: max by (cluster) (max_over_time(quorate_blocked_schedules[2m])) > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "Held tasks keep {{ $value }} schedules from starting new runs"
+          runbook: stalled-tasks.md#a-schedule-is-blocked
       - alert: QuorateCircuitOpen
         expr: max by (cluster, kind, name) (quorate_breaker_open) == 1
         for: 10m

@@ -22,6 +22,7 @@ from quorate.api.tasks import (
     WorkflowProgressInfo,
 )
 from quorate.consensus.fsm import StateMachine
+from quorate.consensus.fsm.queries.holds import BlockedSchedule
 from quorate.consensus.fsm.records.resources import PauseRecord
 from quorate.consensus.protocol.events import TaskEvent
 from quorate.consensus.protocol.rejections import expand_message
@@ -35,7 +36,7 @@ from quorate.node.http.serialization import (
     render_value,
 )
 from quorate.node.security.authorization import Caller
-from quorate.scheduling.model.lifecycle import EVENT_DESCRIPTIONS
+from quorate.scheduling.model.lifecycle import EVENT_DESCRIPTIONS, describe_hold
 from quorate.scheduling.model.options import RecoveryPlan, TaskRuntime
 from quorate.scheduling.model.task import TERMINAL_STATES, Retry, State, Task, TaskError, TimelineEvent, decode_timeline
 from quorate.scheduling.model.types import trace_id_of
@@ -191,3 +192,11 @@ def current_reason(task: Task, machine: StateMachine) -> str | None:
 
 def has_ended(task: Task) -> bool:
     return task.state in TERMINAL_STATES
+
+
+def describe_blocking_run(blocked: BlockedSchedule) -> str:
+    """Return a clause that names the run of a blocked schedule, and the held task that keeps that run from ending."""
+    held = blocked.held
+    if held.id == blocked.run:
+        return f"its run {held.id} {describe_hold(held)}"
+    return f"its run {blocked.run} waits for task {held.id} ({held.current_handler}), which {describe_hold(held)}"

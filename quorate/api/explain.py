@@ -166,6 +166,7 @@ class ExplanationInfo(msgspec.Struct):
         run: The running attempt.
         retry: Failures and retries so far.
         plan: What the cluster decided to do about the latest failure, such as retrying.
+        held_descendants: Up to 20 tasks that a workflow waits for, at any depth, and that are held or have diverged.
     """
 
     id: str
@@ -181,6 +182,7 @@ class ExplanationInfo(msgspec.Struct):
     run: RunningAttemptInfo | None = None
     retry: RetryProgressInfo | None = None
     plan: RecoveryPlanInfo | None = None
+    held_descendants: Sequence[DependencyInfo] = ()
 
 
 class RecommendedPeerInfo(msgspec.Struct):

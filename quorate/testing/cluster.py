@@ -116,7 +116,7 @@ class Cluster(SimulatedClient):
         self._servers = SimulatedServers(self._world)
         self._advertise_handlers()
         self._crashes = CrashPoints(self._world)
-        self._workflows = WorkflowMonitor(self._find, self._find_unregistered)
+        self._workflows = WorkflowMonitor(self._find, self._find_unregistered, self._find_held)
         self._external = ExternalSystems(self._world, self._crashes)
         self._ledgers: dict[str, Ledger] = {}
         self._guarantees = GuaranteeChecker(self._world)
@@ -256,6 +256,9 @@ class Cluster(SimulatedClient):
     def _find_unregistered(self) -> set[str]:
         needed = {task.handler for peer in self._replicas()[:1] for task in peer.machine.tasks.values()}
         return needed.difference(self._registry.names())
+
+    def _find_held(self, workflow: Task) -> list[Task]:
+        return list(self._replicas()[0].machine.holds.descendants(workflow, lambda _namespace: True))
 
     def _replicas(self) -> list[Peer]:
         """Return the running peers, starting with the one that has applied the most log entries."""

@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 from quorate.errors import QuorateError
 from quorate.scheduling.model.journal import Suspend
+from quorate.scheduling.model.lifecycle import describe_hold
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, Returned, State, Task, TaskId
 
 SHORT_JOURNAL = 50
@@ -20,15 +21,22 @@ class NondeterminismError(QuorateError, AssertionError):
 class WorkflowMonitor:
     """Follows the attempts of all workflows. `find` reads a task from the most up-to-date peer.
 
-    `find_unregistered` returns the handlers that have unfinished tasks and are not registered.
+    `find_unregistered` returns the handlers that have unfinished tasks and are not registered. `find_held` returns the
+    held descendants of a workflow.
     """
 
-    def __init__(self, find: Callable[[TaskId], Task | None], find_unregistered: Callable[[], set[str]]) -> None:
+    def __init__(
+        self,
+        find: Callable[[TaskId], Task | None],
+        find_unregistered: Callable[[], set[str]],
+        find_held: Callable[[Task], list[Task]],
+    ) -> None:
         self.forces_replays = True
         self.diverged: dict[TaskId, str] = {}
         """The divergences since the test last had the chance to change the code."""
         self._find = find
         self._find_unregistered = find_unregistered
+        self._find_held = find_held
         self._waits: dict[TaskId, tuple[str, Suspend]] = {}
 
     def should_replay(self, start_length: int, length: int) -> bool:
@@ -47,13 +55,17 @@ class WorkflowMonitor:
 
     def describe_waits(self) -> str:
         """Return a line for each suspended workflow, starting with those that need an operator or a signal."""
-        waits = [
-            (not wait.hold, not wait.reason.startswith("signal"), f"\nWorkflow {name} ({task}) {describe_wait(wait)}.")
-            for task, (name, wait) in self._waits.items()
-            if (found := self._find(task)) is not None and found.state in (State.HELD, State.BLOCKED, State.SCHEDULED)
-        ]
+        waits = []
+        for task, (name, wait) in self._waits.items():
+            found = self._find(task)
+            if found is None or found.state not in (State.HELD, State.BLOCKED, State.SCHEDULED):
+                continue
+            line, descendants = f"\nWorkflow {name} ({task}) {describe_wait(wait)}.", self._find_held(found)
+            for held in descendants[:1]:
+                line += f" Its descendant {held.current_handler} ({held.id}) {describe_hold(held)}."
+            waits.append((not wait.hold, not descendants, not wait.reason.startswith("signal"), line))
         hints = [f"\nNo peer has the handler {n}; pass it to `cluster.register`." for n in self._find_unregistered()]
-        return "".join([line for _, _, line in sorted(waits)[:DESCRIBED_MAX]] + sorted(hints))
+        return "".join([line for *_, line in sorted(waits)[:DESCRIBED_MAX]] + sorted(hints))
 
 
 def describe_wait(wait: Suspend) -> str:

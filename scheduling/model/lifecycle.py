@@ -56,3 +56,10 @@ def is_held(task: Task) -> bool:
 def is_skipped(state: State, reason: str | None) -> bool:
     """Return whether a task failed without running, only because a dependency failed or was cancelled."""
     return state is State.FAILED and reason is not None and reason.startswith(DEPENDENCY_FAILED)
+
+
+def describe_hold(task: Task) -> str:
+    """Return the predicate of a sentence about a task that is held, or that needs an operator and is tried again."""
+    if task.state is not State.HELD:
+        return f"cannot continue ({task.reason}) and is being tried again"
+    return f"is held ({task.reason})" if task.reason else "was submitted as held"

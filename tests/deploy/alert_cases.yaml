@@ -45,6 +45,21 @@ tests:
               runbook: stalled-tasks.md#a-workflow-has-diverged
       - {eval_time: 18m, alertname: QuorateWorkflowsDiverged}
 
+  - name: held runs block two schedules for 10 minutes
+    interval: 1m
+    input_series:
+      - {series: 'quorate_blocked_schedules{cluster="shop", instance="a"}', values: 0x4 2x2 0 2x5 0x9}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: QuorateSchedulesBlocked}
+      - eval_time: 11m
+        alertname: QuorateSchedulesBlocked
+        exp_alerts:
+          - exp_labels: {cluster: shop, severity: ticket}
+            exp_annotations:
+              summary: Held tasks keep 2 schedules from starting new runs
+              runbook: stalled-tasks.md#a-schedule-is-blocked
+      - {eval_time: 18m, alertname: QuorateSchedulesBlocked}
+
   - name: a task waits for 20 minutes
     interval: 1m
     input_series:

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 import quorate
-from quorate.testing import Cluster
+from quorate.testing import Cluster, WaitLimitError
 
 events: list[str] = []
 broken: set[str] = set()
@@ -106,3 +106,43 @@ def test_manual_run_of_a_paused_schedule_follows_the_run_that_it_replaces(cluste
     assert cluster.schedules.trigger("nightly") is None
     cluster.run(10)
     assert events == ["reserved", "released", "reserved"]
+
+
+@quorate.workflow("runs.trip")
+def trip(cleanup_s: float) -> None:
+    outer(cleanup_s)
+
+
+@pytest.mark.parametrize("overlap", ["skip", "queue", "replace"])
+@pytest.mark.parametrize("is_forced", [False, True])
+def test_held_descendant_is_named_as_the_problem_of_the_schedule(
+    cluster: Cluster, overlap: str, is_forced: bool
+) -> None:
+    cluster.register(trip)
+    first = start_first_run(cluster, trip.request(1), overlap)
+    (inner,) = cluster.tasks(handler=booking.name)
+    assert cluster.schedules.get("nightly").problem is None
+    broken.add("release")
+    cluster.task(first).cancel(force=is_forced)
+    cluster.run(70)
+    held = f"task {inner.id} (runs.booking), which is held (needs_intervention)"
+    assert cluster.schedules.get("nightly").problem == f"its run {first} waits for {held}"
+    why = cluster.why(first)
+    assert [task.id for task in why.held_descendants] == [inner.id]
+    assert f"{inner.id} (runs.booking) is held" in why.explanation
+    broken.clear()
+    cluster.ready(inner.id)
+    cluster.run(5)
+    assert cluster.schedules.get("nightly").problem is None
+    cluster.schedules.delete("nightly")
+
+
+@quorate.workflow("runs.approval")
+def approval() -> None:
+    release.options(held=True).submit(0).result()
+
+
+def test_wait_that_cannot_end_names_a_held_task(cluster: Cluster) -> None:
+    cluster.register(approval, release)
+    with pytest.raises(WaitLimitError, match=r"Its descendant runs.release \(\w+\) was submitted as held"):
+        approval.submit().result()

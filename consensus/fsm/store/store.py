@@ -158,6 +158,8 @@ class Store(Tables):
         """Task counts for each namespace that has unfinished tasks."""
         self.parked: dict[str, dict[TaskId, str]] = {}
         """The reason of each held task or diverged workflow that needs an operator, by namespace."""
+        self.held_by_root: dict[str, dict[TaskId, str]] = {}
+        """The reason of each task that `is_held` and that has a parent or a schedule, by the ID of its root."""
         self.timers = TaskTimers()
         self.schedule_index = ScheduleIndex()
         self.live_bytes = 0
@@ -479,6 +481,15 @@ class Store(Tables):
             _adjust_nested(self.parked, task.namespace, task.id, None)
         elif change > 0 and task.reason in PARKED_REASONS:
             _adjust_nested(self.parked, task.namespace, task.id, task.reason if is_held(task) else None)
+        if state is HELD or self.parked or self.held_by_root:
+            self._index_held(task, change)
+
+    def _index_held(self, task: Task, change: int) -> None:
+        if task.lineage is None and not task.schedule:
+            return
+        is_listed = change > 0 and is_held(task)
+        root = task.id if task.lineage is None else task.lineage.root
+        _adjust_nested(self.held_by_root, root, task.id, task.reason if is_listed else None)
 
     def _index_ready(self, task: Task, change: int) -> None:
         if self.awaits_stop(task):

@@ -335,6 +335,9 @@ class PeerCollector(Collector):
         stalled = {reason: parked[reason] for reason in sorted(PARKED_REASONS)}
         description = "Tasks and workflows that need an operator, by reason"
         yield build_gauge("quorate_stalled_tasks", description, ["reason"], stalled)
+        blocked_count = sum(1 for _ in machine.holds.blocked_schedules(lambda _namespace: True))
+        description = "Schedules that cannot start a run, because an earlier run or its descendant is held"
+        yield GaugeMetricFamily("quorate_blocked_schedules", description, blocked_count)
 
     def _peers(self) -> Iterator[Metric]:
         machine, loads = self.service.peer.machine, self.service.peer.replica.peer_loads

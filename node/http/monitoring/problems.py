@@ -5,6 +5,7 @@ Invariant: a caller who is restricted to namespaces learns only about the select
 
 from collections import Counter
 from collections.abc import Collection, Iterator
+from functools import partial
 from itertools import islice
 from typing import Final
 
@@ -14,6 +15,7 @@ from quorate.consensus.status import LAG_READY, PeerStatus
 from quorate.node.http.monitoring.monitor import RECENT_S, describe_clock_problem
 from quorate.node.http.monitoring.runbooks import DIRECTORY, RUNBOOKS
 from quorate.node.http.service import HttpService
+from quorate.node.http.task_info import describe_blocking_run
 from quorate.node.security.authorization import Caller
 from quorate.scheduling.model.lifecycle import DIVERGED
 
@@ -53,6 +55,7 @@ def find_problems(service: HttpService, caller: Caller, namespace: str | None) -
         *_check_pauses(machine, caller, namespace),
         *_check_ready_tasks(machine, namespace),
         *_check_interventions(machine, namespace),
+        *_check_schedules(machine, caller, namespace),
         *_check_outbox(service, caller, namespace),
     ]
     problems = []
@@ -142,6 +145,17 @@ def _check_interventions(machine: StateMachine, namespace: str | None) -> Iterat
         yield "needs_intervention", f"The cluster is holding {_count(parked, 'task')} after {causes}."
     if conflicts := sum(namespace in (None, item.namespace) for item in machine.reconciliation.open_conflicts()):
         yield "conflicts_open", f"Network partitions have left {_count(conflicts, 'conflict')} between task results."
+
+
+def _check_schedules(machine: StateMachine, caller: Caller, namespace: str | None) -> Iterator[Finding]:
+    found = machine.holds.blocked_schedules(partial(caller.allows, "read"))
+    selected = [blocked for blocked in found if namespace in (None, blocked.schedule.namespace)]
+    selected.sort(key=lambda blocked: blocked.schedule.address)
+    for blocked in selected[:MAX_LISTED_NAMES]:
+        cause = describe_blocking_run(blocked)
+        yield "schedules_blocked", f"Schedule {blocked.schedule.full_name} cannot start a new run, because {cause}."
+    if others := [blocked.schedule.full_name for blocked in selected[MAX_LISTED_NAMES:]]:
+        yield "schedules_blocked", f"Held tasks also block {_join(others)}."
 
 
 def _check_outbox(service: HttpService, caller: Caller, namespace: str | None) -> Iterator[Finding]:

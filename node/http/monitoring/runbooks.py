@@ -180,6 +180,13 @@ RUNBOOKS: Final = {
         Step("Read why a task was held.", "quorate task why ID"),
         Step("Fix the cause and make the task ready, or cancel it.", "quorate task ready ID"),
     ),
+    "schedules_blocked": _warning(
+        "Schedules are blocked",
+        "stalled-tasks.md",
+        Step("Read why the run or its descendant is held.", "quorate task why ID"),
+        Step("Fix the cause and make the held task ready.", "quorate task ready ID"),
+        Step("To give up the held task and skip its cleanup, end it.", "quorate task cancel --force ID"),
+    ),
     "outbox_undelivered": _warning(
         "Outbox entries are undelivered",
         "stalled-tasks.md",

@@ -22,8 +22,8 @@ from quorate.api.schedules import (
     TriggerInfo,
     TriggerRequest,
 )
+from quorate.consensus.fsm import StateMachine
 from quorate.consensus.fsm.records.schedules import ScheduleRecord
-from quorate.consensus.fsm.tasks.schedules import ScheduleQueries
 from quorate.consensus.protocol.commands import (
     DeleteSchedule,
     PauseSchedule,
@@ -48,6 +48,7 @@ from quorate.node.http.serialization import (
 )
 from quorate.node.http.service import HttpService
 from quorate.node.http.shards.listing import merge_shards
+from quorate.node.http.task_info import describe_blocking_run
 from quorate.node.http.tasks.large_values import admit_task_blobs, read_large_body
 from quorate.node.http.tasks.submit import submission_context
 from quorate.node.http.tasks.validation import check_handlers, refresh_configs
@@ -63,8 +64,9 @@ The real deadline is computed each time the schedule creates a task.
 """
 
 
-def render_schedule(schedule: ScheduleRecord, schedules: ScheduleQueries) -> ScheduleInfo:
-    spec = schedule.spec
+def render_schedule(schedule: ScheduleRecord, machine: StateMachine) -> ScheduleInfo:
+    spec, schedules = schedule.spec, machine.schedules
+    blocked = machine.holds.find_blocked(schedule, lambda namespace: namespace == schedule.namespace)
     return copy_fields(
         ScheduleInfo,
         schedule,
@@ -83,7 +85,7 @@ def render_schedule(schedule: ScheduleRecord, schedules: ScheduleQueries) -> Sch
         last_task=schedule.last_task or None,
         live=[str(task) for task in schedules.live(schedule)],
         waiting=len(schedule.waiting),
-        problem=schedules.problem_of(schedule) or None,
+        problem=schedules.problem_of(schedule) or (None if blocked is None else describe_blocking_run(blocked)),
         changed_at=format_hlc(schedule.set_stamp),
         declared_by=[source.peer for source in schedule.sources],
         occurrences=[],
@@ -103,7 +105,7 @@ async def list_schedules(service: HttpService, _request: HttpRequest, query: Sch
     schedules = service.peer.machine.schedules
     found = schedules.in_namespace(query.namespace or "")
     found = found[bisect_right(found, after, key=attrgetter("namespace", "name")) :]
-    page = [render_schedule(schedule, schedules) for schedule in found[:limit]]
+    page = [render_schedule(schedule, service.peer.machine) for schedule in found[:limit]]
     cursor = encode_address_cursor(page[-1].namespace, page[-1].name) if len(found) > len(page) else None
     return ScheduleListInfo(page, cursor)
 
@@ -230,7 +232,7 @@ def _build_template(service: HttpService, request: HttpRequest, body: ScheduleRe
 
 def _render_current(service: HttpService, request: HttpRequest, namespace: str) -> ScheduleInfo:
     schedule = _find(service, namespace, request.path_param)
-    info = render_schedule(schedule, service.peer.machine.schedules)
+    info = render_schedule(schedule, service.peer.machine)
     if not request.caller.allows("read", namespace) and schedule.spec.task.principal != request.principal:
         info.args = None
     return info

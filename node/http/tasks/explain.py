@@ -9,6 +9,8 @@ they can be computed. The wording may change, but the fields and reason codes ar
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
+from itertools import islice
 from typing import Final
 
 from quorate.api.explain import (
@@ -30,11 +32,12 @@ from quorate.node.http.serialization import copy_fields, format_hlc, format_opti
 from quorate.node.http.task_info import current_reason, has_ended, read_timeline, render_pause, render_recovery
 from quorate.node.security.authorization import Caller
 from quorate.scheduling.model.hlc import wall_ms_of
-from quorate.scheduling.model.lifecycle import RETRIED_HOLDS, VALUE_LOST
+from quorate.scheduling.model.lifecycle import RETRIED_HOLDS, VALUE_LOST, describe_hold
 from quorate.scheduling.model.options import TaskRuntime
 from quorate.scheduling.model.task import State, Task, TaskError, decode_timeline
 
 MAX_LISTED_DEPENDENCIES: Final = 20
+MAX_NAMED_DESCENDANTS: Final = 3
 MAX_NAMED_PEERS: Final = 5
 """Maximum number of peers named in the text. The structured fields list all of them."""
 _AT_DEADLINE: Final = {
@@ -67,6 +70,7 @@ class _Explainer:
         task, workflow = self.task, self.machine.workflows.get(self.task.id)
         if has_ended(task):
             yield from self._ended(workflow)
+            yield from self._held_descendants()
             return
         if task.failures or self.runtime.snoozes:
             error, retries = task.error or TaskError("", ""), task.retry.max if task.retry else 0
@@ -83,6 +87,7 @@ class _Explainer:
             explainers = {State.HELD: self._held, State.SCHEDULED: self._scheduled, State.BLOCKED: self._blocked}
             yield from explainers.get(task.state, self._running)()
         if workflow is not None:
+            yield from self._held_descendants()
             yield from self._workflow(workflow)
         yield from self._time_limits()
 
@@ -131,6 +136,17 @@ class _Explainer:
                 yield f"task {ended} has ended, but its handler or its children have not stopped yet"
             if workflow.unread_signals:
                 yield f"it has not read {workflow.unread_signals} of its signals; see `quorate task show {task.id}`"
+
+    def _held_descendants(self) -> Iterator[str]:
+        found = self.machine.holds.descendants(self.task, partial(self.caller.allows, "read"))
+        held = list(islice(found, MAX_LISTED_DEPENDENCIES))
+        self.info.held_descendants = [self._dependency(task) for task in held]
+        for task in held[:MAX_NAMED_DESCENDANTS]:
+            yield f"its descendant {task.id} ({task.current_handler}) {describe_hold(task)}"
+        if len(held) > MAX_NAMED_DESCENDANTS:
+            yield "further descendants need an operator too"
+        if held:
+            yield f"run `quorate task why {held[0].id}` for the cause"
 
     def _workflow(self, workflow: WorkflowRecord) -> Iterator[str]:
         if workflow.cancellation is not None:

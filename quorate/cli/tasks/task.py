@@ -215,5 +215,8 @@ def why(connection: CliConnection, task_id: str) -> None:
         click.echo(f"Expected start: {explanation['expected_start']}")
     if explanation.get("waits_for"):
         connection.output.rows(("id", "state", "reason", "handler", "attempt", "expected_s"), explanation["waits_for"])
+    if explanation.get("held_descendants"):
+        click.echo("Held descendants:")
+        connection.output.rows(("id", "state", "reason", "handler"), explanation["held_descendants"])
     if explanation.get("peers"):
         connection.output.rows(("peer", "blocked_by", "missing"), explanation["peers"])

@@ -295,6 +295,7 @@ def check_invariants(machine: StateMachine) -> None:
         "stopping_counts",
         "stopping_in",
         "dependents",
+        "held_by_root",
         "namespace_counts",
         "live_bytes",
         "tombstone_bytes",

@@ -1,0 +1,100 @@
+"""Finds the held tasks that keep a workflow from ending, or a schedule from starting its next run.
+
+A task counts as held if it is in the state `held`, or if it needs an operator and is still being tried again.
+
+Invariant: a search starts from the held tasks that share a root, and examines a bounded number of them. Its cost does
+not depend on the number of other descendants.
+"""
+
+from collections.abc import Callable, Iterator
+from itertools import islice
+from typing import NamedTuple
+
+from quorate.consensus.fsm.records.schedules import ScheduleRecord
+from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.tasks.schedules import MAX_LIVE, unfinished_runs
+from quorate.scheduling.model.journal import MAX_DEPTH
+from quorate.scheduling.model.task import Task, TaskId
+
+MAX_EXAMINED = 1_000
+"""The number of held tasks that a search for descendants examines."""
+MAX_EXAMINED_PER_RUN = 50
+"""The same limit for the run of a schedule. It is lower, because one request may check every schedule."""
+
+IsReadable = Callable[[str], bool]
+"""Returns whether the caller may learn about the tasks of a namespace."""
+
+
+class BlockedSchedule(NamedTuple):
+    """A schedule that cannot start its next run. `held` is the earlier `run` itself, or a descendant of it."""
+
+    schedule: ScheduleRecord
+    run: TaskId
+    held: Task
+
+
+class HoldQueries:
+    def __init__(self, store: Store) -> None:
+        self._store = store
+
+    def descendants(self, task: Task, is_readable: IsReadable) -> Iterator[Task]:
+        """Yield the held descendants for which a workflow waits, directly or through its child workflows."""
+        root = task.id if task.lineage is None else task.lineage.root
+        return self._search(task.id, root, is_readable, MAX_EXAMINED)
+
+    def blocked_schedules(self, is_readable: IsReadable) -> Iterator[BlockedSchedule]:
+        for schedule in self._store.schedules.records.values() if self._store.held_by_root else ():
+            blocked = self.find_blocked(schedule, is_readable)
+            if blocked is not None:
+                yield blocked
+
+    def find_blocked(self, schedule: ScheduleRecord, is_readable: IsReadable) -> BlockedSchedule | None:
+        """Return the held task because of which a schedule skips or delays its runs, if there is one."""
+        store, runs = self._store, unfinished_runs(self._store, schedule)
+        if not is_readable(schedule.namespace) or not _waits_for_runs(schedule, len(runs)):
+            return None
+        for run in runs:
+            if run in store.held_by_root.get(run, ()):
+                return BlockedSchedule(schedule, run, store.tasks.records[run])
+            for held in self._search(run, run, is_readable, MAX_EXAMINED_PER_RUN):
+                return BlockedSchedule(schedule, run, held)
+        return None
+
+    def _search(self, ancestor: TaskId, root: TaskId, is_readable: IsReadable, limit: int) -> Iterator[Task]:
+        store = self._store
+        if ancestor not in store.workflows.records and ancestor not in store.abandoned.records:
+            return
+        awaited: dict[TaskId, set[TaskId]] = {}
+        for held in islice(store.held_by_root.get(root, ()), limit):
+            task = store.tasks.records[held]
+            if is_readable(task.namespace) and ancestor in self._waiting_ancestors(held, awaited):
+                yield task
+
+    def _waiting_ancestors(self, task: TaskId, awaited: dict[TaskId, set[TaskId]]) -> Iterator[TaskId]:
+        """Yield the chain of workflows that wait for a task, nearest first. `awaited` caches their children."""
+        store = self._store
+        for _ in range(MAX_DEPTH):
+            parent = self._parent_of(task)
+            if parent is None:
+                return
+            if parent not in awaited:
+                records = (store.workflows.records.get(parent), store.abandoned.records.get(parent))
+                awaited[parent] = {child for record in records if record is not None for child in record.children}
+            if task not in awaited[parent]:
+                return
+            yield parent
+            task = parent
+
+    def _parent_of(self, task: TaskId) -> TaskId | None:
+        """Return the parent of an unfinished task, or of an ended workflow whose children have not stopped."""
+        live, abandoned = self._store.tasks.records.get(task), self._store.abandoned.records.get(task)
+        if live is not None:
+            return None if live.lineage is None else live.lineage.parent
+        return None if abandoned is None or abandoned.call is None else abandoned.call[0]
+
+
+def _waits_for_runs(schedule: ScheduleRecord, run_count: int) -> bool:
+    """Return whether the next run of a schedule cannot start until an unfinished run ends."""
+    if schedule.paused or schedule.spec.overlap == "replace":
+        return schedule.has_releasable_run  # The next occurrence may end a held run by cancelling it.
+    return schedule.spec.overlap != "allow" or run_count >= MAX_LIVE
