@@ -25,7 +25,7 @@ from quorate.client.core import ClientCore
 from quorate.client.handle import Handle
 from quorate.client.pipelining import find_pipeline
 from quorate.client.protocol.filters import Consistency
-from quorate.client.runner import BlockingRunner
+from quorate.client.runner import BlockingRunner, Run
 from quorate.client.sync import Client
 from quorate.client.transport.blocking_backend import Cancellation
 from quorate.connections.callers import EMBEDDED_PEERS
@@ -143,18 +143,29 @@ async def submit_async(request: Mapping[str, Any]) -> AsyncHandle[Any]:
 
 
 async def _submit_in_thread(client: Client, request: Mapping[str, Any]) -> Handle[Any]:
-    """Submit a task, and stop retrying it if the caller is cancelled."""
-    runner, cancellation = client._runner, Cancellation()
+    runner = client._runner
     if runner.is_simulated:
         return client._submit([request])[0]
 
-    def send() -> Handle[Any]:
+    def send(run: Run) -> Handle[Any]:
         with runner.core.prepare([request]) as prepared:
-            ids = runner.run(lambda core: cancellation.run(core.backend, lambda: core.submit(prepared, is_atomic=True)))
+            ids = run(lambda core: core.submit(prepared, is_atomic=True))
         return cast("Handle[Any]", Handle._for_batch(runner, ids, prepared)[0])
 
+    return await _call_cancellably(runner, send)
+
+
+async def _call_cancellably(runner: BlockingRunner, function: Callable[[Run], T]) -> T:
+    """Call a function in a thread. If the caller is cancelled, stop the client operations that the function runs."""
+    if runner.is_simulated:
+        return function(runner.run)
+    cancellation = Cancellation()
+
+    def run(operation: Callable[[ClientCore], Coroutine[Any, Any, R]]) -> R:
+        return runner.run(lambda core: cancellation.run(core.backend, lambda: operation(core)))
+
     try:
-        return await _call_in_thread(runner, send)
+        return await _call_in_thread(runner, lambda: function(run))
     except asyncio.CancelledError:
         with contextlib.suppress(RuntimeError):  # A closed client sends nothing.
             runner.call(cancellation.cancel)
@@ -217,12 +228,12 @@ class CheckedHandle(Handle[T]):
 
     __slots__ = ()
 
-    def info(self, consistency: Consistency = "linearizable") -> TaskInfo:
-        return _check_handler(super().info(consistency), self._converter)
+    def _read(self, consistency: Consistency, run: Run) -> TaskInfo:
+        return _check_handler(super()._read(consistency, run), self._converter)
 
-    def _call(self, operation: Callable[[ClientCore, str], Coroutine[Any, Any, R]]) -> R:
-        self.info()
-        return super()._call(operation)
+    def _call(self, operation: Callable[[ClientCore, str], Coroutine[Any, Any, R]], run: Run | None = None) -> R:
+        self._read("linearizable", run or self._runner.run)
+        return super()._call(operation, run)
 
     def _wait(self, timeout: float | None) -> TaskInfo:
         return _check_handler(super()._wait(timeout), self._converter)
@@ -245,10 +256,10 @@ class ThreadedHandle(AsyncHandle[T]):
         self._handle, self._pending = handle, handle._pending
 
     async def info(self, consistency: Consistency = "linearizable") -> TaskInfo:
-        return await _call_in_thread(self._handle._runner, lambda: self._handle.info(consistency))
+        return await _call_cancellably(self._handle._runner, lambda run: self._handle._read(consistency, run))
 
     async def _call(self, operation: Callable[[ClientCore, str], Coroutine[Any, Any, R]]) -> R:
-        return await _call_in_thread(self._handle._runner, lambda: self._handle._call(operation))
+        return await _call_cancellably(self._handle._runner, lambda run: self._handle._call(operation, run))
 
     async def _wait(self, timeout: float | None) -> TaskInfo:  # noqa: ASYNC109
         if self._handle._runner.is_simulated:

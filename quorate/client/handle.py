@@ -21,7 +21,7 @@ from quorate.client.pipelining import PendingTask
 from quorate.client.protocol.filters import Consistency
 from quorate.client.protocol.responses import task_error, task_result
 from quorate.client.protocol.tasks import TypedSignal, V_contra
-from quorate.client.runner import BlockingRunner
+from quorate.client.runner import BlockingRunner, Run
 from quorate.client.transport.waiter import WaitOutcome
 from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration, to_seconds
@@ -98,10 +98,13 @@ class Handle(HandleBase[R]):
         Raises:
             NotFoundError: The task does not exist or has expired from history.
         """
+        return self._read(consistency, self._runner.run)
+
+    def _read(self, consistency: Consistency, run: Run) -> TaskInfo:
         task = self.id
         if (ended := self._find_ended()) is not None and not self._needs_confirmation(self._runner.core):
             return ended
-        info = self._runner.run(lambda core: core.deadlock_guard.read(task, consistency))
+        info = run(lambda core: core.deadlock_guard.read(task, consistency))
         return info if consistency == "stale" else self._update(info)
 
     def cancel(self, reason: str = "", *, force: bool = False) -> bool:
@@ -145,10 +148,10 @@ class Handle(HandleBase[R]):
     def _wait_for_id(self, pending: PendingTask) -> None:
         self._runner.run(pending.wait)
 
-    def _call(self, operation: Callable[[ClientCore, str], Coroutine[Any, Any, T]]) -> T:
+    def _call(self, operation: Callable[[ClientCore, str], Coroutine[Any, Any, T]], run: Run | None = None) -> T:
         """Run an operation with the task ID. Waiting for the ID of a pipelined task must not hold the client's lock."""
         task = self.id
-        return self._runner.run(lambda core: operation(core, task))
+        return (run or self._runner.run)(lambda core: operation(core, task))
 
     def _wait(self, timeout: float | None) -> TaskInfo:
         try:

@@ -7,7 +7,7 @@ import sys
 import weakref
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable, Iterator
 from concurrent.futures import Future
-from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
+from typing import Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar
 
 from quorate.api.tasks import TaskInfo
 from quorate.client.blobs import has_blobs, load_result
@@ -20,6 +20,13 @@ T = TypeVar("T")
 P = ParamSpec("P")
 Target = TypeVar("Target")
 TargetT_co = TypeVar("TargetT_co", covariant=True)
+
+
+class Run(Protocol):
+    """Runs an operation of a client and blocks until it returns, as `BlockingRunner.run` does."""
+
+    def __call__(self, operation: Callable[[ClientCore], Coroutine[Any, Any, T]], /) -> T: ...
+
 
 JOIN_S = 0.5
 """Seconds that `close` waits for background threads. Only a thread that is still connecting needs longer to exit."""

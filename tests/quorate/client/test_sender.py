@@ -14,6 +14,7 @@ import quorate
 from quorate import AsyncClient, Client
 from quorate.client import aio, default
 from quorate.client.aio import AsyncHandle
+from quorate.client.handle import Handle
 from tests.polling import eventually, eventually_async
 from tests.quorate.fake_cluster import NO_QUORUM, FakeCluster, fake_cluster
 
@@ -293,3 +294,30 @@ def test_interrupted_submit_does_not_fail_the_tasks_of_another_pipeline(
         client.submit("builtin.echo", "other")
         cluster.kill(cluster.peers[0])
     assert ["other"] in [task["args"] for task in cluster.tasks.values()]
+
+
+@pytest.mark.parametrize("handle_type", [Handle, default.CheckedHandle])
+@pytest.mark.parametrize(("method", "args"), [("signal", ["go"]), ("cancel", []), ("info", []), ("done", [])])
+async def test_cancelled_call_of_a_threaded_handle_is_not_retried(
+    cluster: FakeCluster, client: Client, handle_type: type[Handle[Any]], method: str, args: list[str]
+) -> None:
+    def count_requests() -> int:
+        return sum(task in path for peer in cluster.peers for _, path, *_ in peer.requests)
+
+    async def is_frozen() -> bool:
+        return count_requests() == 1
+
+    async def has_ended() -> bool:
+        return slots._value == default.MAX_THREADS
+
+    task = client.submit({"handler": "builtin.noop", "held": True}).id
+    for peer in cluster.peers:
+        peer.script.append("freeze")
+    handle = default.ThreadedHandle(handle_type(client._runner, task, ""))
+    call = asyncio.create_task(getattr(handle, method)(*args))
+    await eventually_async(is_frozen, 10.0, "the request is frozen")
+    slots = default._thread_slots[asyncio.get_running_loop()]
+    call.cancel()
+    await asyncio.wait([call])
+    await eventually_async(has_ended, 20.0, "the thread has ended")
+    assert count_requests() == 1
