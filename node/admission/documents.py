@@ -24,6 +24,7 @@ from quorate.conversion.untyped import TAG_BYTES
 from quorate.conversion.uploads import PendingBlobs, find_documents
 from quorate.node.admission.decode import MAX_DEPTH, check_depth
 from quorate.node.admission.errors import ProblemError, invalid_field, too_large
+from quorate.node.admission.ready_made import check_ready_made
 from quorate.node.admission.tasks import check_argument_tags
 from quorate.node.disk.blobs import BlobDirectory
 from quorate.node.system.host import child_environment
@@ -94,7 +95,9 @@ class CheckJob(msgspec.Struct, tag=True):
             if find_blobs(encoded):
                 raise invalid_field(field, "an uploaded document cannot contain a reference to another upload")
             check_argument_tags(*((data, field) if handler else ({field: data}, "")))
-        if mismatch := check_signatures(handler, self.signatures, data, Budget(CHECK_STEPS)):
+        budget = Budget(CHECK_STEPS)
+        check_ready_made(handler, data, budget, field)
+        if mismatch := check_signatures(handler, self.signatures, data, budget):
             raise invalid_field(field + mismatch[0], mismatch[1])
         return JobResult()
 

@@ -19,9 +19,10 @@ from quorate.conversion.converter import split_arguments
 from quorate.errors import TaskCancelledError, find_origin
 from quorate.node.handlers.context import current
 from quorate.node.handlers.effects import build_request
+from quorate.scheduling.model.configs import CHUNK_MAX, STAGES_MAX, ChunkSize, FailureTolerance, ParallelTasks
 from quorate.scheduling.model.handler import Handler
 
-BATCH_TASKS = 500
+BATCH_TASKS = CHUNK_MAX
 """The number of tasks above which an input is split. It bounds the cost of a replay."""
 POOL_WORKERS = 4
 
@@ -30,8 +31,8 @@ Task = str | dict[str, Any]
 
 
 class Settings(TypedDict, total=False):
-    max_parallel: Annotated[int, Meta(ge=1, le=100)]
-    failure_tolerance: Annotated[float, Meta(ge=0, le=100)]
+    max_parallel: ParallelTasks
+    failure_tolerance: FailureTolerance
     fail_fast: bool
     config: dict[str, Any]
     """The values of the workflow's task config, which the cluster fills in."""
@@ -75,7 +76,10 @@ async def parallel(*, tasks: list[Task], **settings: Unpack[Settings]) -> list[A
 
 
 async def pipelined(
-    *, items: list[Any], stages: Annotated[list[Task], Meta(min_length=1, max_length=100)], **settings: Unpack[Settings]
+    *,
+    items: list[Any],
+    stages: Annotated[list[Task], Meta(min_length=1, max_length=STAGES_MAX)],
+    **settings: Unpack[Settings],
 ) -> list[Any]:
     return (await _run(_configure(Job(stages), items, settings), items)).to_list()
 
@@ -90,7 +94,7 @@ async def map_reduce(
     map: Task,  # noqa: A002 - public argument name
     reduce: Task,
     combine: Task | None = None,
-    chunk: Annotated[int, Meta(ge=2, le=BATCH_TASKS)] = 100,
+    chunk: ChunkSize = 100,
     **settings: Unpack[Settings],
 ) -> Any:
     job = _configure(Job([map], combine, chunk), items, settings)
@@ -104,7 +108,7 @@ async def map_reduce(
 def _configure(job: Job, items: Sequence[Any], settings: Settings) -> Job:
     stated = {name: value for name, value in settings.items() if value is not None}
     given: dict[str, Any] = (settings.get("config") or {}) | stated
-    convert(given, Settings)  # A submitter can pass `config` too, and its values have not been checked.
+    convert(given, Settings)  # Admission cannot check a `config` that is the result of another task.
     job.max_parallel = given.get("max_parallel", job.max_parallel)
     job.allowed_failures = int(round(len(items) * given.get("failure_tolerance", 0) / 100, 9))
     job.fail_fast = given.get("fail_fast", False)

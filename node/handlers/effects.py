@@ -28,14 +28,16 @@ from quorate.consensus.protocol.handler_rpc import DefaultsReply, GetDefaults, G
 from quorate.conversion.blobs import INLINE_BYTES, PART_MIN_BYTES, pack
 from quorate.conversion.converter import join_arguments
 from quorate.conversion.durations import convert_durations
-from quorate.conversion.plain import ConversionError, convert_named, to_plain
+from quorate.conversion.plain import ConversionError, convert_named, decode_exact, to_plain
 from quorate.conversion.references import HasOutput
 from quorate.conversion.requests import encode_untyped_arguments, find_converter, normalize_request
+from quorate.conversion.schema import Budget
 from quorate.conversion.untyped import encode_untyped
 from quorate.errors import QuorateError
 from quorate.node.handlers.values import ValueStore
 from quorate.node.security.authorization import AccessDeniedError, Permissions, identify_task
 from quorate.scheduling.model import ulid
+from quorate.scheduling.model.configs import MODE_BY_HANDLER
 from quorate.scheduling.model.declaration import ClusterDefaults
 from quorate.scheduling.model.effects import (
     KEY_DESCRIPTION,
@@ -60,6 +62,8 @@ STAGED_MAX = 10_000
 """Maximum number of side effects that one attempt can stage. It matches the default task limit of an HTTP request."""
 STAGED_MAX_BYTES = 4 * 1024 * 1024
 """Maximum encoded size of the side effects of one attempt. It matches the default size limit of an HTTP request."""
+READY_MADE_STEPS = 1_000_000
+"""Limit for the checks of the tasks in one ready-made workflow."""
 EVENTS_MAX = 16
 """Maximum number of custom events that a handler can emit in one attempt. A task's timeline retains 64 events."""
 EVENT_MAX_BYTES = 1_024
@@ -176,12 +180,15 @@ class EffectBuffer:
         """Encode a task as an HTTP request body, with its large arguments in blobs."""
         try:
             body = {"namespace": self.attempt.namespace, **normalize_request(request)}
+            _check_ready_made(body)
             if body.get("args") and IDENTIFIER_PATTERN.fullmatch(str(body["namespace"])):
                 # As the buffer fills, smaller arguments move out of it too.
                 inline_bytes = INLINE_BYTES if self.size_bytes < STAGED_MAX_BYTES // 2 else PART_MIN_BYTES
                 write = partial(self.values.files.write, body["namespace"])
                 body["args"] = pack(body["args"], write, is_arguments=True, inline_bytes=inline_bytes)
             return msgspec.json.encode(body)
+        except InvalidEffectError:
+            raise
         except (TypeError, ValueError, OverflowError, RecursionError) as error:
             raise InvalidEffectError("args", f"the task is not JSON-serializable: {error}") from error
 
@@ -275,6 +282,21 @@ class EffectBuffer:
             # Empty defaults are harmless, because a peer that does not answer cannot commit the new task either.
             self._defaults_cache[request] = response if isinstance(response, DefaultsReply) else _NO_DEFAULTS
         return self._defaults_cache[request]
+
+
+def _check_ready_made(body: Mapping[str, Any]) -> None:
+    """Check the arguments of a ready-made workflow, before blobs hide the large ones."""
+    handler = body.get("handler")
+    if not isinstance(handler, str) or handler not in MODE_BY_HANDLER:
+        return
+    # Imported lazily to keep worker startup fast.
+    from quorate.node.admission.errors import ProblemError
+    from quorate.node.admission.ready_made import check_ready_made
+
+    try:
+        check_ready_made(handler, decode_exact(msgspec.json.encode(body.get("args", {}))), Budget(READY_MADE_STEPS))
+    except ProblemError as problem:
+        raise InvalidEffectError(problem.field, problem.detail) from None
 
 
 def build_request(

@@ -24,6 +24,12 @@ Percent = Annotated[int, msgspec.Meta(ge=0, le=100)]
 MaxParallel = Annotated[int, msgspec.Meta(ge=0, le=100)]
 """Maximum number of tasks that run concurrently. 0 means unlimited."""
 
+# The settings of the ready-made workflows.
+CHUNK_MAX = 500
+STAGES_MAX = 100
+ParallelTasks = Annotated[int, msgspec.Meta(ge=1, le=100)]
+FailureTolerance = Annotated[float, msgspec.Meta(ge=0, le=100)]
+ChunkSize = Annotated[int, msgspec.Meta(ge=2, le=CHUNK_MAX)]
 
 TIMEOUT_MIN_S = 60
 RETRIES_MAX = 10

@@ -6,18 +6,15 @@ latest declaration. They are checked against the actual function again when an a
 """
 
 import asyncio
-from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Sequence
+from typing import Final
 
 from quorate.api.tasks import TaskRequest
-from quorate.conversion.blobs import needs_blobs
-from quorate.conversion.plain import encode_json
 from quorate.conversion.schema import Budget
-from quorate.node.admission.decode import decode
 from quorate.node.admission.documents import check_signatures
 from quorate.node.admission.errors import ProblemError, invalid_field, unknown_handler_message
+from quorate.node.admission.ready_made import check_ready_made
 from quorate.node.http.service import HttpService
-from quorate.scheduling.model.configs import MODE_BY_HANDLER
 
 BUILTIN_HANDLERS: Final = frozenset({"builtin.echo", "builtin.sleep", "builtin.fail", "builtin.noop", "builtin.http"})
 """Handlers that every peer provides. `builtin.shell` is excluded because it is disabled by default."""
@@ -81,6 +78,8 @@ def find_invalid_tasks(service: HttpService, tasks: Sequence[TaskRequest]) -> di
 def _check_task(service: HttpService, task: TaskRequest, budget: Budget) -> None:
     if task.strategy is not None:
         check_strategy(service, task.strategy)
+    # This check comes first, because the items of a ready-made workflow could use up the budget.
+    members = check_ready_made(task.handler, task.args, budget) if task.args else []
     calls = [("", task.handler, task.args)]
     if task.on_failure is not None:
         calls.append(("on_failure.", task.on_failure.handler, task.on_failure.args))
@@ -91,47 +90,20 @@ def _check_task(service: HttpService, task: TaskRequest, budget: Budget) -> None
         _check_handler(service, task, f"{prefix}handler", handler)
         if (mismatch := check_signatures(handler, service.find_signatures(handler), args, budget)) is not None:
             raise invalid_field(f"{prefix}args{mismatch[0]}", mismatch[1])
-    for field, member in _list_members(task) if task.handler in MODE_BY_HANDLER else ():
-        _check_handler(service, task, field, member.get("handler") if isinstance(member, dict) else member)
-        if isinstance(member, dict):
-            _check_member_options(field, member)
+    for field, member in members:
+        _check_handler(service, task, field, member)
     if merge is not None:
         _check_handler(service, task, "partition.merge", merge)
 
 
-def _check_handler(service: HttpService, task: TaskRequest, field: str, name: object) -> None:
-    if not isinstance(name, str) or not (
+def _check_handler(service: HttpService, task: TaskRequest, field: str, name: str) -> None:
+    if not (
         task.allow_unknown_handler
         or name in service.peer.machine.handlers
         or name in service.settings.handlers
         or name in BUILTIN_HANDLERS
     ):
-        raise invalid_field(field, unknown_handler_message(str(name)[:200]))
-
-
-def _list_members(task: TaskRequest) -> Iterator[tuple[str, Any]]:
-    """Yield the field and the handler name or request of each task that a ready-made workflow will submit."""
-    args = task.args if isinstance(task.args, Mapping) else {}
-    for field in ("steps", "tasks", "stages", "map", "combine", "reduce", "worker"):
-        is_list = isinstance(value := args.get(field), list)
-        members: Any = value if is_list else [] if value is None else [value]
-        for position, member in enumerate(members):
-            if not needs_blobs(member):
-                yield f"args.{field}[{position}]" if is_list else f"args.{field}", member
-
-
-def _check_member_options(field: str, member: dict[str, Any]) -> None:
-    """Reject an invalid option, which would fail only after earlier tasks have run, or be tolerated as a failure."""
-    options = {name: value for name, value in member.items() if not needs_blobs(value)}
-    if isinstance(options.get("args"), list | dict):
-        del options["args"]  # They can be large, and are incomplete without the item.
-    try:
-        request = decode(encode_json(options), TaskRequest)
-    except ProblemError as problem:
-        raise invalid_field(f"{field}.{problem.field}".rstrip("."), problem.detail) from None
-    for name in ("key", "unique_key", "ref"):
-        if getattr(request, name):
-            raise invalid_field(f"{field}.{name}", f"the task of a ready-made workflow cannot have `{name}`; omit it")
+        raise invalid_field(field, unknown_handler_message(name[:200]))
 
 
 def check_strategy(service: HttpService, strategy: str) -> None:

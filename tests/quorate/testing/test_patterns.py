@@ -295,7 +295,8 @@ def test_tolerance_is_not_lowered_by_rounding() -> None:
 
 @pytest.mark.usefixtures("work")
 def test_invalid_setting_in_the_config_argument_does_not_skip_items(cluster: Cluster) -> None:
-    handle = cluster.submit("builtin.worker_pool", items=[1], worker="t.work", config={"max_parallel": -1})
+    config = cluster.submit("builtin.echo", max_parallel=-1)
+    handle = cluster.submit("builtin.worker_pool", items=[1], worker="t.work", config=config)
     assert "max_parallel" in str(handle.exception())
 
 
