@@ -240,9 +240,8 @@ class FakeCluster:
                 event = {"kind": "submitted", "at": "2026-11-20T18:00:00Z", "attempt": 0, "peer": None, "detail": ""}
                 return web.json_response({"id": name, "events": [event], "dropped": 0})
             case "GET", "why":
-                return web.json_response(
-                    {"id": name, "state": task["state"], "reason": None, "explanation": f"it is {task['state']}"}
-                )
+                why = {"id": name, "state": task["state"], "reason": None, "explanation": f"it is {task['state']}"}
+                return web.json_response(why | {"held_descendants": task.get("held_descendants", [])})
             case "POST", "cancel" if task["state"] in ENDED - {"cancelled"}:
                 return _problem(409, "already_ended", f"it has {task['state']}")
             case "POST", "cancel" if task["state"] == "running" and (await request.json()).get("if_unstarted"):

@@ -300,6 +300,13 @@ def test_submit_file_submits_one_task_per_line(run: Run, cluster: FakeCluster, t
     assert (result.code, "line 2" in result.error, len(cluster.tasks)) == (1, True, 3)
 
 
+def test_why_lists_held_descendants(run: Run, cluster: FakeCluster) -> None:
+    task = run("submit", "builtin.sleep").out.strip()
+    assert "Held descendants" not in run("task", "why", task).out
+    cluster.tasks[task]["held_descendants"] = [{"id": "child", "state": "held", "reason": "diverged"}]
+    assert "diverged" in run("task", "why", task).out.partition("Held descendants:")[2]
+
+
 def test_inspection_commands_print_task_and_cluster_details(run: Run) -> None:
     task = run("submit", "builtin.sleep").out.strip()
     assert "submitted" in run("events", task).out
