@@ -120,6 +120,7 @@ def build_attempt(machine: StateMachine, task: Task, fence: int, now: float) -> 
         lineage=task.lineage,
         needs_replay=workflow is not None and workflow.seen > 0,
         has_recorded_arguments=task.has_recorded_arguments and not (runtime is not None and runtime.failing),
+        types_digest=task.types_digest,
         producers=_find_producers(machine, task) if task.after and b'"$result' in task.current_args else {},
     )
 

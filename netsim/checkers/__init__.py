@@ -102,6 +102,7 @@ from quorate.netsim.checkers.submissions import (
 )
 from quorate.netsim.checkers.timestamps import BoundedTimestamps, ClusterTimeFollows
 from quorate.netsim.checkers.workflows import (
+    ChildrenSurviveDeploys,
     DescendantsEnd,
     DivergenceHeld,
     JournalsFenced,
@@ -160,6 +161,7 @@ ALL_CHECKERS: tuple[type[Checker], ...] = (
     ReplicasConverge,
     JournalsFenced,
     DivergenceHeld,
+    ChildrenSurviveDeploys,
     StepsCommittedOnce,
     SignalsDeliveredOnce,
     ReplaysAgree,

@@ -2,9 +2,10 @@
 
 Invariants:
 - A step or child whose success any attempt has seen does not run again.
-- All attempts see the same outcomes in the same order and at the same times, until a restart or a manual retry.
+- All attempts see the same values in the same order and at the same times, until a restart or a manual retry.
 - A workflow reads its signals once and in order, and counts the other acknowledged signals as unread.
 - An attempt whose code no longer matches the journal runs no step, writes nothing and does not end the workflow.
+- A child whose handler a deploy has changed or removed does not fail.
 - No journal has a record that only a revoked attempt wrote.
 - After all faults, the children of a failed or cancelled workflow end, and so does every workflow.
 """
@@ -14,7 +15,7 @@ from collections import defaultdict
 from quorate.consensus.protocol.commands import AppendJournal
 from quorate.netsim.checkers.core.checker import Checker, LedgerChecker
 from quorate.netsim.checkers.core.ledger import LedgerEntry
-from quorate.netsim.world.workers import WORKFLOW, fences_in
+from quorate.netsim.world.workers import REMOVED, WORKFLOW, fences_in
 from quorate.scheduling.model.journal import Called, Ended, JournalEvent, Retried, Suspend
 from quorate.scheduling.model.task import TERMINAL_STATES, State, TaskId
 
@@ -90,6 +91,16 @@ class DivergenceHeld(Checker):
                     f"workflow {scripted.attempt.task} diverged, but wrote {scripted.writes} times, ran the steps "
                     f"{scripted.steps} and ended with {outcome}"
                 )
+
+
+class ChildrenSurviveDeploys(Checker):
+    name = "children_survive_deploys"
+
+    def end(self) -> None:
+        for scripted in self.world.workflow_attempts:
+            for entry in scripted.replay.entries:
+                if isinstance(entry.event, Ended) and entry.event.error == REMOVED:
+                    raise self.violation(f"a deploy failed the child {entry.event.call} of {scripted.attempt.task}")
 
 
 class JournalsFenced(LedgerChecker):

@@ -18,6 +18,7 @@ from quorate.netsim.world.blobs import SimBlobFiles, attach_blob
 from quorate.netsim.world.clock import SeededEntropy
 from quorate.netsim.world.disk import CallLater
 from quorate.scheduling.model.effects import Checkpoint, CustomEvent, PutValue, checksum_of
+from quorate.scheduling.model.journal import Suspend, WorkflowStatus
 from quorate.scheduling.model.task import (
     Attempt,
     AttemptOutcome,
@@ -47,6 +48,7 @@ WORKER_LOST = "the simulated worker was lost"
 VALUE_LOST = "ValueLostError"
 FETCH_AGAIN_S = 0.05
 ERROR = TaskError("SimulatedError", "injected by scenario")
+REMOVED = TaskError("UnknownHandler", "injected by scenario")
 
 
 class StartedAttempt(NamedTuple):
@@ -87,6 +89,7 @@ class HandlerBehavior(msgspec.Struct, frozen=True, omit_defaults=True):
         loses_worker: Whether each attempt is lost with its worker until the task runs isolated.
         target: The namespace of the staged tasks and key, if it is not the task's own.
         generations: Number of further generations, in which the child tasks stage tasks in the same way.
+        stalls: Number of initial attempts that find the handler changed or removed by a deploy.
     """
 
     run_s: float
@@ -98,6 +101,7 @@ class HandlerBehavior(msgspec.Struct, frozen=True, omit_defaults=True):
     loses_worker: bool = False
     target: str = ""
     generations: int = 0
+    stalls: int = 0
 
     def encode(self) -> bytes:
         return msgspec.json.encode(self)
@@ -137,6 +141,9 @@ def _outcome_of(attempt: Attempt, behavior: HandlerBehavior) -> tuple[str, Attem
     """Return the outcome of a scripted attempt, with its label in the trace."""
     if behavior.loses_worker and not attempt.isolated and attempt.fence:
         return "lost", Returned(WORKER_LOST, isolate=True)
+    if attempt.attempt <= behavior.stalls:
+        changed = Suspend(WorkflowStatus(0), None, "injected by scenario", "diverged")
+        return "stalled", changed if attempt.attempt % 2 else Failed(REMOVED)
     if attempt.attempt <= behavior.snoozes:
         return "snoozed", Snoozed(SNOOZE_MS)
     if attempt.attempt <= behavior.snoozes + behavior.failures:

@@ -23,6 +23,7 @@ from quorate.scheduling.model.journal import (
     Called,
     Ended,
     JournalPage,
+    Observed,
     Restart,
     Suspend,
     Tick,
@@ -118,6 +119,7 @@ class ScriptedAttempt:
         replay, calls = self.replay, []
         if action in ("sleep", "race"):
             calls.append(replay.start_timer(replay.now_ms + round(self.script.run_s * 1000), str(self.attempt.fence)))
+        generated = self._generate(label) if action == "step" else None
         if action == "step":
             calls.append(self._request("step", label))
         elif action not in ("sleep", "signal"):
@@ -126,6 +128,8 @@ class ScriptedAttempt:
         arrivals = [replay.arrivals[SIGNAL]] if action in ("signal", "race") else []
         if not arrivals or not replay.signals[SIGNAL]:
             yield from self._wait(label, *calls, *arrivals)
+        if generated is not None:  # The value is committed with the step.
+            self.seen.append((f"default of {label}", generated, replay.now_ms))
         if arrivals and replay.signals[SIGNAL]:
             self.signals.append(int(replay.signals[SIGNAL][0][1]))
             self.seen.append((SIGNAL, replay.signals[SIGNAL][0][1], replay.now_ms))
@@ -135,6 +139,13 @@ class ScriptedAttempt:
             if call.outcome is not None and call.outcome.result is None:
                 replay.observe(call)
                 raise _AbortedError(call.id)
+
+    def _generate(self, label: str) -> bytes | None:
+        """Return a value that differs between attempts unless the journal has it, like a generated default."""
+        observations = self.replay.observations
+        if not observations.find("result", label):
+            observations.record(Observed("result", label, result_of(self.attempt.fence)))
+        return observations.find("result", label)[0].value
 
     def _compensate(self, started: list[str]) -> Code:
         for call in list(self.replay.calls.values()):
@@ -166,7 +177,9 @@ class ScriptedAttempt:
             args = WorkflowScript(nested[action], script.is_saga, script.run_s, script.changed_at, script.depth + 1)
             return NewTask(call.id, WORKFLOW, _encode(args), labels=labels)
         behavior = HandlerBehavior(FOREVER_S if action == "hang" else script.run_s, int(action == "fail"))
-        return NewTask(call.id, HANDLER, _encode(behavior), labels=labels)
+        if action == "child" and script.changed_at > 0:
+            behavior = replace(behavior, stalls=2)
+        return NewTask(call.id, HANDLER, _encode(behavior), labels=labels, has_recorded_arguments=True)
 
     # --- The runtime
 

@@ -69,6 +69,10 @@ class Codec(ABC):
         """Describe the records that this codec converts itself, without those of the codecs that it calls."""
         return RecordTraits()
 
+    def outline(self) -> list[Any]:
+        """Return JSON data that changes with the parts of the type which `describe` omits."""
+        return []
+
     def _wrong_value(self, value: object) -> ConversionError:
         return ConversionError(f"expected {self.name}, got {'None' if value is None else type(value).__name__}")
 

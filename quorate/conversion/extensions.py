@@ -22,7 +22,7 @@ from quorate.conversion.plain import (
     get_tag,
     round_numbers,
 )
-from quorate.conversion.pydantic_schemas import make_lenient, read_traits
+from quorate.conversion.pydantic_schemas import make_lenient, outline_schema, read_traits
 from quorate.conversion.restoration import (
     UNSET_KEY,
     RecordTraits,
@@ -271,6 +271,9 @@ class PydanticCodec(Codec):
 
     def read_traits(self) -> RecordTraits:
         return self._traits
+
+    def outline(self) -> list[Any]:
+        return outline_schema(self._adapter.core_schema)
 
     @functools.cached_property
     def _lenient(self) -> Any:

@@ -8,6 +8,7 @@ import functools
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
+from quorate.conversion.plain import SCALARS
 from quorate.conversion.restoration import RecordTraits, merge_traits
 
 _CHILDREN: Final = (
@@ -37,6 +38,17 @@ def _walk(value: Any) -> Iterator[Node]:
     if isinstance(value, dict | list | tuple):
         for item in value.values() if isinstance(value, dict) else value:
             yield from _walk(item)
+
+
+def outline_schema(schema: Mapping[str, Any]) -> list[Any]:
+    """Return the kinds, constraints and fields of a schema's nodes, which are the same in every process."""
+    outline: list[Any] = []
+    for node in _walk(dict(schema)):
+        # A reference contains the address of its class.
+        outline += [(key, item) for key, item in node.items() if type(item) in SCALARS and not key.endswith("ref")]
+        choices = [getattr(each, "value", each) for each in (*node.get("members", ()), *node.get("expected", ()))]
+        outline += [each for each in (*choices, *node.get("fields", ())) if type(each) in SCALARS]
+    return outline
 
 
 def read_traits(schema: Mapping[str, Any]) -> RecordTraits:

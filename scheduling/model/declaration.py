@@ -6,6 +6,7 @@ checks the arguments against the real function.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
+from hashlib import blake2b
 from inspect import Parameter
 from itertools import chain, count, repeat
 from typing import Annotated, Any
@@ -27,6 +28,7 @@ from quorate.scheduling.model.types import Ms, Priority
 
 PARAMETERS_MAX = 64
 NAME_MAX = 128
+TYPES_DIGEST_BYTES = 8
 _NO_OPTIONS = TaskOptions()
 
 ParameterName = Annotated[str, msgspec.Meta(min_length=1, max_length=NAME_MAX)]
@@ -76,6 +78,8 @@ class Declaration(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
     """The limits, placement and failure handler that `apply_declaration` adds to every task."""
     labels: dict[str, str] = {}
     is_workflow: bool = False
+    types_digest: Annotated[bytes, msgspec.Meta(max_length=TYPES_DIGEST_BYTES)] = b""
+    """For a workflow, the result of `digest_types`."""
 
     def of_version(self, version: str) -> "Declaration":
         """Return the declaration with the signature of one version. "" selects the oldest version."""
@@ -99,10 +103,18 @@ def declare(handler: Handler, versions: Iterable[Handler] = ()) -> Declaration:
     derived: dict[str, Any] = {
         "signature": signature,
         "signatures": {version: found for version, found in sorted(others.items()) if found != signature},
+        "types_digest": digest_types(handler) if handler.is_workflow else b"",
         "timeout_ms": None if handler.timeout_s is None else round(handler.timeout_s * 1000),
     }
     names = Declaration.__struct_fields__  # The other fields are the handler's attributes of the same name.
     return Declaration(*[derived[name] if name in derived else getattr(handler, name) for name in names])
+
+
+def digest_types(handler: Handler) -> bytes:
+    """Return a hash of a handler's parameters and their types, which shows whether a deploy has changed them."""
+    outlines = [codec.outline() for codec in handler.converter.codecs.records]
+    data = msgspec.json.encode([_convert_signature(handler), outlines])
+    return blake2b(data, digest_size=TYPES_DIGEST_BYTES).digest()
 
 
 def apply_declaration(task: NewTask, declaration: Declaration | None) -> NewTask:

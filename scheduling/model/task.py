@@ -259,6 +259,8 @@ class Task(msgspec.Struct, array_like=True, gc=False):
     Their validators have then accepted them. If a worker cannot convert them back, its code has changed, so the task is
     held instead of failed.
     """
+    types_digest: bytes = b""
+    """`Declaration.types_digest` at the submission of a workflow."""
 
     @property
     def started_attempts(self) -> int:
@@ -422,6 +424,7 @@ class Attempt(msgspec.Struct, frozen=True):
     needs_replay: bool = False
     """Whether the task has made progress as a workflow, which a plain handler would repeat."""
     has_recorded_arguments: bool = False
+    types_digest: bytes = b""
 
     @property
     def owner_id(self) -> str:

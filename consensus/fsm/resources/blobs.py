@@ -20,7 +20,7 @@ from quorate.consensus.protocol.commands import AddBlobs, Rejection, ReportBlobs
 from quorate.consensus.protocol.members import majority_of
 from quorate.conversion.blobs import BlobId, find_blobs, namespace_of, size_of
 from quorate.scheduling.model.effects import Checkpoint
-from quorate.scheduling.model.journal import Ended, Restart
+from quorate.scheduling.model.journal import Ended, Observed, Restart
 from quorate.scheduling.model.task import NewTask, all_arguments
 
 UPLOAD_MS = 600_000
@@ -29,6 +29,7 @@ _PARTS: dict[type, Callable[[Any], Iterable[object]]] = {
     NewTask: lambda task: [all_arguments(task)],
     Checkpoint: lambda checkpoint: [checkpoint.state],
     Ended: lambda ended: [ended.result],
+    Observed: lambda observed: [observed.value],
     Restart: lambda restart: [restart.args],
     commands.AppendJournal: lambda append: [*append.records, append.tasks, *append.effects],
     commands.Finish: lambda finish: finish.ops,

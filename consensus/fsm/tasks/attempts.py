@@ -86,11 +86,18 @@ def cancel(store: Store, command: Cancel) -> None:
 def make_ready(store: Store, command: MakeReady) -> None:
     """Take a task out of the `held` state so that it can run.
 
-    This also resets the number of peer crashes blamed on the task, which may have been the reason for the hold.
+    This also resets the number of peer crashes blamed on the task, which may have been the reason for the hold. The
+    children of a workflow that a deploy or a lost value has stopped continue with it.
     """
     task = transitions.live_task(store, command.task)
     if not is_held(task):
         raise Rejection("not_held.task", task=task.id, state=task.state)
+    for child in workflows.list_stalled_children(store, task):
+        _release(store, child, MakeReady(child.id))
+    _release(store, task, command)
+
+
+def _release(store: Store, task: Task, command: MakeReady) -> None:
     store.tasks.touch(task.id)
     store.leave(task)
     task.peer_failures = 0

@@ -306,6 +306,7 @@ def restore_tombstone(store: Store, found: FinishedDependency) -> None:
 
 def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ...], lineage: Lineage | None) -> Task:
     store.now.seq += 1
+    declared = store.declaration_of(new.handler)
     task = Task(
         new.id,
         store.now.seq,
@@ -331,6 +332,7 @@ def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ..
         runtime=TaskRuntime(delay_until_age=store.age + new.delay_ms) if new.delay_ms else None,
         lineage=lineage,
         has_recorded_arguments=new.has_recorded_arguments,
+        types_digest=b"" if declared is None else declared.types_digest,
     )
     if task.options is not None:
         start_expiry(store, task, new.waited_ms)

@@ -31,7 +31,7 @@ from quorate.scheduling.model.journal import (
     TimedOut,
     WorkflowStatus,
 )
-from quorate.scheduling.model.lifecycle import DIVERGED, RETRIED_HOLDS
+from quorate.scheduling.model.lifecycle import DIVERGED, RETRIED_HOLDS, is_held
 from quorate.scheduling.model.rollout import FIRST_VERSION, oldest_version
 from quorate.scheduling.model.task import State, Task, TaskError
 from quorate.scheduling.model.types import MAX_MS
@@ -127,6 +127,25 @@ def stall(store: Store, task: Task, hold: Hold, reason: str) -> None:
         delay_ms = min(max(waited_ms, MIN_DIVERGENCE_DELAY_MS), MAX_DIVERGENCE_DELAY_MS)
         task.state, task.due_ms, task.due_by_age = State.SCHEDULED, store.age + delay_ms, True
     transitions.end_attempt(store, task, "suspended", reason)
+    if not waited_ms or task.state is State.HELD:
+        _wake_parent(store, task)
+
+
+def _wake_parent(store: Store, child: Task) -> None:
+    """Replay the workflow that waits for a stalled child. The same deploy has probably made it diverge too."""
+    record = None if child.lineage is None else journals.find_open(store, child.lineage.parent)
+    if record is None or record.hold or record.waiting_for is None or child.id not in record.children:
+        return
+    parent = store.tasks.records[record.task]
+    if parent.state in (State.BLOCKED, State.SCHEDULED):
+        transitions.make_ready(store, parent)
+
+
+def list_stalled_children(store: Store, task: Task) -> list[Task]:
+    """List the children that are tried again or held for one of the `RETRIED_HOLDS`."""
+    record = journals.find_open(store, task.id)
+    children = [] if record is None else [store.tasks.records.get(child) for child in record.children]
+    return [child for child in children if child is not None and child.reason in RETRIED_HOLDS and is_held(child)]
 
 
 def _end_stall(store: Store, task: Task) -> None:

@@ -101,7 +101,7 @@ class _Explainer:
         subject = "the task" if workflow is None else "the workflow"
         if task.reason == VALUE_LOST:
             yield f"{subject} cannot continue without a large value: {cause}"
-            yield "start a peer that has a copy or restore the blob from a backup, or else cancel it with `--force`"
+            yield "start a peer that has a copy, or undo its work by hand and cancel it with `--force`"
         elif workflow is None:
             yield f"the handler has changed since a workflow called it: {cause}"
             yield "roll the code back or make the change compatible, or cancel the task"

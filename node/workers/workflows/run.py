@@ -24,7 +24,7 @@ from quorate.node.workers.output import finish_printed_lines
 from quorate.node.workers.workflows.body import Body, find_causes, find_restart
 from quorate.node.workers.workflows.driver import Driver, Unwind
 from quorate.node.workers.workflows.loop import install_guards
-from quorate.scheduling.model.declaration import accepts_arguments, declare
+from quorate.scheduling.model.declaration import digest_types
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.journal import AcceptCancel, Restart, Suspend
 from quorate.scheduling.model.outcomes import Cancelled
@@ -91,9 +91,8 @@ def _read_arguments(body: Body, context: Context) -> AttemptOutcome | None:
         return None
     if isinstance(problem, Suspend):
         return problem
-    # A peer has checked a client's arguments against the types. If that check fails now, a deploy has changed them.
-    was_checked = attempt.lineage is None and not accepts_arguments(declare(handler), attempt.args)
-    if body.replay.observations.has_progress or was_checked:
+    have_types_changed = attempt.types_digest not in (b"", digest_types(handler))
+    if body.replay.observations.has_progress or have_types_changed:
         return stall("diverged", f"the code no longer accepts the workflow's arguments: {problem.message}")
     _skip_rest(body, f"rejected its arguments: {problem.message}")
     return _fail(body, context, problem)

@@ -112,7 +112,7 @@ def test_restart_keeps_the_balance_and_shortens_the_journal(cluster: Cluster, ap
     for cents in [*[1] * 1_100, 0]:
         handle.signal(app.deposit, cents)
     assert handle.result() == 1_100
-    assert handle.info().workflow.journal_length < 200
+    assert handle.info().workflow.journal_length < 300
 
 
 def test_patch_applies_only_to_new_workflows(cluster: Cluster, app: Any) -> None:

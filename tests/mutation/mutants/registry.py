@@ -380,6 +380,8 @@ _ALL = (
     Mutant(blobs.keep_blobs_of_purged_tasks, "", (), (("wiped", 0),)),
     Mutant(workflows.append_without_fence_check, "", (), (("workflows", 0),)),
     Mutant(workflows.ignore_divergence, "", (), (("workflows", 0),)),
+    Mutant(workflows.forget_observations, "", (), (("workflows", 0),)),
+    Mutant(workflows.fail_child_after_deploy, "", (), (("workflows", 0),)),
     Mutant(workflows.rerun_steps_on_replay, "", (), (("workflows", 0),)),
     Mutant(workflows.keep_read_signals_on_restart, "", (), (("workflows", 1),)),
     Mutant(workflows.drop_unread_signals_on_restart, "", (), (("workflows", 0),)),

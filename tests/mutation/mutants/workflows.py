@@ -1,15 +1,17 @@
 """Deliberate bugs in the journals of workflows and in their replay."""
 
 from collections.abc import Iterable
+from typing import Any
 
 from msgspec.structs import replace
 
 from quorate.consensus.fsm import dispatch
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks import journal_appends, workflows
+from quorate.consensus.fsm.tasks import failures, journal_appends, workflows
 from quorate.consensus.protocol.commands import AppendJournal
-from quorate.scheduling.model.journal import Ended, JournalEntry, Restart, Suspend
+from quorate.scheduling.model.journal import Ended, JournalEntry, JournalEvent, Observed, Restart, Suspend
 from quorate.scheduling.model.task import Task
+from quorate.scheduling.workflows.observations import Observations
 from quorate.scheduling.workflows.replay import Call, Replay
 from tests.mutation.patch import Patcher
 
@@ -53,6 +55,29 @@ def replay_at_the_current_time(patch: Patcher) -> None:
 def ignore_divergence(patch: Patcher) -> None:
     """Continue a replay whose code does not make the calls in the journal."""
     patch.setattr(Replay, "_check_requested", lambda _self, _entry, _how: None)
+
+
+def forget_observations(patch: Patcher) -> None:
+    """Let every replay generate its values again, although the journal has them."""
+    load = Observations.load
+
+    def mutated(self: Observations, event: JournalEvent) -> None:
+        if not isinstance(event, Observed):
+            load(self, event)
+
+    patch.setattr(Observations, "load", mutated)
+
+
+def fail_child_after_deploy(patch: Patcher) -> None:
+    """Fail the child of a workflow if its worker no longer has the handler."""
+    fail_attempt = failures.fail_attempt
+
+    def mutated(store: Store, task: Task, *arguments: Any) -> None:
+        store.tasks.touch(task.id)
+        task.has_recorded_arguments = False
+        fail_attempt(store, task, *arguments)
+
+    patch.setattr(failures, "fail_attempt", mutated)
 
 
 def _restart_with(patch: Patcher, signals_read: int) -> None:

@@ -86,6 +86,7 @@ RESTARTED = one_workflow(
     WorkflowParams(actions=("signal", "sleep", "restart", "race"), run_s=2.0, signals=3),
 )
 QUICK_CHILDREN = one_workflow("children end at once", WorkflowParams(actions=("child",) * 30, run_s=0.001))
+DEPLOYED = one_workflow("a deploy overtakes a child", WorkflowParams(actions=("child", "step"), change_s=0.5))
 SLEEPS = one_workflow("a workflow sleeps between steps", WorkflowParams(actions=("step", "sleep", "step")))
 CLOCKS_GO_BACK_DURING_CLEANUP = replace(
     one_workflow(
@@ -338,6 +339,7 @@ SCENARIOS = (
     SLOW_STEPS,
     RESTARTED,
     SLEEPS,
+    DEPLOYED,
     CLOCKS_GO_BACK_DURING_CLEANUP,
 )
 
@@ -477,6 +479,8 @@ INJECTED_BUGS = [
     InjectedBug("signals_delivered_once", workflows.keep_read_signals_on_restart, RESTARTED),
     InjectedBug("signals_delivered_once", workflows.drop_unread_signals_on_restart, RESTARTED),
     InjectedBug("replays_agree", workflows.replay_at_the_current_time, SLEEPS),
+    InjectedBug("replays_agree", workflows.forget_observations, SLEEPS),
+    InjectedBug("children_survive_deploys", workflows.fail_child_after_deploy, DEPLOYED),
     InjectedBug("descendants_end", workflows.keep_children_of_ended_workflow, WORKFLOWS),
     InjectedBug("workflows_continue", workflows.suspend_despite_unseen_entries, QUICK_CHILDREN),
 ]

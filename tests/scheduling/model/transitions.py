@@ -27,9 +27,19 @@ TRANSITIONS: dict[State | None, dict[str, tuple[State, ...]]] = {
         "unquarantined": (READY,),
         "ready": (READY,),
     },
-    SCHEDULED: {**_unfinished(SCHEDULED), "ready": (READY,), "debounced": (SCHEDULED, READY)},
+    SCHEDULED: {
+        **_unfinished(SCHEDULED),
+        "ready": (READY,),
+        "debounced": (SCHEDULED, READY),
+        "made_ready": (SCHEDULED, READY),
+    },
     BLOCKED: {**_unfinished(BLOCKED), "ready": (READY,), "scheduled": (SCHEDULED,), "debounced": (BLOCKED,)},
-    READY: {**_unfinished(READY), "running": (RUNNING,), "debounced": (SCHEDULED, READY)},
+    READY: {
+        **_unfinished(READY),
+        "running": (RUNNING,),
+        "debounced": (SCHEDULED, READY),
+        "made_ready": (SCHEDULED, READY),
+    },
     RUNNING: {
         **_unfinished(RUNNING),
         "succeeded": (SUCCEEDED,),

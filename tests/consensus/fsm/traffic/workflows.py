@@ -2,6 +2,9 @@
 
 from collections.abc import Callable
 from random import Random
+from typing import get_args
+
+from msgspec.structs import replace
 
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.protocol.commands import (
@@ -23,6 +26,8 @@ from quorate.scheduling.model.journal import (
     CallCancelled,
     Called,
     Ended,
+    Hold,
+    Observed,
     Raised,
     Record,
     Restart,
@@ -51,13 +56,15 @@ def workflow_command(rng: Random, machine: StateMachine, new_task: Callable[[], 
         return Claim(session.peer, session.incarnation, ((target, live.started_attempts),))
     signal = SendSignal(target, "go", b"1" * rng.choice((1, 3_000)))
     cancel = Cancel(target, "enough", force=rng.random() < 0.3)
-    return rng.choice((signal, signal, cancel, MakeReady(target, skip=True), RetryTask(target), RetryTask(target)))
+    return rng.choice(
+        (signal, signal, cancel, MakeReady(target, skip=True, accept="step"), RetryTask(target), RetryTask(target))
+    )
 
 
 def _append(
     rng: Random, machine: StateMachine, task: Task, status: WorkflowStatus, new_task: Callable[[], NewTask]
 ) -> AppendJournal:
-    tasks = [new_task() for _ in range(rng.choice((0, 1, 2)))]
+    tasks = [replace(new_task(), has_recorded_arguments=rng.random() < 0.5) for _ in range(rng.choice((0, 1, 2)))]
     records: list[Record] = [Called(new.id, rng.choice(("task", "task", "detached")), new.handler) for new in tasks]
     calls = [entry.event for entry in machine.workflows.read(task.id).entries if isinstance(entry.event, Called)]
     known = [call for call in calls if call.call in machine.tasks or call.call in machine.tombstones]
@@ -69,6 +76,7 @@ def _append(
     others = (
         Tick(),
         Ended(call, b"1"),
+        Observed("result", call, b"2"),
         CallCancelled(call),
         CallCancelled(call),
         Raised(obstacle=rng.choice(("", "x"))),
@@ -84,10 +92,10 @@ def _outcome(rng: Random, machine: StateMachine, status: WorkflowStatus) -> Outc
         (
             Suspend(status, wake_at_ms, "an event"),
             Suspend(status, wake_at_ms, "an event"),
-            Suspend(status, None, "an operator", rng.choice(("diverged", "journal_full", "needs_intervention"))),
+            Suspend(status, None, "an operator", rng.choice(get_args(Hold)[1:])),
             Restart(status, b"[1, 2]"),
             AcceptCancel(),
             SetResult(b"1"),
-            SetError(TaskError(rng.choice(("Broken", "TimeoutError", "ProcessDied", "BadArguments")), ""), None),
+            SetError(TaskError(rng.choice(("Broken", "TimeoutError", "ProcessDied", "UnknownHandler")), ""), None),
         )
     )
