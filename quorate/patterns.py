@@ -6,19 +6,25 @@ functions have their annotated types.
 """
 
 import inspect
-from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+import itertools
+from collections.abc import Coroutine, Iterable, Mapping, Sequence
 from typing import Any, TypedDict, TypeVar, Unpack, overload
 
 from quorate.client.protocol.tasks import TaskOptions
+from quorate.conversion.codec import Codec
 from quorate.conversion.converter import Converter, EncodedObject
 from quorate.conversion.references import add_dependencies
 from quorate.conversion.requests import encode_untyped_arguments, find_converter, normalize_request
-from quorate.conversion.untyped import decode_untyped
+from quorate.conversion.restoration import normalize, remove_keys
+from quorate.conversion.untyped import AnyCodec
 from quorate.scheduling.model.handler import Handler
-from quorate.tasks import ConfiguredTask, find_workflow
+from quorate.tasks import RESERVED_PREFIX, ConfiguredTask, find_workflow
 
 R = TypeVar("R")
 Task = ConfiguredTask[..., Any] | Mapping[str, Any] | str
+
+_UNTYPED = AnyCodec(lambda: False)
+_TASK_PARAMETERS = frozenset({"steps", "tasks", "stages", "worker", "map", "reduce", "combine"})
 
 
 class Settings(TypedDict, total=False):
@@ -38,14 +44,15 @@ class Settings(TypedDict, total=False):
 def sequential(steps: Iterable[Task], **settings: Unpack[Settings]) -> ConfiguredTask[[], Any]:
     """Run tasks one at a time, and return the last result. A step without `args` receives the previous result."""
     listed = list(steps)
-    decode = _find_decoder(listed[-1]) if listed and not settings.get("failure_tolerance") else decode_untyped
-    return _Call("sequential", {"steps": [_describe_step(step) for step in listed], **settings}, decode)
+    result = _find_result_codec(listed[-1]) if listed and not settings.get("failure_tolerance") else _UNTYPED
+    return _Call("sequential", {"steps": [_describe_step(step) for step in listed], **settings}, result, listed)
 
 
 def parallel(tasks: Iterable[Task], **settings: Unpack[Settings]) -> ConfiguredTask[[], list[Any]]:
     """Run tasks concurrently, and return their results in order, with None for each tolerated failure."""
     listed = list(tasks)
-    return _Call("parallel", {"tasks": [_describe(task) for task in listed], **settings}, _decode_each(listed))
+    args = {"tasks": [_describe(task) for task in listed], **settings}
+    return _Call("parallel", args, _ResultsCodec(listed), listed)
 
 
 def pipelined(
@@ -55,7 +62,7 @@ def pipelined(
     if not stages:
         raise ValueError("stages: got none, expected at least one task")
     args = {"items": _encode(items, stages[0]), "stages": [_describe(stage) for stage in stages]}
-    return _Call("pipelined", {**args, **settings}, _decode_each(stages[-1:]))
+    return _Call("pipelined", {**args, **settings}, _ResultsCodec(stages[-1:]), stages)
 
 
 @overload
@@ -69,7 +76,7 @@ def worker_pool(
 def worker_pool(items: Iterable[Any], worker: Task, **settings: Unpack[Settings]) -> ConfiguredTask[[], list[Any]]:
     """Run `worker` for each item, four at a time by default, and return the results as `parallel` does."""
     args = {"items": _encode(items, worker), "worker": _describe(worker), **settings}
-    return _Call("worker_pool", args, _decode_each([worker]))
+    return _Call("worker_pool", args, _ResultsCodec([worker]), [worker])
 
 
 def map_reduce(
@@ -87,16 +94,16 @@ def map_reduce(
     """
     args = {"items": _encode(items, map), "map": _describe(map), "reduce": _describe(reduce), **settings}
     combining = {} if combine is None else {"combine": _describe(combine), "chunk": chunk}
-    return _Call("map_reduce", args | combining, _find_decoder(reduce))
+    return _Call("map_reduce", args | combining, _find_result_codec(reduce), [map, reduce])
 
 
 class _Call(ConfiguredTask[[], Any]):
-    """A ready-made workflow with its arguments in JSON form, and with the decoder of its result."""
+    """A ready-made workflow with its arguments in JSON form, and with the codec of its result."""
 
-    def __init__(self, mode: str, args: dict[str, Any], decode: Callable[[Any], Any]) -> None:
+    def __init__(self, mode: str, args: dict[str, Any], result: Codec, tasks: Sequence[Task]) -> None:
         super().__init__(Handler(f"builtin.{mode}", lambda: None), {})
-        vars(self.handler.converter).update(decode_result=decode)
-        self._parts = mode, args, decode
+        self.handler.converter = _CallConverter(self.handler.name, result, tasks)
+        self._parts = mode, args, result, tasks
 
     def __call__(self) -> Any:
         if find_workflow() is None:
@@ -142,14 +149,49 @@ def _encode(items: Iterable[Any], receiver: Task) -> list[Any]:
     return [converter.encode_positional(0, item) for item in items]
 
 
-def _find_decoder(task: Task) -> Callable[[Any], Any]:
-    return decode_untyped if (converter := _find_converter(task)) is None else converter.decode_result
+def _find_result_codec(task: Task) -> Codec:
+    return _UNTYPED if (converter := _find_converter(task)) is None else converter.codecs.result
 
 
-def _decode_each(tasks: Sequence[Task]) -> Callable[[list[Any]], list[Any]]:
-    """The last task also decodes any further results, because a call with the same key may have a longer input."""
-    decoders = [_find_decoder(task) for task in tasks] or [decode_untyped]
-    return lambda results: [
-        None if data is None else decoders[min(position, len(decoders) - 1)](data)
-        for position, data in enumerate(results)
-    ]
+class _ResultsCodec(Codec):
+    """Converts a list of results, in which None stands for a tolerated failure."""
+
+    def __init__(self, tasks: Sequence[Task]) -> None:
+        self._codecs = [_find_result_codec(task) for task in tasks] or [_UNTYPED]
+
+    def _pair(self, items: Sequence[Any]) -> Iterable[tuple[Codec, Any]]:
+        # A call with the same key may have a longer input, so the last task also converts any further results.
+        return zip(itertools.chain(self._codecs, itertools.repeat(self._codecs[-1])), items, strict=False)
+
+    def _encode(self, value: Any, references: bool) -> list[Any]:
+        return [None if item is None else codec.encode(item, references) for codec, item in self._pair(value)]
+
+    def decode(self, data: Any) -> list[Any]:
+        return [None if item is None else codec.decode(item) for codec, item in self._pair(data)]
+
+
+class _CallConverter(Converter):
+    """The converter of a ready-made workflow, whose types are those of its tasks."""
+
+    def __init__(self, name: str, result: Codec, tasks: Iterable[Task]) -> None:
+        super().__init__(name, _CallConverter, inspect.Signature(), {})
+        converters = set(filter(None, map(_find_converter, tasks)))
+        records = [record for converter in converters for record in converter.codecs.records]
+        self._codecs = self.codecs._replace(result=result, records=records)
+
+    def select_compared(self, arguments: Any) -> Any:
+        """Omit the options of the tasks and the fields that have a default, which a deploy may safely change."""
+        return remove_keys(normalize(_remove_options(arguments)), self.traits.optional)
+
+
+def _remove_options(arguments: Mapping[str, Any]) -> dict[str, Any]:
+    def reduce(task: Any) -> Any:
+        if isinstance(task, list):
+            return [reduce(each) for each in task]
+        if isinstance(task, str):
+            return [task, None]
+        handler, args = task.get("handler"), task.get("args")
+        is_nested = isinstance(args, Mapping) and str(handler).startswith(RESERVED_PREFIX)
+        return [handler, _remove_options(args) if is_nested else args]
+
+    return {name: reduce(value) if name in _TASK_PARAMETERS else value for name, value in arguments.items()}

@@ -88,6 +88,7 @@ def build_attempt(machine: StateMachine, task: Task, fence: int, now: float) -> 
     """Build the description that the workers need to run a task whose claim was applied at the monotonic time `now`."""
     options, runtime = task.options or DEFAULT_OPTIONS, task.runtime
     workflow = machine.workflows.get(task.id) if runtime is not None and runtime.has_journal else None
+    is_failing = runtime is not None and runtime.failing
     return Attempt(
         task=task.id,
         handler=task.current_handler,
@@ -104,7 +105,7 @@ def build_attempt(machine: StateMachine, task: Task, fence: int, now: float) -> 
         trace=task.trace,
         seq=task.seq,
         priority=sort_priority(task),
-        failure=task.error if runtime is not None and runtime.failing else None,
+        failure=task.error if is_failing else None,
         checkpoint_interval_ms=options.checkpoint_interval_ms,
         schedule=options.schedule,
         occurrence_ms=options.occurrence_ms,
@@ -119,8 +120,8 @@ def build_attempt(machine: StateMachine, task: Task, fence: int, now: float) -> 
         event_count=task.event_count,
         lineage=task.lineage,
         needs_replay=workflow is not None and workflow.seen > 0,
-        has_recorded_arguments=task.has_recorded_arguments and not (runtime is not None and runtime.failing),
-        types_digest=task.types_digest,
+        has_recorded_arguments=task.has_recorded_arguments and not is_failing,
+        types_digest=b"" if is_failing else task.types_digest,
         producers=_find_producers(machine, task) if task.after and b'"$result' in task.current_args else {},
     )
 

@@ -23,6 +23,7 @@ from quorate.conversion.untyped import encode_or_keep, encode_untyped, untag_con
 from quorate.node.handlers.context import Context
 from quorate.node.handlers.values import NoRoomError, ValueLostError, ValueStore
 from quorate.node.workers.errors import sanitize
+from quorate.scheduling.model.declaration import digest_types
 from quorate.scheduling.model.handler import Arguments, BadArguments, Handler
 from quorate.scheduling.model.journal import Hold, Suspend, WorkflowStatus
 from quorate.scheduling.model.task import Attempt, TaskError
@@ -56,21 +57,24 @@ def prepare_arguments(
     if context.assignment.needs_replay and not handler.is_workflow and not context.origin and context.phase == "main":
         problem = f"{handler.name} started as a workflow, but is now a plain task; restore @quorate.workflow"
         return _make_error("UnknownHandler", problem)  # The workflow diverges, as if its code were missing.
+    attempt, values = context.assignment, context.open_values()
     try:
-        attempt, values = context.assignment, context.open_values()
         context.args = _decode_arguments(attempt, handler, values, context.find_handler, read)
     except ValueLostError as error:
-        is_durable = handler.is_workflow or context.assignment.has_recorded_arguments
+        is_durable = handler.is_workflow or attempt.has_recorded_arguments or attempt.types_digest
         if not is_durable or isinstance(error, NoRoomError) or context.find_stop_reason():
             raise
         return stall("value_lost", f"the arguments are unavailable: {error}")
     except DivergenceError as error:
         # The arguments of a step come from the same code.
         return _make_error("BadArguments", str(error)) if context.origin else stall("diverged", str(error))
-    except (BadArguments, MissingResult, NestingTooDeepError, msgspec.DecodeError, RecursionError) as error:
+    except (MissingResult, NestingTooDeepError, msgspec.DecodeError, RecursionError) as error:
         return _make_error("MissingResult" if isinstance(error, MissingResult) else "BadArguments", str(error))
     except ConversionError as error:
-        return _make_error("BadArguments", f"{handler.name}: argument {error}")
+        problem = str(error) if isinstance(error, BadArguments) else f"{handler.name}: argument {error}"
+        if attempt.types_digest and attempt.types_digest != digest_types(handler):
+            return stall("diverged", f"the types have changed since the submission: {problem}")
+        return _make_error("BadArguments", problem)
     # Conversion runs user code, such as the `__hash__` method of a key.
     except Exception as error:  # noqa: BLE001
         return _make_error("BadArguments", f"{handler.name}: converting the arguments raised {error!r}")

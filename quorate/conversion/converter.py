@@ -208,6 +208,10 @@ class Converter:
             else:
                 yield Argument(name, self._find_keyword(name), arguments, name)
 
+    def select_compared(self, arguments: Any) -> Any:
+        """Return the part of a call's JSON arguments that the replay of a workflow must repeat."""
+        return arguments
+
     def restore_results(self, arguments: Any, data: Any, kept: Any) -> None:
         """Restore the types of results, such as dataclasses, that no annotation has converted from their JSON form.
 

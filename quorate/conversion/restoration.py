@@ -108,6 +108,15 @@ def _remove_tags(data: Any) -> Any:
     return {key: _remove_tags(item) for key, item in data.items() if key != UNSET_KEY}
 
 
+def remove_keys(data: Any, keys: frozenset[str]) -> Any:
+    """Return normalized data without the given keys, at any depth."""
+    if type(data) is list:
+        return [remove_keys(item, keys) for item in data]
+    if type(data) is dict:
+        return {key: remove_keys(item, keys) for key, item in data.items() if key not in keys}
+    return data
+
+
 def check_contained(old: Any, new: Any, traits: RecordTraits) -> bool:
     """Check that `new` is `old`, apart from fields that have a default. Both must be normalized.
 

@@ -79,7 +79,7 @@ class Declaration(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
     labels: dict[str, str] = {}
     is_workflow: bool = False
     types_digest: Annotated[bytes, msgspec.Meta(max_length=TYPES_DIGEST_BYTES)] = b""
-    """For a workflow, the result of `digest_types`."""
+    """The result of `digest_types`."""
 
     def of_version(self, version: str) -> "Declaration":
         """Return the declaration with the signature of one version. "" selects the oldest version."""
@@ -103,7 +103,7 @@ def declare(handler: Handler, versions: Iterable[Handler] = ()) -> Declaration:
     derived: dict[str, Any] = {
         "signature": signature,
         "signatures": {version: found for version, found in sorted(others.items()) if found != signature},
-        "types_digest": digest_types(handler) if handler.is_workflow else b"",
+        "types_digest": digest_types(handler),
         "timeout_ms": None if handler.timeout_s is None else round(handler.timeout_s * 1000),
     }
     names = Declaration.__struct_fields__  # The other fields are the handler's attributes of the same name.

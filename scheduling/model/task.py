@@ -260,7 +260,7 @@ class Task(msgspec.Struct, array_like=True, gc=False):
     held instead of failed.
     """
     types_digest: bytes = b""
-    """`Declaration.types_digest` at the submission of a workflow."""
+    """`Declaration.types_digest` at the submission, for a workflow or the child of one."""
 
     @property
     def started_attempts(self) -> int:

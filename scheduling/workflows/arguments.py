@@ -18,7 +18,7 @@ import msgspec
 from quorate.conversion.codec import Codec
 from quorate.conversion.converter import POSITIONAL_KEY, Converter, split_arguments
 from quorate.conversion.plain import ConversionError
-from quorate.conversion.restoration import RecordTraits, normalize, restoring
+from quorate.conversion.restoration import RecordTraits, normalize, remove_keys, restoring
 from quorate.scheduling.model.journal import FINGERPRINT_MAX
 
 PREVIEW_BYTES: Final = 80
@@ -55,7 +55,7 @@ class CallArguments:
     def __init__(self, data: list[Any] | dict[str, Any], converter: Converter | None = None) -> None:
         self._converter = converter
         self._traits = RecordTraits() if converter is None else converter.traits
-        positional, keywords = split_arguments(data)
+        positional, keywords = split_arguments(data if converter is None else converter.select_compared(data))
         self._positional = [normalize(value) for value in positional]
         self._keywords = {name: normalize(value) for name, value in keywords.items()}
         names = [] if converter is None else [name for name, _ in converter.codecs.positional]
@@ -85,7 +85,7 @@ class CallArguments:
         optional = self._traits.optional
         if not optional:
             return _digest(self._digests)
-        return _digest({name: _digest(_remove_keys(value, optional)) for name, value in self._values.items()})
+        return _digest({name: _digest(remove_keys(value, optional)) for name, value in self._values.items()})
 
     @functools.cached_property
     def fingerprint(self) -> str:
@@ -194,11 +194,3 @@ def _digest(data: Any) -> str:
 
 def _preview(data: Any) -> str:
     return _encode_sorted(data)[:PREVIEW_BYTES].decode(errors="ignore")
-
-
-def _remove_keys(data: Any, keys: frozenset[str]) -> Any:
-    if type(data) is list:
-        return [_remove_keys(item, keys) for item in data]
-    if type(data) is dict:
-        return {key: _remove_keys(item, keys) for key, item in data.items() if key not in keys}
-    return data

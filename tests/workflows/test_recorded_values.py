@@ -13,6 +13,7 @@ import pydantic
 import pytest
 
 import quorate
+from quorate import patterns
 from quorate.testing import Cluster
 
 HOUR = 3_600
@@ -488,3 +489,53 @@ def test_retry_forgets_the_random_values_of_the_failure(cluster: Cluster) -> Non
     assert handle.exception()
     cluster.retry(handle.id)
     assert uuid.UUID(handle.result()).version == 4
+
+
+# --- Calls without the handler's annotations
+
+
+def test_call_of_a_ready_made_workflow_survives_compatible_changes(cluster: Cluster) -> None:
+    def deploy(kind: Any, retries: int) -> Any:
+        @quorate.task("values.echo", retry=quorate.Retry(max=retries))
+        def echo(price: kind) -> kind:
+            return price
+
+        @quorate.workflow("values.pool")
+        def pool() -> list[int]:
+            prices = patterns.worker_pool([kind(1), kind(2)], echo)()
+            prices += patterns.parallel([echo.request(kind(3))])()
+            quorate.sleep(HOUR)
+            return [price.cents for price in prices]
+
+        cluster.deploy(pool, echo)
+        return pool
+
+    handle = deploy(dataclasses.make_dataclass("Price", [("cents", int)]), 1).submit()
+    cluster.run(60)
+    deploy(dataclasses.make_dataclass("Price", [("cents", int), ("note", str, "")]), 2)
+    assert handle.result() == [1, 2, 3]
+
+
+def test_child_that_is_called_by_name_is_held_only_if_its_types_have_changed(cluster: Cluster) -> None:
+    def deploy(kind: Any) -> None:
+        @quorate.task("values.echo")
+        def echo(value: kind) -> None:
+            quorate.current().sleep(60)
+
+        cluster.deploy(echo)
+
+    @quorate.workflow("values.call")
+    def call(value: Any) -> None:
+        quorate.current().submit("values.echo", value).result()
+
+    cluster.register(call)
+    deploy(int)
+    assert "expected an integer" in str(call.submit("five").exception())
+    handle = call.submit(5)
+    cluster.run(10)
+    cluster.kill("a", for_s=1)
+    deploy(str)
+    cluster.run(60)
+    assert "values.echo" in cluster.why(handle.id).explanation
+    deploy(int)
+    assert handle.result() is None

@@ -306,7 +306,6 @@ def restore_tombstone(store: Store, found: FinishedDependency) -> None:
 
 def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ...], lineage: Lineage | None) -> Task:
     store.now.seq += 1
-    declared = store.declaration_of(new.handler)
     task = Task(
         new.id,
         store.now.seq,
@@ -332,7 +331,7 @@ def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ..
         runtime=TaskRuntime(delay_until_age=store.age + new.delay_ms) if new.delay_ms else None,
         lineage=lineage,
         has_recorded_arguments=new.has_recorded_arguments,
-        types_digest=b"" if declared is None else declared.types_digest,
+        types_digest=_find_types_digest(store, new, lineage),
     )
     if task.options is not None:
         start_expiry(store, task, new.waited_ms)
@@ -340,10 +339,24 @@ def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ..
     return task
 
 
+def _find_types_digest(store: Store, new: NewTask, lineage: Lineage | None) -> bytes:
+    declared = store.declaration_of(new.handler)
+    if declared is None:
+        return b""
+    is_called = lineage is not None and lineage.parent in store.workflows.records
+    return declared.types_digest if declared.is_workflow or is_called else b""
+
+
 def _repeat_record(store: Store, old: Task, new: NewTask, args: bytes, after: tuple[TaskId, ...]) -> Task:
     """Return the record of a call that a workflow makes again. A relative deadline counts from now."""
-    deadline_ms, is_recorded = _deadline_of(store, new), new.has_recorded_arguments
-    return replace(old, args=args, after=after, deadline_ms=deadline_ms, has_recorded_arguments=is_recorded)
+    return replace(
+        old,
+        args=args,
+        after=after,
+        deadline_ms=_deadline_of(store, new),
+        has_recorded_arguments=new.has_recorded_arguments,
+        types_digest=_find_types_digest(store, new, old.lineage),
+    )
 
 
 def _deadline_of(store: Store, new: NewTask) -> int:

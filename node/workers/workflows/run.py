@@ -24,7 +24,6 @@ from quorate.node.workers.output import finish_printed_lines
 from quorate.node.workers.workflows.body import Body, find_causes, find_restart
 from quorate.node.workers.workflows.driver import Driver, Unwind
 from quorate.node.workers.workflows.loop import install_guards
-from quorate.scheduling.model.declaration import digest_types
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.journal import AcceptCancel, Restart, Suspend
 from quorate.scheduling.model.outcomes import Cancelled
@@ -83,7 +82,7 @@ def run_attempt(body: Body, context: Context) -> AttemptOutcome:
 
 def _read_arguments(body: Body, context: Context) -> AttemptOutcome | None:
     """Set the context's arguments, or return the outcome of the attempt."""
-    handler, attempt = body.handler, context.assignment
+    handler = body.handler
     problem = prepare_arguments(handler, context, functools.partial(body.values.read_argument, handler.converter))
     if problem is None:
         with body.outside_body():
@@ -91,8 +90,7 @@ def _read_arguments(body: Body, context: Context) -> AttemptOutcome | None:
         return None
     if isinstance(problem, Suspend):
         return problem
-    have_types_changed = attempt.types_digest not in (b"", digest_types(handler))
-    if body.replay.observations.has_progress or have_types_changed:
+    if body.replay.observations.has_progress:
         return stall("diverged", f"the code no longer accepts the workflow's arguments: {problem.message}")
     _skip_rest(body, f"rejected its arguments: {problem.message}")
     return _fail(body, context, problem)
