@@ -546,6 +546,17 @@ def test_result_of_a_dependency_that_was_retried_after_the_start_is_omitted(app:
     assert app.replay() == (0, "Replayed 1 unfinished workflows, and none diverged.\n")
 
 
+def test_dependency_is_needed_only_until_the_workflow_has_finished(app: Application) -> None:
+    shop = app.deploy(COUNTER.replace("quorate.restart(step.get())", "step.get()"))
+    handle = shop.count.submit(shop.first.submit().output)
+    app.cluster.run(30 * DAY)
+    assert app.replay() == (0, "Replayed 1 unfinished workflows, and none diverged.\n")
+    handle.signal(shop.step, 1)
+    app.cluster.run(120)
+    assert "the result of the dependency" in app.replay("--id", handle.id)[1]
+    assert app.replay("--finished", "1") == (0, "Replayed 0 unfinished workflows, and none diverged.\n")
+
+
 # --- Finished workflows ---
 
 

@@ -56,6 +56,11 @@ class DryRun:
 class _MemoryFiles(DetachedFiles):
     """Keeps what is written, because a replay reads back the values that it records."""
 
+    def read(self, blob: BlobId, offset: int = 0, size: int = -1) -> bytes:
+        if blob not in self:
+            raise ValueLostError(f"the large value {blob} is missing")
+        return super().read(blob, offset, size)
+
     def write(self, namespace: str, data: bytes) -> BlobId:
         blob = super().write(namespace, data)
         self[blob] = data

@@ -223,7 +223,8 @@ def _download_listed(client: Client, unfinished: set[str], ended: set[str]) -> I
             journal = download_journal(client, task)
         except (NotFoundError, JournalError):
             continue  # It has ended since it was listed, and its journal is gone.
-        if task in ended or not journal.has_ended:
+        # A finished workflow no longer needs what the cluster has deleted, such as the result of a dependency.
+        if not journal.has_ended or (task in ended and not journal.gaps):
             yield journal
 
 
