@@ -90,7 +90,7 @@ class BulkRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
         priority: New priority, for the `priority` action.
         reason: Cancellation reason, for the `cancel` action.
         accept: For the `ready` action, the step or task whose other arguments the diverged workflows accept. Tasks that
-            are held for another reason are then left alone.
+            are held for another reason are then left alone, and those that have no call of that name are rejected.
     """
 
     action: BulkAction

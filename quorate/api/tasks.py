@@ -277,7 +277,7 @@ class ReadyRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         not_before: Earliest start time.
         skip: Whether a workflow omits the compensation that has failed, instead of running it again.
         accept: The name of a step or task. A diverged workflow then continues although it now passes other arguments to
-            the calls of that name which it has recorded.
+            the calls of that name which it has recorded. A name that it has not called is rejected.
     """
 
     not_before: Timestamp | None = None

@@ -193,4 +193,7 @@ def _digest(data: Any) -> str:
 
 
 def _preview(data: Any) -> str:
-    return _encode_sorted(data)[:PREVIEW_BYTES].decode(errors="ignore")
+    encoded = _encode_sorted(data)
+    if len(encoded) <= PREVIEW_BYTES:
+        return encoded.decode()
+    return encoded[:PREVIEW_BYTES].decode(errors="ignore") + "..."

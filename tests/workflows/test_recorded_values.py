@@ -391,6 +391,24 @@ def test_divergence_names_the_argument_that_differs(cluster: Cluster) -> None:
     assert 'is now "new 0"' in explanation
 
 
+def test_divergence_marks_arguments_that_it_abbreviates(cluster: Cluster) -> None:
+    handle = deploy_mailer(cluster, "old").submit()
+    cluster.run(60)
+    deploy_mailer(cluster, "new")
+    assert "xxx...) at " in wait_until_stalled(cluster, handle.id)
+
+
+def test_accepting_a_name_that_was_not_called_is_rejected(cluster: Cluster) -> None:
+    handle = deploy_mailer(cluster, "old").submit()
+    cluster.run(60)
+    deploy_mailer(cluster, "new")
+    cluster.run(2 * HOUR)
+    with pytest.raises(quorate.RequestRejectedError, match=r"'values\.send'; it has recorded send, values\.charge"):
+        cluster.ready(handle.id, accept="values.send")
+    report = cluster.bulk.ready(accept="timer", handler="values.mail")
+    assert (report.done, report.refused, handle.state) == (0, 1, "held")
+
+
 def test_comparison_is_turned_off_only_for_the_step_that_asks_for_it(cluster: Cluster) -> None:
     handle = deploy_mailer(cluster, "old").submit()
     cluster.run(60)

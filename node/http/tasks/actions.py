@@ -1,6 +1,7 @@
 """HTTP handlers that cancel a task, retry it, let a held task start, or list and select its checkpoints."""
 
 from functools import partial
+from typing import Final
 
 from quorate.api import tasks as api
 from quorate.api.tasks import (
@@ -12,14 +13,18 @@ from quorate.api.tasks import (
     TaskInfo,
 )
 from quorate.consensus.protocol.commands import Cancel, Command, MakeReady, RestoreCheckpoint
-from quorate.node.admission.errors import ProblemError
+from quorate.node.admission.errors import ProblemError, invalid_field
 from quorate.node.admission.tasks import to_epoch_ms
 from quorate.node.http.request import HttpRequest, make_idempotent, scoped_idempotency_key
 from quorate.node.http.route import route
 from quorate.node.http.serialization import format_hlc, render_value
 from quorate.node.http.service import HttpService
 from quorate.scheduling.model.effects import checksum_of
-from quorate.scheduling.model.task import State
+from quorate.scheduling.model.journal import Called
+from quorate.scheduling.model.lifecycle import is_held
+from quorate.scheduling.model.task import State, TaskId
+
+MAX_SUGGESTED_NAMES: Final = 10
 
 
 async def authorize_task(service: HttpService, request: HttpRequest) -> None:
@@ -44,9 +49,31 @@ async def propose_change(service: HttpService, request: HttpRequest, command: Co
             raise ProblemError(409, "already_ended", detail) from rejection
 
 
+async def check_accepted_name(service: HttpService, task: TaskId, name: str) -> None:
+    """Reject a name that no step or task in the journal has, because accepting it would silently do nothing."""
+    names: set[str] = set()
+    position = 0
+    while entries := service.peer.machine.workflows.read(task, position).entries:
+        calls = [entry.event for entry in entries if isinstance(entry.event, Called)]
+        names.update(call.name for call in calls if call.kind not in ("timer", "signal"))
+        if name in names:
+            return
+        position += len(entries)
+        await service.admission.background.yield_to_others()
+    recorded = ", ".join(sorted(names)[:MAX_SUGGESTED_NAMES]) or "no calls"
+    raise invalid_field(
+        "accept", f"task {task} has not called a step or task named {name!r}; it has recorded {recorded}"
+    )
+
+
 @route(api.READY)
 async def make_ready(service: HttpService, request: HttpRequest, body: ReadyRequest) -> TaskInfo:
     not_before_ms = to_epoch_ms(body.not_before, "not_before") if body.not_before else None
+    if body.accept:
+        await service.gateway.read_index(request.timeout_s())
+        task = service.require_task(request)
+        if is_held(task):  # Otherwise the state machine rejects the request, or recognizes it as a repetition.
+            await check_accepted_name(service, task.id, body.accept)
     await propose_change(service, request, MakeReady(request.task_id, not_before_ms, body.skip, body.accept or ""))
     return service.render_task(request)
 

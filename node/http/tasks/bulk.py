@@ -44,6 +44,7 @@ from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import prepare_read, route
 from quorate.node.http.serialization import copy_fields, encode
 from quorate.node.http.service import HttpService
+from quorate.node.http.tasks.actions import check_accepted_name
 from quorate.node.http.tasks.search import build_filter, find_ended_tasks, find_live_tasks, matches_filter
 from quorate.scheduling.model.lifecycle import DIVERGED, is_held
 from quorate.scheduling.model.task import TERMINAL_STATES, State, Task
@@ -287,6 +288,8 @@ class _BulkAction:
             "priority": partial(peer.propose, SetPriority(task.id, body.priority or 0)),
         }[body.action]
         try:
+            if body.accept:
+                await check_accepted_name(self.service, task.id, body.accept)
             await self.service.gateway.await_done(start, self.timeout_s)
         except ProblemError as problem:
             return problem

@@ -289,6 +289,7 @@ class AsyncTaskMethods(AsyncResource):
         Raises:
             NotFoundError: The task does not exist or has expired from history.
             ConflictError: The task is not held.
+            RequestRejectedError: The task has recorded no call with the name in `accept`.
         """
         body = {"not_before": not_before, "skip": skip, "accept": accept}
         return await self._transport.call(tasks_api.READY, task, body=body)
