@@ -650,3 +650,43 @@ def test_missing_journals_are_an_error(tmp_path: Path) -> None:
         replay_journals(tmp_path)
     with pytest.raises(JournalError, match=r"cannot read .*absent\.json"):
         replay_journals(tmp_path / "absent.json")
+
+
+def test_task_show_names_recorded_values_and_omits_bookkeeping(
+    app: Application, capsys: pytest.CaptureFixture[str]
+) -> None:
+    app.deploy(
+        """
+        import dataclasses, uuid
+        import quorate
+
+        @dataclasses.dataclass
+        class Vote:
+            by: str
+            id: uuid.UUID = dataclasses.field(default_factory=uuid.uuid4)
+
+        @quorate.step
+        def reserve(place: str) -> None: ...
+
+        @quorate.workflow("shop.sell")
+        def sell() -> None:
+            quorate.current().uuid()
+            reserve("north")
+            quorate.Signal("vote", Vote).get()
+            quorate.Signal("count", int).get()
+        """
+    )
+    handle = app.cluster.submit("shop.sell")
+    app.cluster.run(60)
+    app.deploy(app.source.replace("north", "south"))
+    for name, value in [("vote", {}), ("vote", {"by": "ada"}), ("count", 3)]:
+        app.cluster.signal(handle.id, name, value)
+    app.cluster.run(3_600)
+    app.cluster.ready(handle.id, accept="reserve")
+    handle.result()
+    capsys.readouterr()
+    assert main(["task", "show", handle.id]) == 0
+    rows = [line.split()[2:4] for line in capsys.readouterr().out.partition("DETAIL")[2].splitlines()]
+    after_signals = rows[rows.index(["signalled", "count"]) + 1 :]
+    assert after_signals == [["released", "reserve"], ["signal_skipped", "vote"], ["signal_read", "vote"]]
+    assert not any("uuid" in row for row in rows)

@@ -72,6 +72,13 @@ COLUMNS = ("id", "state", "handler", "attempt", "peer", "submitted_at", "ended_a
 FULL_TABLE_WIDTH = 150
 JOURNAL_ROWS = 100
 JOURNAL_DETAILS = ("error", "result", "due", "arguments", "problem", "reason", "obstacle")
+OBSERVED_EVENTS = {
+    "argument": "argument_read",
+    "defaults": "defaults_read",
+    "result": "result_read",
+    "signal": "signal_read",
+}
+"""The label of an `observed` journal entry, by its kind."""
 
 
 def _print_task(connection: CliConnection, info: TaskInfo, progress: ProgressInfo | None = None) -> None:
@@ -81,18 +88,38 @@ def _print_task(connection: CliConnection, info: TaskInfo, progress: ProgressInf
         defaults = to_dict(TaskInfo(id="", state=info.state)) | {"state": None}
         fields = {name: value for name, value in fields.items() if value != defaults.get(name)}
         fields |= fields.pop("workflow", {})
+        fields.pop("has_recorded_arguments", None)  # It is true for every child of a workflow.
     connection.output.record(fields)
 
 
 def _print_journal(connection: CliConnection, entries: list[dict[str, Any]]) -> None:
     names = {entry["call"]: entry.get("name") for entry in entries if entry["event"] == "called"}
-    rows = entries[-JOURNAL_ROWS:]
-    for row in rows:
-        row["event"] = "compensation" if "compensates" in row else row.get("outcome") or row.get("kind", row["event"])
-        row["name"], row["result"] = row.get("name") or names.get(row.get("call")), row.get("value")
-        row["detail"] = " ".join(format_field(name, row.get(name)) for name in JOURNAL_DETAILS).strip()[:100]
-    click.echo("" if len(rows) == len(entries) else f"\nThese are the last {len(rows)} entries. `-o json` shows all.")
+    names |= {str(entry["number"]): entry["name"] for entry in entries if entry["event"] == "signalled"}
+    shown = [entry for entry in entries if not _is_bookkeeping(entry)]
+    rows = [_describe_entry(entry, names) for entry in shown[-JOURNAL_ROWS:]]
+    click.echo("" if len(rows) == len(shown) else f"\nThese are the last {len(rows)} entries. `-o json` shows all.")
     connection.output.rows(("number", "at", "event", "name", "call", "detail"), rows)
+
+
+def _is_bookkeeping(entry: dict[str, Any]) -> bool:
+    """Return whether an entry serves only the replay, and shows no value that differs from the other entries."""
+    return entry["event"] == "observed" and not (entry["kind"] in OBSERVED_EVENTS and entry.get("has_value"))
+
+
+def _describe_entry(entry: dict[str, Any], names: dict[str, Any]) -> dict[str, Any]:
+    """Return the row of a journal entry. `names` has the names of the calls by ID, and of the signals by number."""
+    row = entry | {"result": entry.get("value"), "name": entry.get("name") or names.get(entry.get("call", ""))}
+    row["event"] = "compensation" if "compensates" in row else row.get("outcome") or row.get("kind", row["event"])
+    if entry["event"] == "observed":
+        row["event"] = OBSERVED_EVENTS[entry["kind"]]
+        if entry["kind"] in ("signal", "result"):
+            row["name"] = names.get(entry["name"])
+    elif entry["event"] == "signal_skipped":
+        row["name"] = names.get(str(entry["position"]))
+    elif "accept" in entry:
+        row["name"], row["reason"] = entry["accept"], "other arguments were accepted"
+    row["detail"] = " ".join(format_field(name, row.get(name)) for name in JOURNAL_DETAILS).strip()[:100]
+    return row
 
 
 class _JsonSignal(NamedTuple):
@@ -115,7 +142,7 @@ def task() -> None:
 def show(connection: CliConnection, task_id: str, consistency: Any) -> None:
     """Show a task, with its progress or its journal.
 
-    Fields that have their default value appear only in JSON output.
+    Fields that have their default value, and journal entries that only a replay needs, appear only in JSON output.
     """
     client = connection.client()
     info = client.task(task_id).info(consistency)
