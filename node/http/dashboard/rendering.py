@@ -11,11 +11,12 @@ from jinja2 import Environment, PackageLoader, StrictUndefined, pass_context
 from jinja2.runtime import Context
 from markupsafe import Markup
 
+from quorate.api.tasks import TaskInfo
 from quorate.conversion.blobs import REFERENCE, find_blobs, size_of
 from quorate.conversion.plain import encode_json
 from quorate.node.http.dashboard.page import safe_page_url
 from quorate.scheduling.model.journal import Hold
-from quorate.scheduling.model.lifecycle import RETRYING, is_skipped
+from quorate.scheduling.model.lifecycle import RETRIED_HOLDS, RETRYING, is_skipped
 from quorate.scheduling.model.task import State
 
 MAX_JSON_CHARS: Final = 20_000
@@ -94,6 +95,13 @@ def format_count(count: int, noun: str = "") -> str:
     return f"{count:,} {noun}{'' if count == 1 else 's'}" if noun else f"{count:,}"
 
 
+def _is_interrupted(task: TaskInfo) -> bool:
+    """Return whether a workflow, or the child task of one, has stopped for a reason that needs an operator."""
+    if task.reason in RETRIED_HOLDS:
+        return task.state in (State.SCHEDULED, State.HELD)
+    return bool(task.workflow and task.workflow.waiting_for) and task.reason in _HOLDS
+
+
 _environment = Environment(
     loader=PackageLoader("quorate.node.http.dashboard"),
     autoescape=True,
@@ -114,7 +122,7 @@ _environment.filters.update(
     page_url=safe_page_url,
 )
 _environment.tests.update(
-    interrupted=lambda task: bool(task.workflow and task.workflow.waiting_for) and task.reason in _HOLDS,
+    interrupted=_is_interrupted,
     retrying=lambda task: task.state is State.SCHEDULED and task.reason == RETRYING,
     skipped=lambda task: is_skipped(task.state, task.reason),
 )

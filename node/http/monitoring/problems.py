@@ -139,7 +139,7 @@ def _check_interventions(machine: StateMachine, namespace: str | None) -> Iterat
     names = machine.live_namespaces if namespace is None else [namespace]
     reasons = machine.count_parked(names)
     if diverged := reasons.pop(DIVERGED, 0):
-        yield "workflows_diverged", f"The code of {_count(diverged, 'workflow')} no longer matches the journal."
+        yield "workflows_diverged", f"The code of {_count(diverged, 'task')} no longer matches a workflow's journal."
     if parked := reasons.total():
         causes = "errors, peer failures, a lost value or a full journal"
         yield "needs_intervention", f"The cluster is holding {_count(parked, 'task')} after {causes}."

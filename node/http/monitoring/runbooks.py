@@ -169,8 +169,8 @@ RUNBOOKS: Final = {
     "workflows_diverged": _warning(
         "Workflows have diverged",
         "stalled-tasks.md",
-        Step("List the workflows.", "quorate task list --state-reason diverged"),
-        Step("Read which call differs, and roll back or patch that code.", "quorate task why ID"),
+        Step("List the workflows and child tasks.", "quorate task list --state-reason diverged"),
+        Step("Read which call or value differs, and roll back or correct that code.", "quorate task why ID"),
         Step("Make the held workflows ready.", "quorate task bulk ready --state-reason diverged"),
     ),
     "needs_intervention": _warning(

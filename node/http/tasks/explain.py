@@ -107,9 +107,9 @@ class _Explainer:
             yield "roll the code back or make the change compatible, or cancel the task"
         else:
             yield f"the workflow has diverged from its journal, so it starts and compensates nothing: {cause}"
-            fix = "roll the code back or guard the change with `quorate.patched`"
-            yield f"{fix}, and check it with `quorate task replay`"
-            yield f"if only the arguments of a call have changed, and on purpose, run `{ready} --accept NAME`"
+            yield "roll the code back, or correct it and check it with `quorate task replay`"
+            yield "a changed call needs `quorate.patched`, and a changed type must still accept the recorded values"
+            yield f"to allow other arguments for the step or task NAME instead, run `{ready} --accept NAME`"
         if task.state is State.SCHEDULED:
             self._set_start_time()
             yield f"{subject} is tried again at {self.info.until}"

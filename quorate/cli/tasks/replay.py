@@ -28,7 +28,10 @@ if TYPE_CHECKING:
     from quorate.testing.journals.files import SavedJournal, SavedTask
 
 _UNFINISHED = [state for state in State if state not in TERMINAL_STATES]
-_HINT = "Guard the change with `quorate.patched`, or keep the old code and declare the new as another version."
+_HINT = (
+    "Guard a changed call with `quorate.patched`, and let a changed type still accept the recorded values. "
+    "Alternatively, keep the old code and declare the new code as another version."
+)
 _UNDECLARED_HINT = (
     "Keep a workflow until its runs have ended. If another application serves it, name that module too, or narrow the "
     "check with --namespace or --handler."

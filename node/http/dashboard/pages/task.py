@@ -39,6 +39,7 @@ _ATTEMPT_OUTCOMES: Final = {
     "parked": "failed",
     "cancelled": "cancelled",
     "snoozed": "snoozed",
+    "suspended": "suspended",
     "requeued": "lost",
     "handed_back": "requeued",
 }

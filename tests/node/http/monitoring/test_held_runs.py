@@ -100,6 +100,18 @@ async def test_held_descendant_in_a_foreign_namespace_is_not_disclosed(site: Sit
     assert (child in seen, "diverged" in seen) == (False, False)
 
 
+async def test_dashboard_shows_that_a_child_task_has_diverged_and_is_not_running(open_site: OpenSite) -> None:
+    site = await open_site(HttpSettings())
+    declare(site)
+    root = site.peer.put(handler=FLOW, namespace=OWN)
+    (child,) = call(site, root, "builtin.echo")
+    hold(site, child, "diverged")
+    text = (await Visitor(site).get(f"task?id={child}")).text
+    assert "builtin.echo diverged" in text
+    assert "1 suspended the cause" in text
+    assert "Needs an operator: builtin.echo diverged" in (await Visitor(site).get(f"task?id={root}")).text
+
+
 async def test_dashboard_links_to_a_held_descendant(open_site: OpenSite) -> None:
     site = await open_site(HttpSettings())
     declare(site)
