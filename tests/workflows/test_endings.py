@@ -139,6 +139,47 @@ def test_enclosing_branch_does_not_interrupt_an_earlier_cleanup(end: Any, nest: 
     assert end(branch) == ["inner", "outer"]
 
 
+@only("return", "saga")
+@pytest.mark.parametrize("group_exit_s", [0, 30])
+def test_cleanup_after_a_cancelled_task_group_is_not_interrupted(end: Any, group_exit_s: int) -> None:
+    async def member() -> None:
+        try:
+            await approval
+        finally:
+            await asyncio.sleep(group_exit_s)
+
+    async def branch() -> None:
+        async with asyncio.timeout(10):
+            await clean_up_after(in_group(member()))
+        inline("ship")
+
+    async def outer() -> None:
+        try:
+            await branch()
+        except asyncio.CancelledError:
+            inline("cancelled")
+
+    assert end(outer) == ["cleanup", "cancelled"]
+
+
+@only("return")
+def test_cleanup_runs_if_a_task_group_replaces_an_earlier_cancellation_with_an_error(end: Any) -> None:
+    async def member() -> None:
+        try:
+            await approval
+        finally:
+            await asyncio.sleep(30)
+            raise ValueError
+
+    async def branch() -> None:
+        asyncio.get_running_loop().call_later(10, asyncio.current_task().cancel)  # type: ignore[union-attr]
+        with contextlib.suppress(ExceptionGroup):
+            await clean_up_after(in_group(member()))
+        inline("ship")
+
+    assert end(branch) == ["cleanup"]
+
+
 @only("return")
 @pytest.mark.parametrize("nest", NESTS)
 def test_nested_branch_is_cancelled_only_once(end: Any, nest: Nest) -> None:

@@ -11,6 +11,7 @@ import sys
 import traceback
 from collections.abc import Collection, Generator, Iterable
 from dataclasses import dataclass, field
+from types import FrameType
 from typing import Any
 
 from quorate.scheduling.workflows.replay import Call, Replay, Trigger
@@ -44,6 +45,8 @@ class Branch(asyncio.Task[Any]):
         """How many of the requests that `cancelling` counts the branch has finished handling."""
         self._is_just_stopped = False
         """Whether the branch has not waited again since an ending cancelled it."""
+        self._cancel_error: BaseException | None = None
+        """The latest cancellation of a wait, until the branch has finished handling it."""
         self._stop_error: BaseException | None = None
         """The cancellation by an ending, until the application's code has received it."""
         self._spares_children = False
@@ -70,8 +73,8 @@ class Branch(asyncio.Task[Any]):
         self._is_just_stopped = self._spares_children = False
         if self._stop_error is not None:
             self._check_stop_error(self._stop_error)
-        if not _is_handling_cancellation():
-            self._handled = self.cancelling()
+        if not (_is_handling_cancellation() or _is_kept_by_asyncio(self._cancel_error)):
+            self._handled, self._cancel_error = self.cancelling(), None
         if not (self.is_cleaning_up or self._is_part_of_cleanup):
             self.cleanup.clear()
 
@@ -92,17 +95,16 @@ class Branch(asyncio.Task[Any]):
 
     def on_cancelled(self, error: BaseException) -> None:
         """Note the error that has interrupted a wait."""
+        self._cancel_error = error
         if self._is_just_stopped:
             self._stop_error = error
 
     def _check_stop_error(self, error: BaseException) -> None:
         """Repeat a cancellation that asyncio has dropped, as a `TaskGroup` does if one of its tasks has failed."""
         assert error.__traceback__ is not None
-        catcher = error.__traceback__.tb_frame
-        is_catcher_running = any(frame is catcher for frame, _ in traceback.walk_stack(sys._getframe()))
-        if catcher.f_globals.get("__package__") != "asyncio":
+        if not _is_in_asyncio(error.__traceback__.tb_frame):
             self._stop_error = None
-        elif not is_catcher_running and sys.exception() is None:
+        elif not _is_kept_by_asyncio(error):
             self._stop_error, self.is_stopped, self.is_due = None, False, True
 
     def spare(self, call: Call) -> bool:
@@ -256,6 +258,23 @@ class Branches:
         self.stopping = None
         for branch in unwanted:
             branch.cancel_spared()
+
+
+def _is_in_asyncio(frame: FrameType) -> bool:
+    return frame.f_globals.get("__package__") == "asyncio"
+
+
+def _is_kept_by_asyncio(error: BaseException | None) -> bool:
+    """Return whether asyncio has caught a cancellation that still has consequences.
+
+    A `TaskGroup` keeps it until its tasks have ended. If one of them fails, the group raises that error instead.
+    """
+    if error is None or error.__traceback__ is None:
+        return False
+    catcher = error.__traceback__.tb_frame
+    if not _is_in_asyncio(catcher):
+        return False
+    return sys.exception() is not None or any(frame is catcher for frame, _ in traceback.walk_stack(sys._getframe()))
 
 
 def _is_handling_cancellation() -> bool:
