@@ -264,7 +264,7 @@ class RecordCodec(Codec):
             raise ConversionError(f"an instance of the subclass {subclass} would arrive as {self.name}; {advice}")
         data = self._encode_fields(value, references)
         may_change = record.has_hooks and not (references and _has_reference(data))
-        if may_change and (change := find_change(data, self._encode_fields(self._decode_fields(data), False))):
+        if may_change and (change := find_change(data, self._encode_fields(self._decode_fields(data), references))):
             advice = "make its initialization repeatable, or use quorate.register_type"
             raise ConversionError(f"creating the {self.name} again changes this field; {advice}", change.path)
         return list(data.values()) if record.is_array else data

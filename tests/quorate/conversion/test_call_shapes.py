@@ -116,6 +116,19 @@ def test_pydantic_argument_keeps_its_unset_fields() -> None:
     assert arrived.model_dump(exclude_unset=True) == {"age": None, "addresses": [{"city": "Bonn"}]}
 
 
+@dataclass
+class Update:
+    patch: Patch
+
+    def __post_init__(self) -> None:
+        pass
+
+
+def test_record_with_a_hook_can_contain_a_model_with_unset_fields() -> None:
+    arrived = send(make_identity(Update), Update(Patch(age=3)))["value"]
+    assert arrived.patch.model_dump(exclude_unset=True) == {"age": 3}
+
+
 def test_peer_knows_that_a_model_forbids_unknown_fields() -> None:
     assert check_on_peer(make_identity(Patch), b'{"value": {"email": ""}}').path == "value.email"
     assert check_on_peer(make_identity(Address), b'{"value": {"email": ""}}') is None
