@@ -165,6 +165,8 @@ class _Run(VirtualAttempt):
         if not self._crashes_at(f"before {where}"):
             self._pool.crashes.expect_commit(self._host, self.attempt, where)
             self._pool.report(self.attempt, outcome)
+            if self._pool.registry.get(self.attempt.handler, self.attempt.version) is not self._handler:
+                self._pool.workflows.diverged.pop(self.attempt.task, None)  # A deploy has replaced this code.
 
     def _crashes_at(self, where: str) -> bool:
         """Pass a crash point, and return whether this peer process has died."""

@@ -106,6 +106,31 @@ def test_divergence_that_ends_by_chance_fails_the_test(cluster: Cluster) -> None
         cluster.run(toss)
 
 
+def test_divergence_of_an_attempt_that_a_deploy_has_overtaken_does_not_fail_the_test(cluster: Cluster) -> None:
+    def release(kind: Any, amount: float) -> Any:
+        @quorate.task("t.price")
+        def price() -> kind:
+            return amount
+
+        @quorate.step
+        def prepare() -> None:
+            cluster.effect("prepare")
+
+        @quorate.workflow("t.quote")
+        def quote() -> Any:
+            prepare()
+            return price()
+
+        cluster.deploy(price, quote)
+        return quote
+
+    cluster.force_replays = False
+    handle = release(int, 1).submit()
+    cluster.run_until(lambda: bool(cluster.effects("prepare")))
+    release(float, 1.5)
+    assert handle.result() == 1.5
+
+
 def test_forced_replays_of_a_long_workflow_become_rare(cluster: Cluster) -> None:
     @quorate.workflow
     def count() -> int:
