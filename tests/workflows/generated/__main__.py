@@ -1,0 +1,49 @@
+"""Run a campaign of generated workflow programs: `python -m tests.workflows.generated --programs 5000 --jobs 2`."""
+
+import argparse
+import functools
+import gc
+import multiprocessing
+import random
+import sys
+import time
+
+from tests.workflows.generated.campaign import check_seeds
+from tests.workflows.generated.generator import generate
+
+BATCH = 20
+PROGRESS_INTERVAL = 500
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m tests.workflows.generated", description=__doc__)
+    parser.add_argument("--programs", type=int, default=500, help="the number of programs (default: 500)")
+    parser.add_argument("--start", type=int, default=random.randrange(10**9), help="the first seed (default: random)")
+    parser.add_argument("--jobs", type=int, default=1, help="the number of processes (default: 1)")
+    parser.add_argument("--no-shrink", action="store_true", help="report only the seeds and their differences")
+    parser.add_argument("--show", action="store_true", help="print the programs instead of running them")
+    options = parser.parse_args()
+    seeds = range(options.start, options.start + options.programs)
+    if options.show:
+        for seed in seeds:
+            print(f"# Seed {seed}\n{generate(seed)[0].describe()}\n")
+        return 0
+    gc.freeze()
+    gc.set_threshold(10_000)
+    batches = [seeds[start : start + BATCH] for start in range(0, len(seeds), BATCH)]
+    started, failures = time.monotonic(), 0
+    with multiprocessing.Pool(options.jobs) as pool:
+        results = pool.imap(functools.partial(check_seeds, shrinks=not options.no_shrink), batches)
+        for batch, reports in zip(batches, results, strict=True):
+            failures += len(reports)
+            for report in reports:
+                print(f"{report}\n", flush=True)
+            done = batch.stop - seeds.start
+            if done % PROGRESS_INTERVAL == 0 or done == len(seeds):
+                elapsed_s = time.monotonic() - started
+                print(f"{done:,} programs from seed {seeds.start}: {failures} failed in {elapsed_s:.0f} s", flush=True)
+    return 1 if failures else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

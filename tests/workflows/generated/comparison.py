@@ -1,0 +1,76 @@
+"""Run a program on the oracle and on a cluster, and list the differences."""
+
+import contextlib
+import gc
+import logging
+import warnings
+from collections.abc import Iterator, Mapping
+from typing import Any, NamedTuple
+
+from tests.workflows.generated.observation import Observation, Prediction
+from tests.workflows.generated.oracle import predict
+from tests.workflows.generated.outside import Outside
+from tests.workflows.generated.program import Program
+from tests.workflows.generated.system import System
+
+
+class Difference(NamedTuple):
+    kind: str
+    detail: str
+
+
+@contextlib.contextmanager
+def silenced() -> Iterator[None]:
+    """Hide the failures that programs log, and asyncio's warning about a branch that is cancelled before it starts."""
+    logging.disable(logging.CRITICAL)
+    try:
+        with warnings.catch_warnings():
+            warnings.filterwarnings("ignore", "coroutine .* was never awaited")
+            yield
+            gc.collect()
+    finally:
+        logging.disable(logging.NOTSET)
+
+
+def check(program: Program, prediction: Prediction | None = None) -> list[Difference]:
+    """Return how the cluster departs from the oracle. Raise `UndefinedError` if the program has no right outcome."""
+    prediction = prediction or predict(program)
+    system = System(program, prediction)
+    try:
+        observation = system.run()
+    except Exception as error:  # noqa: BLE001 - the shrinker reduces these failures too
+        return [Difference(type(error).__name__, str(error))]
+    return [*_compare(prediction, observation, has_crashes=bool(program.crashes)), *_check_replays(system.outside)]
+
+
+def _compare(prediction: Prediction, actual: Observation, *, has_crashes: bool) -> Iterator[Difference]:
+    expected = prediction.observation
+    if actual.outcome != expected.outcome:
+        yield Difference("outcome", f"got {actual.outcome}, expected {expected.outcome}")
+    if actual.rejected != expected.rejected:
+        yield Difference("rejected signals", f"got {actual.rejected}, expected {expected.rejected}")
+    yield from _compare_items("value", actual.seen, expected.seen)
+    yield from _compare_items("effect", actual.effects, expected.effects)
+    if actual.effects != expected.effects:
+        return
+    if not has_crashes:  # A crash may repeat a call that was running.
+        yield from _compare_items("executions", actual.executions, expected.executions)
+    effects = list(actual.effects)
+    for first, second in sorted(prediction.order):
+        if effects.index(first) > effects.index(second):
+            yield Difference("order", f"{second} took effect before {first}")
+
+
+def _compare_items(kind: str, actual: Mapping[Any, Any], expected: Mapping[Any, Any]) -> Iterator[Difference]:
+    for key in {**expected, **actual}:
+        got, wanted = actual.get(key, "nothing"), expected.get(key, "nothing")
+        if got != wanted:
+            yield Difference(kind, f"{key}: got {got}, expected {wanted}")
+
+
+def _check_replays(outside: Outside) -> Iterator[Difference]:
+    for label in outside.repeated:
+        yield Difference("repeated call", f"{label} ran again after the body had seen its outcome")
+    for key, values in outside.drawn.items():
+        if len(values) > 1:
+            yield Difference("generated value", f"{key} had {len(values)} different values")

@@ -1,0 +1,674 @@
+"""Predict the run of a program, by running its source on plain asyncio with a small model of the workflow guide.
+
+The model has no journal, replay or serialization, and ignores crashes and deploys, because none of them may be visible.
+
+Invariants:
+- This module and those that it imports use nothing of Quorate.
+- A prediction holds for every order of simultaneous events. Otherwise, `predict` raises `UndefinedError`.
+"""
+
+import asyncio
+import contextvars
+import functools
+import inspect
+import itertools
+import queue
+import threading
+from collections import defaultdict, deque
+from collections.abc import Awaitable, Callable, Generator, Iterable, Iterator
+from dataclasses import dataclass, replace
+from types import ModuleType, SimpleNamespace
+from typing import Any, Literal, NamedTuple, NoReturn, Self
+
+from tests.workflows.generated.branches import Branch, Ending, find_branch
+from tests.workflows.generated.observation import Intervention, Observation, Prediction
+from tests.workflows.generated.outside import (
+    Behaviour,
+    FlakyError,
+    OutageError,
+    Outside,
+    UndefinedError,
+    describe,
+    list_leaves,
+)
+from tests.workflows.generated.program import HOUR, BadDeploy, Program, Request, load_module
+from tests.workflows.generated.statements import Parallel, walk
+from tests.workflows.generated.timeline import Event, Timeline, explore
+
+
+def predict(program: Program) -> Prediction:
+    """Return the right outcome of a program, or raise `UndefinedError`."""
+    with load_module("generated_oracle", program.render(), _GLOBALS) as module:
+        prediction = _predict_all_orders(program, module, None)
+        retry = next((each for each in prediction.interventions if each.kind == "retry"), None)
+        if retry is not None:
+            prediction = _predict_all_orders(program, module, retry)
+    if isinstance(program.deploy, BadDeploy) and program.deploy.hour in prediction.fragile_hours:
+        raise UndefinedError("incompatible code would produce values")
+    return prediction
+
+
+def _predict_all_orders(program: Program, module: ModuleType, retry: Intervention | None) -> Prediction:
+    runs = explore(lambda choose: World(module, Timeline(choose), retry).run(program))
+    prediction = next(runs)
+    for other in runs:
+        if other != prediction:
+            raise UndefinedError("the outcome depends on the order of simultaneous events")
+        prediction.order &= other.order
+        prediction.hours |= other.hours
+        prediction.fragile_hours |= other.fragile_hours
+    return prediction
+
+
+class World:
+    """One run of a program. If `retry` is given, that call runs again in place, as if nothing else had noticed."""
+
+    current: "World"
+
+    def __init__(self, module: ModuleType, loop: Timeline, retry: Intervention | None) -> None:
+        self.loop = loop
+        self.outside = Outside()
+        self.calls: list[Call] = []
+        self.runs: list[Run] = []
+        self.interventions: list[Intervention] = []
+        self.fragile_hours: set[int] = set()
+        self.is_over = False
+        self.branch_numbers = itertools.count()
+        self._module = module
+        self._endings: list[Ending] = []
+        self._retry = retry
+        self._rejected: list[Request] = []
+        self._problems: list[str] = []
+        self._outages: list[Outage] = []
+
+    def reject(self, problem: str) -> None:
+        """Discard the program. An exception would not do, because the program could catch it."""
+        if not self.is_over:
+            self._problems.append(problem)
+
+    def mark_fragile(self) -> None:
+        self.fragile_hours.add(self.loop.hour)
+
+    def run(self, program: Program) -> Prediction:
+        World.current, loop = self, self.loop
+        vars(self._module).update(self.outside.list_globals(), see=self._see)
+        loop.on_idle = self._advance_endings
+        # A `TaskGroup` cancels its tasks in the order of their hashes, on which the outcome must not depend.
+        has_group = any(isinstance(node, Parallel) and node.how == "group" for node in walk(program.root))
+        if has_group and loop.choose(2):
+            self.branch_numbers = itertools.count(2**20 - 1, -1)
+        loop.set_exception_handler(lambda *_: None)
+        loop.set_task_factory(_create_branch)
+        arguments = (self._module.make(2),) if program.root.takes_order else ()
+        root = Call(getattr(self._module, program.root.name), arguments, None)
+        for request in program.requests:
+            loop.after(request.hour, functools.partial(self._send, root, request))
+        try:
+            loop.run_forever()
+            return self._conclude(root)
+        finally:
+            self._close()
+
+    def _see(self, label: str, value: Any, lap: int = 0) -> Any:
+        branch = find_branch()
+        if branch is not None and isinstance(value, Exception) and branch.cancelling():
+            branch.has_survived = True
+        return self.outside.see(label, value, lap)
+
+    async def end(self, ending: Ending) -> None:
+        self._endings.append(ending)
+        await _wait(ending.finished)
+
+    def _advance_endings(self) -> bool:
+        for run in self.runs:
+            for branch in run.branches:
+                branch.is_guarded = branch.spares_children = False
+        has_acted = any(ending.act() for ending in self._endings)
+        self._endings = [ending for ending in self._endings if not ending.finished.done()]
+        return has_acted
+
+    def _send(self, root: "Call", request: Request) -> None:
+        if request.kind == "cancel":
+            root.cancel()
+        elif root.outcome is not None:
+            self._rejected.append(request)
+        else:
+            value = self._module.make(request.hour) if request.kind == "payment" else request.hour
+            root.mailboxes[request.kind].put(value)
+
+    def _conclude(self, root: "Call") -> Prediction:
+        if self._endings:
+            self.reject("a branch never ends")
+        if any(branch.is_ending and branch.has_survived for run in self.runs for branch in run.branches):
+            self.reject("a branch that has to end catches an error during its cleanup")
+        if self._problems:
+            raise UndefinedError(self._problems[0])
+        state, value = root.outcome or ("waiting", None)
+        observation = Observation.collect((state, describe(value)), self.outside, self._rejected)
+        if "unexpected" in repr(observation):
+            raise UndefinedError("the program has an error that it does not raise deliberately")
+        effects = list(observation.effects)
+        order = {(first, second) for number, first in enumerate(effects) for second in effects[number + 1 :]}
+        hours, progress = set(self.loop.active_hours), self.outside.progress
+        return Prediction(observation, list(self.interventions), order, hours, set(self.fragile_hours), progress)
+
+    def _close(self) -> None:
+        self.is_over = True
+        while tasks := asyncio.all_tasks(self.loop):
+            for task in tasks:
+                task.cancel()
+            self.loop.stop()
+            self.loop.run_forever()
+        self.loop.close()
+
+    # --- Retrying a failed workflow ---
+
+    def count_actions(self) -> int:
+        return len(self.outside.seen) + len(self.outside.drawn) + sum(run.actions for run in self.runs)
+
+    def handle_outage(self, call: "Call") -> bool:
+        """Note the outage of a call, and return whether the call has started again instead of failing."""
+        if self._retry is None or self._outages or call.label != self._retry.label:
+            waiting = [each for each in self.calls if each.outcome is None and each not in call.list_ancestors()]
+            has_workflows = any(each.function.kind == "workflow" for each in waiting)
+            has_ignored_error = any(each.has_ignored_error for each in self.calls if each is not call)
+            is_simple = not (has_workflows or has_ignored_error or self.loop.list_due_events())
+            self._outages.append(Outage(call, self.loop.hour, self.count_actions(), is_simple))
+            return False
+        self._outages.append(Outage(call, self.loop.hour, 0, is_simple=False))
+        self.outside.repaired.add(call.label)
+        self.intervene(self._retry)
+        call.schedule(0)
+        return True
+
+    def consider_retry(self, root: "Call", error: BaseException) -> None:
+        """Let the operator retry a workflow that the first outage has failed, if the guide says what happens then."""
+        if self._retry is not None or len(self._outages) != 1:
+            return
+        outage = self._outages[0]
+        if [getattr(leaf, "label", "") for leaf in list_leaves(error)] != [outage.call.label]:
+            return
+        assert root.run is not None
+        later_calls = [call for call in root.run.calls if call.number > outage.call.number and call.compensates]
+        if outage.is_simple and (outage.hour, outage.actions) == (self.loop.hour, self.count_actions()):
+            self.intervene(Intervention(self.loop.hour, "retry", root.label, outage.call.label))
+        elif later_calls and outage.call.parent is root.run and outage.call.has_failed_saga:
+            self.intervene(Intervention(self.loop.hour, "rejected retry", root.label, outage.call.label))
+
+    def intervene(self, intervention: Intervention) -> None:
+        self.interventions.append(intervention)
+        self.mark_fragile()
+
+
+class Outage(NamedTuple):
+    call: "Call"
+    hour: int
+    actions: int
+    is_simple: bool
+    """Whether only delayed tasks, timers and signals were pending when it happened."""
+
+
+# --- Tasks, steps and child workflows ---
+
+
+@dataclass(frozen=True)
+class Function:
+    """A function that is decorated as a task, a step or a workflow."""
+
+    kind: str
+    function: Callable[..., Any]
+    delay_hours: int = 0
+
+    def options(self, delay: int) -> Self:
+        return replace(self, delay_hours=delay // HOUR)
+
+    def submit(self, *arguments: Any) -> "Call":
+        return Call(self, arguments, _RUN.get())
+
+    def __call__(self, *arguments: Any) -> Any:
+        run = _RUN.get()
+
+        async def call() -> Any:
+            return await self.submit(*arguments)
+
+        if not run.is_async:
+            return run.block(call())
+        if inspect.iscoroutinefunction(self.function):
+            return call()
+        if World.current.loop.list_due_events():
+            World.current.reject("an event is due while a step blocks the event loop")
+        return self.submit(*arguments).execute_now()
+
+
+class Call:
+    """A call and its handle. `outcome` is set when it ends, and `delivered` when its workflow learns of that."""
+
+    def __init__(
+        self, function: Function, arguments: tuple[Any, ...], parent: "Run | None", *, compensates: bool = False
+    ) -> None:
+        self.world = world = World.current
+        if world.is_over:
+            raise asyncio.CancelledError
+        self.function, self.arguments, self.parent, self.compensates = function, arguments, parent, compensates
+        self.label: str = function.function.__name__ if function.kind == "workflow" else arguments[0]
+        self.number = len(world.calls)
+        self.outcome: tuple[str, Any] | None = None
+        self.delivered: asyncio.Future[None] = world.loop.create_future()
+        self.run: Run | None = None
+        self.mailboxes: defaultdict[str, Mailbox] = defaultdict(Mailbox)
+        self.is_observed = False
+        self.has_failed_saga = False
+        self.started: list[Any] = []
+        self._start: Event | None = None
+        world.calls.append(self)
+        if parent is not None:
+            parent.calls.append(self)
+            parent.actions += 1
+            for saga in () if compensates else _SAGAS.get():
+                saga.calls.append(self)
+            if branch := find_branch():
+                branch.adopt(self)
+        returns_order = hasattr(function.function.__annotations__["return"], "summary")
+        if any(hasattr(each, "summary") for each in arguments) or (returns_order and function.kind == "step"):
+            world.mark_fragile()
+        self.schedule(function.delay_hours)
+
+    @property
+    def has_ignored_error(self) -> bool:
+        return self.outcome is not None and self.outcome[0] != "succeeded" and not self.is_observed
+
+    def list_ancestors(self) -> list["Call"]:
+        return [self] if self.parent is None else [self, *self.parent.call.list_ancestors()]
+
+    def schedule(self, hours: int) -> None:
+        """Start the call, or repeat it. A call that is repeated has already waited for its delay."""
+        self.outcome = None
+        self.delivered = self.world.loop.create_future() if self.delivered.done() else self.delivered
+        if self.function.function.__name__ != "hang":  # That step runs until it is cancelled.
+            self._start = self.world.loop.after(hours, self._begin)
+
+    def _begin(self) -> None:
+        self._start = None
+        if self.function.kind == "workflow":
+            self.run = Run(self)
+        else:
+            self._execute()
+
+    def execute_now(self) -> Any:
+        while self._start is not None:
+            self._start.handle.cancel()
+            self._begin()
+        return self._unwrap()
+
+    def _execute(self) -> None:
+        token = _CALL_ID.set(str(self.number))
+        try:
+            self.end("succeeded", _run_to_end(self.function.function, self.arguments))
+        except FlakyError:
+            self._execute()
+        except OutageError as error:
+            if self.compensates or not self.world.handle_outage(self):
+                self.end("failed", error)
+        except Exception as error:  # noqa: BLE001 - the workflow receives it
+            self.end("failed", error)
+        finally:
+            _CALL_ID.reset(token)
+
+    def end(self, state: str, value: Any) -> None:
+        self.outcome = state, value
+        self.delivered.set_result(None)
+        if self.parent is None and state == "failed":
+            self.world.consider_retry(self, value)
+
+    def cancel(self) -> None:
+        if self.outcome is not None or self.world.is_over:
+            return
+        if self.run is not None:
+            self.world.loop.after(0, self.run.cancel)
+            return
+        if self._start is not None:
+            if self._start.hour == self.world.loop.hour:
+                self.world.reject("a call is cancelled while it may be running")
+            self._start.handle.cancel()
+        self.outcome = "cancelled", None
+        self.world.loop.after(0, functools.partial(self.delivered.set_result, None))
+
+    def _unwrap(self) -> Any:
+        assert self.outcome is not None
+        self.is_observed = True
+        state, value = self.outcome
+        if state == "cancelled":
+            raise RuntimeError("the call was cancelled")
+        if state == "failed":
+            raise value
+        return value
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        try:
+            yield from _wait(self.delivered).__await__()
+        except asyncio.CancelledError:
+            self.is_observed = True
+            branch = find_branch()
+            if branch is None or not branch.spares_children or self.function.kind == "step":
+                self.cancel()
+            raise
+        return self._unwrap()
+
+    def result(self, timeout: float | None = None) -> Any:
+        return gather([self], timeout)[0]
+
+
+async def _wait(future: "asyncio.Future[Any]") -> None:
+    """Wait for a future without cancelling it, and in as many iterations of the event loop as for a plain `await`."""
+    if World.current.is_over:
+        raise asyncio.CancelledError
+    if future.done():
+        return
+    waiter = World.current.loop.create_future()
+    future.add_done_callback(lambda _: None if waiter.done() else waiter.set_result(None))
+    await waiter
+
+
+def _run_to_end(function: Callable[..., Any], arguments: tuple[Any, ...]) -> Any:
+    value = function(*arguments)
+    if not inspect.iscoroutine(value):
+        return value
+    try:
+        value.send(None)
+    except StopIteration as end:
+        return end.value
+    raise AssertionError("a task of the oracle cannot wait")
+
+
+# --- Workflows ---
+
+
+class Cancelled(BaseException):
+    pass
+
+
+class Restarted(BaseException):
+    pass
+
+
+class Run:
+    """One execution of a workflow's function, from its start or restart to its end."""
+
+    def __init__(self, call: Call) -> None:
+        self.call, self.world = call, call.world
+        self.is_async = inspect.iscoroutinefunction(call.function.function)
+        self.calls: list[Call] = []
+        self.branches: list[Branch] = []
+        self.actions = 0
+        """The number of calls and waits that the function has begun."""
+        self.is_held = False
+        self._is_cancelled = False
+        self._requests: queue.SimpleQueue[Any] = queue.SimpleQueue()
+        self._replies: queue.SimpleQueue[Any] = queue.SimpleQueue()
+        self.world.runs.append(self)
+        context = contextvars.Context()
+        context.run(_RUN.set, self)
+        body = call.function.function(*call.arguments) if self.is_async else self._run_in_thread()
+        self._main = asyncio.Task(body, loop=self.world.loop, context=context)
+        self._supervisor = asyncio.Task(self._supervise(), loop=self.world.loop)
+
+    def cancel(self) -> None:
+        if self.call.run is not self:
+            self.call.cancel()
+        elif self.is_held or (self._main.done() and self.call.outcome is None):
+            self.world.reject("a workflow is cancelled while it is held or its function has ended")
+        elif not self._is_cancelled:
+            self._is_cancelled = self._main.cancel()
+
+    async def _supervise(self) -> None:
+        await _wait(self._main)
+        error = asyncio.CancelledError() if self._main.cancelled() else self._main.exception()
+        has_returned = (error is None or isinstance(error, Restarted)) and not self._is_cancelled
+        calls = [] if has_returned else [call for call in self.calls if not call.compensates]
+        await self.world.end(Ending(self.branches, calls, spares_children=has_returned))
+        if self._is_cancelled:
+            self._fail("cancelled", None)
+        elif isinstance(error, Restarted):
+            self._mark_if_order(error.args)
+            self.call.arguments = error.args
+            self.call.run = Run(self.call)
+        elif error is not None:
+            self._fail("failed", error)
+        else:
+            self._mark_if_order([self._main.result()])
+            self.call.end("succeeded", self._main.result())
+
+    def _mark_if_order(self, values: Iterable[Any]) -> None:
+        if any(hasattr(value, "summary") for value in values):
+            self.world.mark_fragile()
+
+    def _fail(self, state: str, error: BaseException | None) -> None:
+        self.call.end(state, error)
+        for call in self.calls:
+            call.cancel()
+
+    # A synchronous function runs in a thread, and takes turns with the event loop, which does its waiting.
+
+    def block(self, awaitable: Awaitable[Any]) -> Any:
+        self._requests.put(awaitable)
+        value, error = self._replies.get()
+        if error is not None:
+            raise error
+        return value
+
+    async def _run_in_thread(self) -> Any:
+        def run() -> None:
+            try:
+                self._requests.put((self.call.function.function(*self.call.arguments), None))
+            except BaseException as error:  # noqa: BLE001 - it is raised in the event loop
+                self._requests.put((None, error))
+
+        threading.Thread(target=contextvars.copy_context().run, args=[run], daemon=True).start()
+        while not isinstance(request := self._requests.get(), tuple):
+            try:
+                self._replies.put((await request, None))
+            except asyncio.CancelledError:
+                self._replies.put((None, Cancelled()))
+            except Exception as error:  # noqa: BLE001 - it is raised in the thread
+                self._replies.put((None, error))
+        if request[1] is not None:
+            raise request[1]
+        return request[0]
+
+
+def _create_branch(loop: asyncio.AbstractEventLoop, coroutine: Any, **options: Any) -> Branch:
+    branch = Branch(next(World.current.branch_numbers), coroutine, loop=loop, **options)
+    _RUN.get().branches.append(branch)
+    for saga in _SAGAS.get():
+        saga.branches.append(branch)
+    if creator := find_branch():
+        creator.adopt(branch)
+    return branch
+
+
+def sleep(seconds: float) -> None:
+    run = _RUN.get()
+    run.actions += 1
+    run.block(asyncio.sleep(seconds))
+
+
+def restart(*arguments: Any) -> NoReturn:
+    raise Restarted(*arguments)
+
+
+def gather(calls: list[Call], timeout: float | None = None) -> list[Any]:
+    async def collect() -> list[Any]:
+        results = []
+        async with asyncio.timeout(timeout):
+            for call in calls:
+                await _wait(call.delivered)
+                results.append(call._unwrap())
+        return results
+
+    return list(_RUN.get().block(collect()))
+
+
+def as_completed(items: list["Call | Signal"]) -> Iterator["Call | Signal"]:
+    """Yield only the first item, which is all that programs use. The calls have just been submitted."""
+    run = _RUN.get()
+    futures = [item.delivered if isinstance(item, Call) else item.mailbox.arrival for item in items]
+    if not any(future.done() for future in futures):
+        run.block(asyncio.wait(futures, return_when=asyncio.FIRST_COMPLETED))
+    yield next(item for item, future in zip(items, futures, strict=True) if future.done())
+
+
+# --- Signals ---
+
+
+class Mailbox:
+    """The unread values of a signal. `arrival` is done while there are any."""
+
+    def __init__(self) -> None:
+        self.arrival: asyncio.Future[None] = World.current.loop.create_future()
+        self._values: deque[Any] = deque()
+
+    def put(self, value: Any) -> None:
+        self._values.append(value)
+        if not self.arrival.done():
+            self.arrival.set_result(None)
+
+    async def take(self) -> Any:
+        while not self._values:
+            await _wait(self.arrival)
+        if len(self._values) == 1:
+            self.arrival = World.current.loop.create_future()
+        return self._values.popleft()
+
+
+@dataclass(frozen=True)
+class Signal:
+    name: str
+    kind: type
+
+    @property
+    def mailbox(self) -> Mailbox:
+        return _RUN.get().call.mailboxes[self.name]
+
+    def get(self, timeout: float | None = None) -> Any:
+        return _RUN.get().block(self._receive(timeout))
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        return self._receive(None).__await__()
+
+    async def _receive(self, seconds: float | None) -> Any:
+        _RUN.get().actions += 1
+        async with asyncio.timeout(seconds):
+            value = await self.mailbox.take()
+        if self.kind is not int:
+            World.current.mark_fragile()
+        return value
+
+
+# --- Sagas ---
+
+
+class Saga:
+    def __init__(self) -> None:
+        self.calls: list[Call] = []
+        self.branches: list[Branch] = []
+        self._run = _RUN.get()
+        self._compensations: list[tuple[Function, tuple[Any, ...]]] = []
+        self._is_open = True
+
+    def __call__(self, function: Function, *arguments: Any) -> None:
+        if not self._is_open:
+            World.current.reject("a compensation is registered after the block of its saga")
+        self._compensations.append((function, arguments))
+
+    def __enter__(self) -> Self:
+        _SAGAS.set((*_SAGAS.get(), self))
+        return self
+
+    async def __aenter__(self) -> Self:
+        return self.__enter__()
+
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        if self._leave(error):
+            self._run.block(self._compensate())
+
+    async def __aexit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        if self._leave(error):
+            await self._compensate()
+
+    def _leave(self, error: BaseException | None) -> bool:
+        _SAGAS.set(_SAGAS.get()[:-1])
+        self._is_open = False
+        return error is not None and not isinstance(error, Restarted) and not self._run.world.is_over
+
+    async def _compensate(self) -> None:
+        """Undo the block. A cancellation that arrives meanwhile is raised afterwards."""
+        undoing = asyncio.Task(self._undo(), loop=self._run.world.loop)
+        is_cancelled = False
+        while not undoing.done() and not self._run.world.is_over:
+            try:
+                await _wait(undoing)
+            except asyncio.CancelledError:
+                is_cancelled = True
+        if is_cancelled:
+            raise asyncio.CancelledError
+
+    async def _undo(self) -> None:
+        await self._run.world.end(Ending(self.branches, self.calls))
+        for call in self.calls:
+            call.has_failed_saga = True
+            call.cancel()
+        for call in self.calls:
+            await _wait(call.delivered)
+        for function, arguments in reversed(self._compensations):
+            call = Call(function, arguments, self._run, compensates=True)
+            await _wait(call.delivered)
+            if call.has_ignored_error and await self._ask_operator(call) == "repeat":
+                call.schedule(0)
+                await _wait(call.delivered)
+            call.is_observed = True
+
+    async def _ask_operator(self, call: Call) -> str:
+        world = self._run.world
+        if any(run.is_held for run in world.runs):
+            world.reject("several compensations wait for the operator")
+        assert call.outcome is not None
+        kind: Literal["repeat", "skip"] = "repeat" if isinstance(call.outcome[1], OutageError) else "skip"
+        self._run.is_held = True
+        await asyncio.sleep(1)
+        self._run.is_held = False
+        world.outside.repaired.add(call.label)
+        world.intervene(Intervention(world.loop.hour, kind, self._run.call.label, call.label))
+        return kind
+
+
+# --- What the source of a program sees ---
+
+_RUN = contextvars.ContextVar[Run]("run")
+_SAGAS = contextvars.ContextVar[tuple[Saga, ...]]("sagas", default=())
+_CALL_ID = contextvars.ContextVar[str]("call_id")
+
+
+def _declare(kind: str, name: Any, **_options: object) -> Any:
+    return Function(kind, name) if callable(name) else functools.partial(Function, kind)
+
+
+def _execute(label: str, behaviour: Behaviour = "ok", argument: Any = None) -> str:
+    return World.current.outside.execute(_CALL_ID.get(), label, behaviour, argument)
+
+
+async def _pause() -> None:
+    pass
+
+
+_CONTEXT = SimpleNamespace(uuid=int, now=int, random=SimpleNamespace(random=int))
+_QUORATE = SimpleNamespace(
+    **{kind: functools.partial(_declare, kind) for kind in ("task", "step", "workflow")},
+    Signal=Signal,
+    as_completed=as_completed,
+    current=lambda: _CONTEXT,
+    gather=gather,
+    restart=restart,
+    saga=Saga,
+    sleep=sleep,
+)
+_GLOBALS = {"quorate": _QUORATE, "execute": _execute, "pause": _pause, "RETRY": None}

@@ -1,0 +1,181 @@
+"""A generated program: its workflows, and what clients, operators and faults do to them.
+
+The oracle and the cluster run the same source. Only the names `quorate`, `execute` and `pause` differ between them.
+"""
+
+import asyncio
+import contextlib
+import dataclasses
+import enum
+import sys
+import uuid
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, replace
+from types import ModuleType
+from typing import Any, Literal
+
+import attrs
+import msgspec
+import pydantic
+
+from tests.workflows.generated.outside import UndefinedError
+from tests.workflows.generated.schemas import Change, Schema
+from tests.workflows.generated.statements import (
+    Call,
+    Function,
+    Interrupt,
+    Locked,
+    Receive,
+    Restart,
+    Scope,
+    Undo,
+    Workflow,
+    indent,
+    render_block,
+    walk,
+)
+
+HOUR = 3_600
+NO_CHANGE = Change()
+_IMPORTS = {
+    module.__name__: module for module in (asyncio, attrs, contextlib, dataclasses, enum, msgspec, pydantic, uuid)
+}
+
+
+@dataclass(frozen=True)
+class Request:
+    """A client sends a signal to the root workflow, or cancels it. The value of a signal is derived from the hour."""
+
+    hour: int
+    kind: Literal["number", "payment", "cancel"]
+
+
+@dataclass(frozen=True)
+class Crash:
+    """A peer crashes `delay_ms` after the run has made the given `Outside.progress`."""
+
+    progress: int
+    delay_ms: int = 0
+    peer: int = 0
+    loses_power: bool = False
+
+
+@dataclass(frozen=True)
+class Upgrade:
+    """A compatible release is deployed for good, at a moment that is given as for a crash."""
+
+    progress: int
+    change: Change = NO_CHANGE
+    delay_ms: int = 0
+
+
+@dataclass(frozen=True)
+class BadDeploy:
+    """Incompatible workflows are deployed just before an hour, and are rolled back `seconds` after it.
+
+    The tasks keep their code, as if the deploy had not reached their peers.
+    """
+
+    hour: int
+    change: Change
+    seconds: int = 5
+
+
+@dataclass(frozen=True)
+class Program:
+    root: Workflow
+    requests: tuple[Request, ...] = ()
+    schema: Schema = Schema()  # noqa: RUF009 - it is frozen
+    deploy: Upgrade | BadDeploy | None = None
+    crashes: tuple[Crash, ...] = ()
+    peers: int = 1
+    forces_replays: bool = False
+    cluster_seed: int = 0
+
+    @property
+    def workflows(self) -> list[Workflow]:
+        return [node for node in walk(self.root) if isinstance(node, Workflow)]
+
+    @property
+    def has_generated_default(self) -> bool:
+        is_added = self.deploy is not None and self.deploy.change.kind == "new field with a generated default"
+        return self.schema.has_token or is_added
+
+    def render(self, change: Change = NO_CHANGE) -> str:
+        """Return the source of the first release or, given a change, of the second."""
+        nodes = list(walk(self.root))
+        scope = Scope(set(), has_laps=Restart() in nodes)
+        extra = ["extra: int = 7"] * (change.kind == "new parameter with a default")
+        workflows = [line for each in reversed(self.workflows) for line in self._render_workflow(each, scope, extra)]
+        lines = [line for each in sorted(scope.functions) for line in _render_function(each, extra)]
+        if any(isinstance(node, Interrupt) for node in nodes):
+            lines += [
+                "@quorate.step",
+                "async def hang(label: str) -> None:",
+                "    await pause(20)",
+                "    execute(label)",
+            ]
+        lines.append('number = quorate.Signal("number", int)')
+        if any(isinstance(node, Receive) and node.signal == "payment" for node in nodes):
+            lines.append('payment = quorate.Signal("payment", Order)')
+        lines += workflows
+        uses_types = any("Order" in line or "make(" in line for line in lines)
+        return "\n".join(self.schema.render(change) + lines if uses_types else lines)
+
+    def _render_workflow(self, workflow: Workflow, scope: Scope, extra: list[str]) -> list[str]:
+        scope = replace(scope, is_async=workflow.is_async)
+        nodes = list(walk(workflow.body))
+        parameters = ["order: Order"] * workflow.takes_order + ["lap: int = 0"] * scope.has_laps + extra
+        body = []
+        if workflow.takes_order:
+            body.append(scope.see(workflow.name, "order"))
+        elif any(isinstance(node, Call | Undo) and node.takes_order for node in nodes):
+            if self.has_generated_default:
+                raise UndefinedError("a body that creates a generated default is not deterministic")
+            body.append("order = make(1)")
+        if any(isinstance(node, Locked) for node in nodes):
+            body.append("lock = asyncio.Lock()")
+        body += render_block(workflow.body, scope)
+        body.append("return order" if workflow.takes_order else f'return "{workflow.name}"')
+        # A restart passes on the latest order.
+        body = [line.replace("*arguments, ", "order, " * workflow.takes_order) for line in body]
+        result = "Order" if workflow.takes_order else "str"
+        return [
+            f'@quorate.workflow("generated.{workflow.name}")',
+            f"{'async ' * workflow.is_async}def {workflow.name}({', '.join(parameters)}) -> {result}:",
+            *indent(body),
+        ]
+
+    def describe(self) -> str:
+        """Return the source, followed by everything else that happens in a run."""
+        settings = f"peers={self.peers}, forces_replays={self.forces_replays}, cluster_seed={self.cluster_seed}"
+        events = [*self.requests, *self.crashes, *filter(None, [self.deploy])]
+        return "\n".join([self.render(), "", f"# {settings}", *[f"# {event}" for event in events]])
+
+
+def _render_function(function: Function, extra: list[str]) -> list[str]:
+    parameters = ["label: str", *["order: Order"] * function.takes_order, 'behaviour: str = "ok"', *extra]
+    execution = f"execute(label, behaviour{', order' * function.takes_order})"
+    body = ["await pause()"] * function.is_async
+    if function.returns_order:
+        body += [execution, f"return make(int(label[1:]){' + int(order.summary()[0])' * function.takes_order})"]
+    else:
+        body += [f"return {execution}"]
+    result = "Order" if function.returns_order else "str"
+    return [
+        f'@quorate.{"step" if function.is_step else "task"}("generated.{function.name}", retry=RETRY)',
+        f"{'async ' * function.is_async}def {function.name}({', '.join(parameters)}) -> {result}:",
+        *indent(body),
+    ]
+
+
+@contextlib.contextmanager
+def load_module(name: str, source: str, names: Mapping[str, Any]) -> Iterator[ModuleType]:
+    """Run the source of a release as a module, which can be imported until the block ends."""
+    module = sys.modules[name] = ModuleType(name)
+    vars(module).update(_IMPORTS, HOUR=HOUR, **names)
+    try:
+        exec(compile(source, f"{name}.py", "exec"), vars(module))  # noqa: S102 - the generator wrote it
+        yield module
+    finally:
+        del sys.modules[name]

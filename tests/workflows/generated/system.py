@@ -1,0 +1,176 @@
+"""Run a program on a simulated cluster, and play its clients, its operator and its faults.
+
+Invariant: this module uses only the public API, so that it does not depend on how workflows are implemented.
+"""
+
+import asyncio
+import contextlib
+import functools
+import math
+from collections.abc import Callable
+from types import ModuleType
+from typing import Any
+
+import quorate
+from quorate.testing import Cluster
+from tests.workflows.generated.observation import Intervention, Observation, Prediction
+from tests.workflows.generated.outside import Behaviour, FlakyError, Outside, describe
+from tests.workflows.generated.program import HOUR, NO_CHANGE, BadDeploy, Crash, Program, Request, Upgrade, load_module
+from tests.workflows.generated.schemas import Change, make_json
+
+MINUTE = 60
+DOWNTIME_S = 1
+PATIENCE_S = 20 * MINUTE
+"""How long the operator waits for a workflow to fail or to be held. It may be late, but never by half an hour."""
+PAUSES_S = (0, 0.01, 0.1)
+
+
+class ScriptError(Exception):
+    """The run did not reach a state in which the operator had to act, or the cluster did not answer as documented."""
+
+
+class System:
+    """One run of a program. The prediction says only when the operator has to look, and when the run is over."""
+
+    def __init__(self, program: Program, prediction: Prediction) -> None:
+        self.outside = Outside(bool(program.crashes), lambda: (quorate.current().task, quorate.current().fence))
+        self.cluster = Cluster(program.cluster_seed, peers=program.peers)
+        self._program = program
+        self._prediction = prediction
+        self._stack = contextlib.ExitStack()
+        self._releases: list[ModuleType] = []
+        self._rejected: list[Request] = []
+        upgrades = [program.deploy] if isinstance(program.deploy, Upgrade) else []
+        self._surprises: list[Crash | Upgrade] = sorted([*program.crashes, *upgrades], key=lambda each: each.progress)
+        self._root = ""
+        self._started_at = 0.0
+
+    def run(self) -> Observation:
+        program, cluster = self._program, self.cluster
+        with self._stack, cluster:
+            cluster.force_replays = program.forces_replays
+            cluster.latency = 0.001, 0.01
+            cluster.register(self._load(NO_CHANGE))
+            arguments = {"order": make_json(2)} if program.root.takes_order else {}
+            self._root = cluster.submit(f"generated.{program.root.name}", **arguments).id
+            self._started_at = cluster.now
+            for at_s, action in sorted(self._list_actions(), key=lambda pair: pair[0]):
+                self._advance_to(at_s)
+                action()
+            # Anything that happens by mistake is due within the longest wait of a program.
+            self._advance_to((max(self._prediction.hours) + 24) * HOUR)
+            return Observation.collect(self._read_outcome(), self.outside, self._rejected)
+
+    def _list_actions(self) -> list[tuple[float, Callable[[], None]]]:
+        requests, interventions, deploy = self._program.requests, self._prediction.interventions, self._program.deploy
+        actions: list[tuple[float, Callable[[], None]]] = [
+            *[(each.hour * HOUR, functools.partial(self._send, each)) for each in requests],
+            *[(each.hour * HOUR, functools.partial(self._intervene, each)) for each in interventions],
+        ]
+        if isinstance(deploy, BadDeploy):
+            actions.append((deploy.hour * HOUR - MINUTE, functools.partial(self._deploy_badly, deploy.change)))
+            actions.append((deploy.hour * HOUR + deploy.seconds, self._roll_back))
+        return actions
+
+    def _read_outcome(self) -> tuple[str, Any]:
+        info = self.cluster.info(self._root)
+        if info.state == "succeeded":
+            result = self.cluster.task(self._root, getattr(self._releases[-1], self._program.root.name)).result()
+            return "succeeded", describe(result)
+        if info.state == "failed":
+            return "failed", describe(self.cluster.task(self._root).exception())
+        if info.state == "cancelled":
+            return "cancelled", None
+        if info.state == "held" or info.reason == "diverged":
+            return f"{info.state} ({info.reason})", self.cluster.why(self._root).explanation
+        return "waiting", None
+
+    # --- The program's view of the outside ---
+
+    def _load(self, change: Change) -> ModuleType:
+        names = self.outside.list_globals() | {"quorate": quorate, "execute": self._execute, "pause": self._pause}
+        names["RETRY"] = quorate.Retry(max=3, schedule=[0.1], on=[FlakyError])
+        name = f"generated_release_{len(self._releases) + 1}"
+        self._releases.append(self._stack.enter_context(load_module(name, self._program.render(change), names)))
+        return self._releases[-1]
+
+    def _execute(self, label: str, behaviour: Behaviour = "ok", argument: Any = None) -> str:
+        self.outside.expose_defaults()
+        return self.cluster.call_external(self.outside.execute, quorate.current().call_id, label, behaviour, argument)
+
+    async def _pause(self, seconds: float = 0) -> None:
+        await asyncio.sleep(seconds or self.cluster.random.choice(PAUSES_S))
+
+    # --- Time and faults ---
+
+    def _advance_to(self, at_s: float) -> None:
+        """Run until a number of seconds after the submission, and inject the crashes and upgrades that become due."""
+        while (remaining_s := self._started_at + at_s - self.cluster.now) > 0.001:
+            due = self._surprises[0].progress if self._surprises else math.inf
+            try:
+                self.cluster.run_until(lambda due=due: self.outside.progress >= due, remaining_s)  # type: ignore[misc]
+            except TimeoutError:
+                return
+            self._inject(self._surprises.pop(0))
+
+    def _inject(self, surprise: Crash | Upgrade) -> None:
+        cluster = self.cluster
+        cluster.run(surprise.delay_ms / 1000)
+        if isinstance(surprise, Upgrade):
+            cluster.deploy(self._load(surprise.change))
+            return
+        cluster.heal()  # The peer of an earlier crash may still be down.
+        crash = cluster.lose_power if surprise.loses_power else cluster.kill
+        crash(cluster.peers[surprise.peer % len(cluster.peers)], for_s=DOWNTIME_S)
+
+    # --- Clients and the operator ---
+
+    def _send(self, request: Request) -> None:
+        if request.kind == "cancel":
+            self.cluster.task(self._root).cancel()
+            return
+        value = make_json(request.hour) if request.kind == "payment" else request.hour
+        try:
+            self.cluster.signal(self._root, request.kind, value)
+        except quorate.ConflictError:
+            self._rejected.append(request)
+
+    def _intervene(self, intervention: Intervention) -> None:
+        is_retry = intervention.kind in ("retry", "rejected retry")
+        task = self._await_workflow(intervention, "failed" if is_retry else "held")
+        self.outside.repaired.add(intervention.label)
+        if not is_retry:
+            self.cluster.ready(task, skip=intervention.kind == "skip")
+            return
+        try:
+            self.cluster.retry(task)
+        except quorate.ConflictError as error:
+            if intervention.kind == "retry":
+                raise ScriptError(f"the retry was rejected: {error}") from error
+        else:
+            if intervention.kind == "rejected retry":
+                raise ScriptError("the workflow was retried after it had compensated")
+
+    def _await_workflow(self, intervention: Intervention, state: str) -> str:
+        waited_s = 1
+        while waited_s < PATIENCE_S:
+            self._advance_to(self.cluster.now - self._started_at + waited_s)
+            waited_s *= 2
+            for info in self.cluster.tasks(handler=f"generated.{intervention.workflow}", state=state):
+                if state == "failed" or info.reason == "needs_intervention":
+                    return info.id
+        raise ScriptError(f"the workflow was not {state} for {intervention}; the root is {self._read_outcome()}")
+
+    def _deploy_badly(self, change: Change) -> None:
+        self._deploy_workflows(self._load(change))
+
+    def _deploy_workflows(self, release: ModuleType) -> None:
+        self.cluster.deploy(*[getattr(release, workflow.name) for workflow in self._program.workflows])
+
+    def _roll_back(self) -> None:
+        self._releases.append(self._releases[0])
+        self._deploy_workflows(self._releases[0])
+        for info in list(self.cluster.tasks()):
+            if info.reason == "diverged" and info.state in ("held", "scheduled"):
+                with contextlib.suppress(quorate.ConflictError):  # A scheduled one may have continued by itself.
+                    self.cluster.ready(info.id)
