@@ -27,7 +27,7 @@ from quorate.scheduling.model.rollout import FIRST_VERSION, VERSION_DESCRIPTION,
 from quorate.scheduling.model.schedules import ScheduleDeclaration
 from quorate.scheduling.model.task import Retry, TaskOptions
 from quorate.scheduling.model.types import MAX_DURATION_S
-from quorate.scheduling.model.wrappers import is_wrapper_of, returns_coroutine
+from quorate.scheduling.model.wrappers import list_layers, returns_coroutine
 
 NAME_PATTERN = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:/-]{0,127}")
 NAME_DESCRIPTION = "1 to 128 letters, digits or `_.:/-`, starting with a letter, a digit or `_`"
@@ -227,12 +227,21 @@ def _warn_if_wrapped(definition: Any, scope: Mapping[str, Any]) -> None:
         candidates = [value for value in scope.values() if type(value) is FunctionType and value.__qualname__ == name]
     # Another of Quorate's decorators may be stacked on it, for example to serve the function under two names.
     wrappers = [value for value in candidates if not issubclass(type(value), HandlerDefinition)]
-    if any(is_wrapper_of(wrapper, definition) for wrapper in wrappers):
+    owns_name = "<locals>" not in path and getattr(definition, "__module__", "") == scope["__name__"]
+    if any(_replaces(wrapper, definition, has_its_name=owns_name) for wrapper in wrappers):
         message = (
             f"{scope['__name__']}.{name} has a decorator above that of Quorate, which a peer does not call; "
             "put Quorate's decorator first, or give the wrapper another name if it is meant only for direct calls"
         )
         warnings.warn(message, RuntimeWarning, stacklevel=1)
+
+
+def _replaces(value: object, definition: object, *, has_its_name: bool) -> bool:
+    """Return whether a callable wraps a definition, or has taken its name and is not the function below it."""
+    if not callable(value):
+        return False
+    layers = set(map(id, list_layers(value)))
+    return id(definition) in layers or (has_its_name and layers.isdisjoint(map(id, list_layers(definition))))
 
 
 def describe_wrapper(value: object) -> str:

@@ -156,13 +156,16 @@ def running(function: Any) -> Any:
     return functools.wraps(function)(lambda *args, **kwargs: asyncio.run(function(*args, **kwargs)))
 
 
-def complete(coroutine: Any) -> Any:
-    with asyncio.Runner() as runner:
-        return runner.run(coroutine)
+def running_if_no_loop_does(function: Any) -> Any:
+    @functools.wraps(function)
+    def wrapper(*args: Any, **kwargs: Any) -> Any:
+        try:
+            asyncio.get_running_loop()
+        except RuntimeError:
+            return asyncio.run(function(*args, **kwargs))
+        return function(*args, **kwargs)
 
-
-def running_indirectly(function: Any) -> Any:
-    return functools.wraps(function)(lambda *args, **kwargs: complete(function(*args, **kwargs)))
+    return wrapper
 
 
 def running_with_asgiref(function: Any) -> Any:
@@ -203,21 +206,16 @@ def test_wrapped_async_workflow_runs_on_the_durable_loop(cluster: Cluster, decor
     assert run(cluster, decorate(functools.partial(nap, 86_400))) == 86_400
 
 
-@pytest.mark.parametrize("decorate", [running, running_indirectly, running_with_asgiref])
-def test_step_whose_wrapper_runs_the_coroutine_stays_synchronous(cluster: Cluster, decorate: Any) -> None:
-    step = quorate.step(decorate(nap))
+@pytest.mark.parametrize("declare", [quorate.step, quorate.task])
+@pytest.mark.parametrize("decorate", [running, running_with_asgiref, running_if_no_loop_does])
+@pytest.mark.parametrize("is_async", [False, True])
+def test_wrapper_may_run_the_coroutine_itself(cluster: Cluster, declare: Any, decorate: Any, is_async: bool) -> None:
+    wrapped = declare("calls.nap")(decorate(nap))
 
     async def body() -> Any:
-        return step(0)
+        return await wrapped(0)
 
-    assert run(cluster, body) == 0
-
-
-def test_task_whose_wrapper_runs_the_coroutine_unrecognizably_succeeds(cluster: Cluster) -> None:
-    runners = [asyncio.run]
-    task = quorate.task("calls.hidden")(functools.wraps(nap)(lambda seconds: runners[0](nap(seconds))))
-    cluster.register(task)
-    assert cluster.run(task, 0) == 0
+    assert run(cluster, body if is_async else lambda: wrapped(0), *[wrapped] * (declare is quorate.task)) == 0
 
 
 def test_coroutine_sees_the_variables_that_its_wrapper_sets(cluster: Cluster) -> None:
@@ -289,6 +287,8 @@ def load(cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> I
     "code",
     [
         *(f"@{decorator}\n{ERASE}" for decorator in ("guard", "bare_guard", "Guard", "functools.cache")),
+        f"@(lambda function: lambda: None)\n{ERASE}",
+        f"@(lambda function: lambda inner=function: inner())\n{ERASE}",
         f"@Guard\n@bare_guard\n{ERASE}",
         "remove = make()",
         "class Jobs:\n  @staticmethod\n  @guard\n  @quorate.task\n  def erase(): ...",
@@ -306,7 +306,11 @@ def test_loading_a_module_warns_of_a_decorator_above(load: Callable[[str], None]
         f"{ERASE}guarded = guard(erase)",
         f"@(lambda function: function)\n{ERASE}",
         f"@quorate.task('calls.alias')\n{ERASE}",
-        f"{ERASE}erase = lambda: None",
+        f"{ERASE}erase = None",
+        "def erase(): ...\njob = quorate.task(guard(erase))\nerase = functools.cache(erase)",
+        "class Jobs:\n  def erase(self): ...\njob = quorate.task(Jobs().erase)",
+        "def erase(): ...\nquorate.on_worker_stop(erase)",
+        "import statistics\njob = quorate.task(statistics.mean)\ndef mean(): ...",
         "class Jobs:\n  @staticmethod\n  @quorate.task\n  def erase(): ...",
     ],
 )
