@@ -12,7 +12,7 @@ import contextlib
 import enum
 import types
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
 import msgspec
@@ -42,6 +42,9 @@ def encode_attributes(exception: BaseException, limit_bytes: int) -> tuple[dict[
     """Return the attributes that fit into the limit as JSON data, and the names of the others."""
     encoded = {name: _encode(value, limit_bytes) for name, value in _read_attributes(exception).items()}
     origin = find_origin(exception)
+    if origin is None and not all(encoded.values()):  # The caller may lack what a property is computed from.
+        properties = _read_members(exception, _list_properties(type(exception)))
+        encoded |= {name: _encode(value, limit_bytes) for name, value in properties.items()}
     if origin is None and VALIDATION_ERROR in map(name_class, type(exception).__mro__):
         encoded[VALIDATION_DETAILS] = _encode_validation_details(exception, limit_bytes * 3 // 4)
     if origin is not None:
@@ -61,9 +64,9 @@ def encode_attributes(exception: BaseException, limit_bytes: int) -> tuple[dict[
     return {name: msgspec.json.decode(text) for name, text in fitting.items() if name in kept}, omitted[:OMITTED_MAX]
 
 
-def _read_attributes(exception: BaseException) -> dict[str, object]:
-    values = dict(vars(exception))
-    for name in _list_class_attributes(type(exception)):
+def _read_members(exception: BaseException, names: Iterable[str]) -> dict[str, object]:
+    values = {}
+    for name in names:
         try:
             value = type(exception).__getattribute__(exception, name)  # `__getattr__` may supply a default.
         except AttributeError:
@@ -73,6 +76,11 @@ def _read_attributes(exception: BaseException) -> dict[str, object]:
             value = _UNREADABLE
         if type(value) not in (types.MethodType, types.BuiltinMethodType):
             values[name] = value
+    return values
+
+
+def _read_attributes(exception: BaseException) -> dict[str, object]:
+    values = vars(exception) | _read_members(exception, _list_class_attributes(type(exception)))
     if isinstance(exception, AttributeError) and values.get("obj") is not None:
         values["obj"] = _UNREADABLE  # Python has put it there, so nobody has considered whether it is secret.
     if isinstance(exception, BaseExceptionGroup):  # The members are recorded on their own.
@@ -91,6 +99,13 @@ def _list_class_attributes(cls: type) -> Iterator[str]:
             yield name
 
 
+def _list_properties(cls: type) -> list[str]:
+    """Name the public properties of a class. A `cached_property` is left out, because it is likely to be expensive."""
+    members = {name: member for base in reversed(cls.__mro__) for name, member in vars(base).items()}
+    names = [name for name, member in members.items() if type(member) is property]
+    return [name for name in names if _is_attribute_name(name) and not name.startswith("_")]
+
+
 def _is_attribute_name(name: object) -> bool:
     return type(name) is str and name.isidentifier() and len(name) <= NAME_MAX and not name.startswith("__")
 
@@ -98,8 +113,10 @@ def _is_attribute_name(name: object) -> bool:
 def _encode(value: Any, limit_bytes: int) -> bytes:
     """Return the JSON text of a value, or b"" if it has none within the limit."""
     try:
-        if issubclass(type(value), enum.Enum) and is_importable(type(value)) and _is_plain(value.value, limit_bytes):
-            return encode_json({TAG: "enum", "class": name_class(type(value)), "value": encode_untyped(value.value)})
+        cls = type(value)
+        if issubclass(cls, enum.Enum) and _is_plain(value.value, limit_bytes):
+            member = {TAG: "enum", "class": name_class(cls), "value": encode_untyped(value.value)}
+            return encode_json(member | {"importable": is_importable(cls)})
         text = encode_json(encode_untyped(value)) if _is_plain(value, limit_bytes) else b""
     except (ConversionError, ValueError, OverflowError):
         return b""
@@ -152,8 +169,12 @@ def decode_attributes(attributes: Mapping[str, Any]) -> dict[str, Any]:
     return values
 
 
+def _find_enum_of(data: Mapping[str, Any]) -> type[enum.Enum] | None:
+    return find_enum(str(data.get("class")), was_importable=bool(data.get("importable")))
+
+
 def _decode_member(data: Mapping[str, Any]) -> enum.Enum:
-    cls, value = find_enum(str(data.get("class"))), decode_untyped(data.get("value"))
+    cls, value = _find_enum_of(data), decode_untyped(data.get("value"))
     for member in () if cls is None else cls.__members__.values():
         if member.value == value:
             return member
@@ -168,6 +189,7 @@ def describe_changed_attribute(attributes: Mapping[str, Any], *, was_raised_here
     members = {name: data for name, data in attributes.items() if get_tag(data) == "enum"}
     for name in sorted(members.keys() - decode_attributes(members).keys()):
         cls = str(members[name].get("class"))
-        if find_enum(cls) is not None or is_gone(cls, was_raised_here=was_raised_here):
+        has_left = members[name].get("importable") and is_gone(cls, was_raised_here=was_raised_here)
+        if has_left or _find_enum_of(members[name]) is not None:
             return f"the value of its attribute `{name}` is no longer a member of {cls}"
     return ""

@@ -13,7 +13,7 @@ import os
 import re
 import sys
 import traceback
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Literal
 
 from quorate.errors import QuorateError
@@ -58,10 +58,16 @@ def find_classes(error: ErrorFields) -> list[type[Exception]]:
     return [cls for classes in _resolve_classes(error).values() for cls in classes]
 
 
-def find_enum(name: str) -> type[enum.Enum] | None:
-    """Return the enumeration of this process that had a name, or None."""
-    cls = _look_up(name) or _find_moved(name, enum.Enum)
-    return cls if cls is not None and issubclass(cls, enum.Enum) else None
+def find_enum(name: str, *, was_importable: bool) -> type[enum.Enum] | None:
+    """Return the enumeration of this process that had a name, or None. Of several copies, prefer the latest."""
+    candidates = _list_subclasses(enum.Enum)
+    if was_importable:
+        cls = _look_up(name) or _find_moved(name, enum.Enum)
+        if cls is not None:
+            return cls if issubclass(cls, enum.Enum) else None
+        candidates = (each for each in candidates if each.__module__ == "__main__")
+    matches = _find_by_name(name, candidates, limit=1)
+    return matches[-1] if matches else None
 
 
 def describe_changed_class(error: ErrorFields, *, was_raised_here: bool) -> str:
@@ -103,7 +109,7 @@ def _resolve_classes(error: ErrorFields) -> dict[str, list[type[Exception]]]:
     found: set[type] = set()
     candidates: list[type[Exception]] = type.__subclasses__(Exception)
     for position, name in reversed(list(enumerate(names))):
-        matches = _find_by_name(name, candidates)
+        matches = _find_by_name(name, candidates, NAMESAKES_MAX)[-NAMESAKES_MAX:]
         if name in error.get("importable", ()):
             bases = names[position + 1 :] if position == 0 else ()
             current = _look_up(name) or _find_moved(name, Exception, bases, error.get("namesakes", ()))
@@ -116,14 +122,17 @@ def _resolve_classes(error: ErrorFields) -> dict[str, list[type[Exception]]]:
     return resolved
 
 
-def _find_by_name(name: str, candidates: Sequence[type[Exception]]) -> list[type[Exception]]:
+def _find_by_name(name: str, candidates: Iterable[type], limit: int) -> list[Any]:
+    """Return the classes that have a name. Of more than `limit`, prefer those that the calling code refers to by it."""
     module, _, qualified_name = name.partition(":")
     matches = [cls for cls in candidates if cls.__qualname__ == qualified_name and _is_defined_in(cls, module)]
-    if len(matches) > NAMESAKES_MAX:  # Each running call of a function has its own copy of a local class.
-        local = qualified_name.rpartition(".")[2]
-        visible = {id(frame.f_locals.get(local)) for frame, _ in traceback.walk_stack(sys._getframe())}
-        matches = [cls for cls in matches if id(cls) in visible] or matches
-    return matches[-NAMESAKES_MAX:]
+    if len(matches) <= limit:
+        return matches
+    # Each call of a function has its own copy of a local class, and so has each execution of a module.
+    variable = qualified_name.rpartition(".")[2]
+    frames = [frame for frame, _ in traceback.walk_stack(sys._getframe())]
+    visible = {id(scope.get(variable)) for frame in frames for scope in (frame.f_locals, frame.f_globals)}
+    return [cls for cls in matches if id(cls) in visible] or matches
 
 
 def _is_defined_in(cls: type, module: str) -> bool:

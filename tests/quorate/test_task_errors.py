@@ -244,6 +244,15 @@ class GatewayError(Exception):
         return self.response is not None
 
 
+class LenientError(Exception):
+    def __init__(self, response: object) -> None:
+        self._response = response
+
+    @property
+    def status(self) -> object:
+        return getattr(getattr(self, "_response", None), "status", 500)
+
+
 class SlottedError(Exception):
     __slots__ = ("_cents", "unset")
 
@@ -281,6 +290,8 @@ VALUES = {
     [
         (GatewayError(**VALUES), list(VALUES)),
         (GatewayError(response="busy"), ["has_response", "is_temporary"]),
+        (GatewayError(response=object()), ["has_response"]),
+        (LenientError(types.SimpleNamespace(status=503)), ["status"]),
         (KeyError(("sku", 1)), ["args"]),
         (SlottedError(5), ["cents"]),
         (FrozenError(3), ["code"]),
@@ -308,12 +319,12 @@ def test_error_keeps_its_plain_attributes(route: Any, original: Exception, names
     ("original", "name"),
     [
         (GatewayError(response=object()), "response"),
-        (GatewayError(response=object()), "has_response"),
         (GatewayError(response="x" * 100_000), "response"),
         (GatewayError(response=float("nan")), "response"),
         (GatewayError(response="\ud800"), "response"),
         (GatewayError(code=object()), "code"),
         (GatewayError(**{f"n{n}": object() for n in range(100)}, response=object()), "response"),
+        (LenientError(types.SimpleNamespace(status=object())), "status"),
         (SlottedError(object()), "cents"),
         (SlottedError(1), "unset"),
         (KeyError(object()), "args"),

@@ -1,6 +1,8 @@
 """Tests for the errors that a workflow receives from its calls, also after a deploy has changed their classes."""
 
 import asyncio
+import enum
+import gc
 import importlib
 import shutil
 import sys
@@ -61,6 +63,55 @@ def test_workflow_reads_the_attributes_of_an_error(cluster: Cluster, call: Any) 
 
     cluster.register(flow, failing_task, failing_workflow)
     assert cluster.run(flow) == [404, "int_parsing", 1, 3]
+
+
+def test_member_of_a_local_enumeration_is_kept_across_a_deploy(cluster: Cluster) -> None:
+    def release() -> Any:
+        class Reason(enum.Enum):
+            FUNDS = "funds"
+
+        @quorate.step
+        def charge() -> None:
+            error = LookupError()
+            vars(error)["reason"] = Reason.FUNDS
+            raise error
+
+        @quorate.workflow("errors.flow")
+        def flow() -> bool:
+            with pytest.raises(LookupError) as caught:
+                charge()
+            quorate.sleep(100)
+            return vars(caught.value)["reason"] is Reason.FUNDS
+
+        return flow
+
+    first, second, _unused = release(), release(), release()
+    cluster.deploy(first)
+    handle = first.submit()
+    cluster.run(50)
+    cluster.deploy(second)
+    assert handle.result() is True
+
+
+def test_enumeration_that_is_local_to_a_task_holds_nothing(cluster: Cluster) -> None:
+    @quorate.task("errors.local")
+    def charge() -> None:
+        error = LookupError()
+        members = enum.Enum("members", ["FUNDS"])
+        vars(error)["reason"] = members.FUNDS
+        raise error
+
+    @quorate.workflow("errors.flow")
+    def flow() -> bool:
+        handle = charge.submit()
+        quorate.sleep(100)
+        return isinstance(handle.exception(), LookupError)
+
+    cluster.register(flow, charge)
+    handle = flow.submit()
+    cluster.run(50)
+    gc.collect()
+    assert handle.result(600)
 
 
 def test_task_group_passes_on_the_errors_of_its_calls(cluster: Cluster) -> None:
