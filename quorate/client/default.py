@@ -6,17 +6,12 @@ close when a loop ends.
 Invariant: a process can fork at any moment, because no lock stays held in the child.
 """
 
-import _thread
 import asyncio
-import contextlib
-import contextvars
 import functools
 import importlib
 import os
 import sys
-import weakref
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
-from concurrent.futures import Future
 from typing import Any, TypedDict, TypeVar, Unpack, cast
 
 from quorate.api.tasks import TaskInfo
@@ -25,9 +20,9 @@ from quorate.client.core import ClientCore
 from quorate.client.handle import Handle
 from quorate.client.pipelining import find_pipeline
 from quorate.client.protocol.filters import Consistency
-from quorate.client.runner import BlockingRunner, Run
+from quorate.client.runner import Run
 from quorate.client.sync import Client
-from quorate.client.transport.blocking_backend import Cancellation
+from quorate.client.threads import call_cancellably, call_in_thread, follow
 from quorate.connections.callers import EMBEDDED_PEERS
 from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration
@@ -37,9 +32,6 @@ from quorate.scheduling.model.hooks import Hook
 
 R = TypeVar("R")
 T = TypeVar("T")
-
-MAX_THREADS = 64
-"""Limit on the concurrent requests of one event loop. Waiting for a result needs no thread."""
 
 
 class ClientOptions(TypedDict, total=False):
@@ -58,7 +50,6 @@ class ClientOptions(TypedDict, total=False):
 
 simulated_clusters: list[Client] = []
 _configured: Client | None = None
-_thread_slots = weakref.WeakValueDictionary[asyncio.AbstractEventLoop, asyncio.Semaphore]()
 
 
 def configure(endpoints: str | Sequence[str] | None = None, **options: Unpack[ClientOptions]) -> Client:
@@ -137,7 +128,7 @@ async def submit_async(request: Mapping[str, Any]) -> AsyncHandle[Any]:
         return ThreadedHandle(await _submit_in_thread(client, request))
     await asyncio.sleep(0)  # If the sender's thread keeps up, nothing else in the block lets the event loop run.
     pending = await pipeline.submit_async(
-        runner.core, lambda operation: _call_in_thread(runner, lambda: runner.run(operation)), runner.call, request
+        runner.core, lambda operation: call_in_thread(runner, lambda: runner.run(operation)), runner.call, request
     )
     return ThreadedHandle(Handle._for_pipeline(runner, pending))
 
@@ -152,75 +143,7 @@ async def _submit_in_thread(client: Client, request: Mapping[str, Any]) -> Handl
             ids = run(lambda core: core.submit(prepared, is_atomic=True))
         return cast("Handle[Any]", Handle._for_batch(runner, ids, prepared)[0])
 
-    return await _call_cancellably(runner, send)
-
-
-async def _call_cancellably(runner: BlockingRunner, function: Callable[[Run], T]) -> T:
-    """Call a function in a thread. If the caller is cancelled, stop the client operations that the function runs."""
-    if runner.is_simulated:
-        return function(runner.run)
-    cancellation = Cancellation()
-
-    def run(operation: Callable[[ClientCore], Coroutine[Any, Any, R]]) -> R:
-        return runner.run(lambda core: cancellation.run(core.backend, lambda: operation(core)))
-
-    try:
-        return await _call_in_thread(runner, lambda: function(run))
-    except asyncio.CancelledError:
-        with contextlib.suppress(RuntimeError):  # A closed client sends nothing.
-            runner.call(cancellation.cancel)
-        raise
-
-
-async def _call_in_thread(runner: BlockingRunner, function: Callable[[], T]) -> T:
-    """Call a method of a blocking client without blocking the event loop.
-
-    `asyncio.to_thread` is unsuitable: during an outage, the calls would occupy the application's small executor, and
-    a call that was cancelled would still delay the end of the loop and of the process.
-    """
-    if runner.is_simulated:
-        return function()
-    slots = _thread_slots.setdefault(asyncio.get_running_loop(), asyncio.Semaphore(MAX_THREADS))
-    await slots.acquire()
-    source: Future[T] = Future()
-    outcome = _follow(source)
-    outcome.add_done_callback(lambda _: slots.release())
-
-    def call() -> None:
-        try:
-            source.set_result(function())
-        except BaseException as error:  # noqa: BLE001 - raised in the caller
-            source.set_exception(error)
-
-    try:
-        _thread.start_new_thread(contextvars.copy_context().run, (call,))
-    except RuntimeError:  # Python 3.12 starts no threads in exit handlers.
-        call()
-    await asyncio.wait([outcome])  # Newer versions of `shield` log the error of a call that was cancelled.
-    return outcome.result()
-
-
-def _follow(source: Future[T]) -> "asyncio.Future[T]":
-    """Like `asyncio.wrap_future`, but the loop may end first, and the new future keeps `source` alive."""
-    loop = asyncio.get_running_loop()
-    future: asyncio.Future[T] = loop.create_future()
-
-    def copy() -> None:
-        if future.done():
-            return
-        if (error := source.exception()) is None:
-            future.set_result(source.result())
-        else:
-            future.set_exception(error)
-            future.exception()  # The caller may have stopped waiting, which asyncio would log.
-
-    def notify(_: Future[T]) -> None:
-        with contextlib.suppress(RuntimeError):
-            loop.call_soon_threadsafe(copy)
-
-    future.add_done_callback(lambda _: source)
-    source.add_done_callback(notify)
-    return future
+    return await call_cancellably(runner, send)
 
 
 class CheckedHandle(Handle[T]):
@@ -256,10 +179,10 @@ class ThreadedHandle(AsyncHandle[T]):
         self._handle, self._pending = handle, handle._pending
 
     async def info(self, consistency: Consistency = "linearizable") -> TaskInfo:
-        return await _call_cancellably(self._handle._runner, lambda run: self._handle._read(consistency, run))
+        return await call_cancellably(self._handle._runner, lambda run: self._handle._read(consistency, run))
 
     async def _call(self, operation: Callable[[ClientCore, str], Coroutine[Any, Any, R]]) -> R:
-        return await _call_cancellably(self._handle._runner, lambda run: self._handle._call(operation, run))
+        return await call_cancellably(self._handle._runner, lambda run: self._handle._call(operation, run))
 
     async def _wait(self, timeout: float | None) -> TaskInfo:  # noqa: ASYNC109
         if self._handle._runner.is_simulated:
@@ -284,6 +207,6 @@ class ThreadedHandle(AsyncHandle[T]):
 
     def _watch(self) -> None:
         source = self._source = self._handle.future()
-        self._future, self._pid = _follow(source), os.getpid()
+        self._future, self._pid = follow(source), os.getpid()
         if self._handle._runner.is_simulated:  # Virtual time advances only while a caller blocks.
             asyncio.get_running_loop().call_soon(source.exception)

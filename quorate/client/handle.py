@@ -22,6 +22,7 @@ from quorate.client.protocol.filters import Consistency
 from quorate.client.protocol.responses import task_error, task_result
 from quorate.client.protocol.tasks import TypedSignal, V_contra
 from quorate.client.runner import BlockingRunner, Run
+from quorate.client.threads import call_cancellably, call_in_thread
 from quorate.client.transport.waiter import WaitOutcome
 from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration, to_seconds
@@ -139,10 +140,10 @@ class Handle(HandleBase[R]):
         if self._needs_confirmation(self._runner.core):
             self._forget()
         if (pending := self._pending) and not (pending.submission.is_settled or self._runner.is_simulated):
-            yield from asyncio.to_thread(self._wait_for_id, pending).__await__()
+            yield from call_cancellably(self._runner, lambda run: run(pending.wait)).__await__()
         info = yield from asyncio.shield(asyncio.wrap_future(self.future())).__await__()
         if (self._has_failure() or has_blobs(info.result)) and not self._runner.is_simulated:
-            return (yield from asyncio.to_thread(self.result).__await__())
+            return (yield from call_in_thread(self._runner, self.result).__await__())
         return self.result()
 
     def _wait_for_id(self, pending: PendingTask) -> None:

@@ -12,7 +12,7 @@ import pytest
 
 import quorate
 from quorate import AsyncClient, Client
-from quorate.client import aio, default
+from quorate.client import aio, default, threads
 from quorate.client.aio import AsyncHandle
 from quorate.client.handle import Handle
 from tests.polling import eventually, eventually_async
@@ -308,7 +308,7 @@ async def test_cancelled_call_of_a_threaded_handle_is_not_retried(
         return count_requests() == 1
 
     async def has_ended() -> bool:
-        return slots._value == default.MAX_THREADS
+        return slots._value == threads.MAX_THREADS
 
     task = client.submit({"handler": "builtin.noop", "held": True}).id
     for peer in cluster.peers:
@@ -316,8 +316,30 @@ async def test_cancelled_call_of_a_threaded_handle_is_not_retried(
     handle = default.ThreadedHandle(handle_type(client._runner, task, ""))
     call = asyncio.create_task(getattr(handle, method)(*args))
     await eventually_async(is_frozen, 10.0, "the request is frozen")
-    slots = default._thread_slots[asyncio.get_running_loop()]
+    slots = threads._thread_slots[asyncio.get_running_loop()]
     call.cancel()
     await asyncio.wait([call])
     await eventually_async(has_ended, 20.0, "the thread has ended")
     assert count_requests() == 1
+
+
+def test_cancelled_await_of_a_blocking_handle_does_not_delay_the_end_of_the_loop(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    has_begun, may_return, has_returned = threading.Event(), threading.Event(), threading.Event()
+
+    def read_slowly(_handle: Handle[Any]) -> None:
+        has_begun.set()
+        may_return.wait(10)
+        has_returned.set()
+
+    async def wait_and_cancel() -> None:
+        waiting = asyncio.ensure_future(client.submit("builtin.noop"))
+        assert await asyncio.to_thread(has_begun.wait, 10)
+        waiting.cancel()
+
+    monkeypatch.setattr("quorate.client.handle.has_blobs", lambda _result: True)
+    monkeypatch.setattr(Handle, "result", read_slowly)
+    asyncio.run(wait_and_cancel())
+    assert not has_returned.is_set()
+    may_return.set()

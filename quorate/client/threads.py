@@ -1,0 +1,93 @@
+"""Run the calls of a blocking client on behalf of an event loop.
+
+Invariant: a call that was cancelled delays neither the end of the loop nor that of the process.
+"""
+
+import _thread
+import asyncio
+import contextlib
+import contextvars
+import weakref
+from collections.abc import Callable, Coroutine
+from concurrent.futures import Future
+from typing import Any, TypeVar
+
+from quorate.client.core import ClientCore
+from quorate.client.runner import BlockingRunner, Run
+from quorate.client.transport.blocking_backend import Cancellation
+
+R = TypeVar("R")
+T = TypeVar("T")
+
+MAX_THREADS = 64
+"""Limit on the concurrent requests of one event loop. Waiting for a result needs no thread."""
+
+_thread_slots = weakref.WeakValueDictionary[asyncio.AbstractEventLoop, asyncio.Semaphore]()
+
+
+async def call_cancellably(runner: BlockingRunner, function: Callable[[Run], T]) -> T:
+    """Call a function in a thread. If the caller is cancelled, stop the client operations that the function runs."""
+    if runner.is_simulated:
+        return function(runner.run)
+    cancellation = Cancellation()
+
+    def run(operation: Callable[[ClientCore], Coroutine[Any, Any, R]]) -> R:
+        return runner.run(lambda core: cancellation.run(core.backend, lambda: operation(core)))
+
+    try:
+        return await call_in_thread(runner, lambda: function(run))
+    except asyncio.CancelledError:
+        with contextlib.suppress(RuntimeError):  # A closed client sends nothing.
+            runner.call(cancellation.cancel)
+        raise
+
+
+async def call_in_thread(runner: BlockingRunner, function: Callable[[], T]) -> T:
+    """Call a method of a blocking client without blocking the event loop.
+
+    `asyncio.to_thread` is unsuitable: during an outage, the calls would occupy the application's small executor, and
+    a call that was cancelled would still delay the end of the loop and of the process.
+    """
+    if runner.is_simulated:
+        return function()
+    slots = _thread_slots.setdefault(asyncio.get_running_loop(), asyncio.Semaphore(MAX_THREADS))
+    await slots.acquire()
+    source: Future[T] = Future()
+    outcome = follow(source)
+    outcome.add_done_callback(lambda _: slots.release())
+
+    def call() -> None:
+        try:
+            source.set_result(function())
+        except BaseException as error:  # noqa: BLE001 - raised in the caller
+            source.set_exception(error)
+
+    try:
+        _thread.start_new_thread(contextvars.copy_context().run, (call,))
+    except RuntimeError:  # Python 3.12 starts no threads in exit handlers.
+        call()
+    await asyncio.wait([outcome])  # Newer versions of `shield` log the error of a call that was cancelled.
+    return outcome.result()
+
+
+def follow(source: Future[T]) -> "asyncio.Future[T]":
+    """Like `asyncio.wrap_future`, but the loop may end first, and the new future keeps `source` alive."""
+    loop = asyncio.get_running_loop()
+    future: asyncio.Future[T] = loop.create_future()
+
+    def copy() -> None:
+        if future.done():
+            return
+        if (error := source.exception()) is None:
+            future.set_result(source.result())
+        else:
+            future.set_exception(error)
+            future.exception()  # The caller may have stopped waiting, which asyncio would log.
+
+    def notify(_: Future[T]) -> None:
+        with contextlib.suppress(RuntimeError):
+            loop.call_soon_threadsafe(copy)
+
+    future.add_done_callback(lambda _: source)
+    source.add_done_callback(notify)
+    return future
