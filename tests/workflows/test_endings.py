@@ -348,6 +348,44 @@ def test_generator_of_a_cancelled_branch_finishes_its_cleanup(end: Any) -> None:
     assert end(branch) == ["close"]
 
 
+@only("return", "restart", "raise", "cancel")
+def test_generator_that_is_still_referenced_is_closed(end: Any) -> None:
+    async def pages() -> AsyncIterator[int]:
+        try:
+            yield 1
+        finally:
+            await work_async("close", 5)
+
+    async def branch() -> None:
+        kept.append(pages())
+        await anext(kept[-1])
+
+    kept: list[AsyncIterator[int]] = []
+    assert end(branch) == ["close"]
+
+
+def test_generator_of_a_step_is_not_closed_by_the_workflow(start: Any) -> None:
+    async def pages() -> AsyncIterator[int]:
+        try:
+            yield 1
+        finally:
+            closers.append(type(asyncio.get_running_loop()).__name__)
+
+    @quorate.step
+    async def read() -> None:
+        kept.append(pages())
+        await anext(kept[-1])
+        await anext(pages())
+
+    async def body() -> None:
+        await read()
+
+    kept: list[AsyncIterator[int]] = []
+    closers: list[str] = []
+    start(body).result()
+    assert "WorkflowLoop" not in closers
+
+
 def test_branch_that_is_always_ready_does_not_delay_the_end(start: Any) -> None:
     async def spin() -> None:
         while True:  # noqa: ASYNC110

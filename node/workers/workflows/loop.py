@@ -15,6 +15,7 @@ import math
 import sys
 import traceback
 import warnings
+import weakref
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Collection, Generator, Iterable
 from types import FrameType
@@ -68,6 +69,8 @@ class _Loop:
         self._start_timer = start_timer
         self._numbers = itertools.count()
         self._timers: dict[int, Call] = {}
+        self._generators = weakref.WeakKeyDictionary[AsyncGenerator[Any, Any], None]()
+        """The async generators that have started, in that order."""
         self._is_closing = False
 
     def time(self) -> float:
@@ -110,6 +113,18 @@ class _Loop:
         for started in SAGAS.get():
             started.append(branch)
         return branch
+
+    def track_generator(self, generator: AsyncGenerator[Any, Any]) -> None:
+        self._generators[generator] = None
+
+    def close_generators(self) -> bool:
+        """Start to close the open async generators, as `asyncio.run` does. Return whether there were any."""
+        started: list[Any] = list(self._generators)
+        self._generators.clear()
+        suspended = [each for each in started if each.ag_frame is not None and not each.ag_running]
+        for generator in suspended:
+            self.finalize_generator(generator)
+        return bool(suspended)
 
     def finalize_generator(self, generator: AsyncGenerator[Any, Any]) -> None:
         if not self._is_closing:

@@ -132,7 +132,7 @@ def _run_loop(body: Body, context: Context, coroutine: Any) -> Any:
                 body.on_callback_done()
 
     hooks = sys.get_asyncgen_hooks()
-    sys.set_asyncgen_hooks(None, loop.finalize_generator)
+    sys.set_asyncgen_hooks(loop.track_generator, loop.finalize_generator)
     asyncio._set_running_loop(loop)
     try:
         main = body.main = loop.create_task(coroutine)
@@ -141,6 +141,8 @@ def _run_loop(body: Body, context: Context, coroutine: Any) -> Any:
         spares_children = _has_returned(main) and not body.has_seen_cancellation
         calls = () if spares_children else body.replay.calls.values()
         run_until(loop.branches.end(loop.branches.unfinished, calls, spares_children=spares_children))
+        if loop.close_generators():
+            run_until(loop.branches.end(loop.branches.unfinished, ()))
         value = main.result()
         body.check_awaited()
         return value
