@@ -453,6 +453,8 @@ class Replay:
     def _is_repeatable(self, call: Call, last: int, causes: Collection[str]) -> bool:
         if call.record.kind == "detached" or call.id in self._succeeded or call.id not in self._last_rounds:
             return False
+        if call.record.compensates:  # The operator has skipped it.
+            return False
         if call.record.kind == "timer" and call.has_fired:
             return call.id in causes
         return call.observed_at is None or call.observed_at >= last

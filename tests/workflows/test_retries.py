@@ -92,3 +92,25 @@ def test_retry_leaves_an_earlier_compensated_saga_alone(cluster: Cluster, style:
     Outside.broken = {"unnoticed", "charge", "mail"}
     assert retry(cluster, style.deploy(flow, flow_async).submit()).result() == "MAIL"
     assert Outside.calls() == ["unnoticed", "charge", "refund", "mail", "mail"]
+
+
+def test_retry_does_not_repeat_a_skipped_compensation(cluster: Cluster, style: Style) -> None:
+    def flow() -> str:
+        with contextlib.suppress(quorate.Fail), quorate.saga() as undo:
+            undo(work, "refund")
+            work("charge")
+        return work("mail")
+
+    async def flow_async() -> str:
+        with contextlib.suppress(quorate.Fail):
+            async with quorate.saga() as undo:
+                undo(work, "refund")
+                await work_async("charge")
+        return await work_async("mail")
+
+    Outside.broken = {"charge", "refund", "mail"}
+    handle = style.deploy(flow, flow_async).submit()
+    cluster.run(HOUR)
+    cluster.ready(handle.id, skip=True)
+    assert retry(cluster, handle).result() == "MAIL"
+    assert Outside.calls() == ["charge", "refund", "mail", "mail"]
