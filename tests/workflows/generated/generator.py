@@ -80,7 +80,7 @@ def _add_faults(random: Random, program: Program, prediction: Prediction, deploy
     return replace(
         program,
         crashes=tuple(crashes),
-        peers=3 if random.random() < (0.2 if crashes else 0.03) else 1,
+        peers=3 if random.random() < (0.15 if crashes else 0.01) else 1,
         forces_replays=random.random() < 0.5,
         cluster_seed=random.randrange(1_000),
     )
