@@ -10,6 +10,8 @@ Invariants:
 """
 
 import functools
+from collections import deque
+from collections.abc import Container, Iterable
 from hashlib import blake2b
 from typing import Any, Final, NamedTuple
 
@@ -20,6 +22,7 @@ from quorate.conversion.converter import POSITIONAL_KEY, Converter, split_argume
 from quorate.conversion.plain import ConversionError
 from quorate.conversion.restoration import RecordTraits, normalize, remove_keys, restoring
 from quorate.scheduling.model.journal import FINGERPRINT_MAX
+from quorate.scheduling.model.types import TaskId
 
 PREVIEW_BYTES: Final = 80
 DIGEST_BYTES: Final = 6
@@ -117,6 +120,15 @@ class CallArguments:
             self._differences[recorded] = self._compare(_decode_fingerprint(recorded))
         return self._differences[recorded]
 
+    def predict_digests(self, layout: Fingerprint) -> tuple[str, ...]:
+        """Return the digests that a matching fingerprint has, if it has the names, fields and lengths of `layout`."""
+        defaults = {} if self._converter is None else self._converter.defaults
+        digests = []
+        for name in layout.digests:
+            data = self._values[name] if name in self._values else normalize(defaults.get(name))
+            digests.append(_digest(self._remove_new_fields(data, name, layout) if self._traits.optional else data))
+        return tuple(digests)
+
     def _compare(self, recorded: Fingerprint) -> Difference | None:
         defaults = {} if self._converter is None else self._converter.defaults
         for name in {**self._values, **recorded.digests}:
@@ -186,6 +198,38 @@ class CallArguments:
 
 
 NO_ARGUMENTS: Final = CallArguments({})
+
+
+class FingerprintIndex:
+    """Finds the recorded call that matches some arguments, without comparing them with every call.
+
+    Fingerprints that differ only in their digests share a *layout*. At most one of them can match.
+    """
+
+    def __init__(self, calls: Iterable[tuple[TaskId, str]]) -> None:
+        """Index pairs of a call and a fingerprint, oldest first."""
+        self._layouts: dict[bytes, tuple[Fingerprint, dict[tuple[str, ...], str]]] = {}
+        self._calls: dict[str, deque[tuple[int, TaskId]]] = {}
+        for position, (call, text) in enumerate(calls):
+            self._calls.setdefault(text, deque()).append((position, call))
+            fingerprint = _decode_fingerprint(text)
+            key = _encode_sorted([list(fingerprint.digests), fingerprint.fields, fingerprint.lengths])
+            _, by_digests = self._layouts.setdefault(key, (fingerprint, {}))
+            by_digests[tuple(fingerprint.digests.values())] = text
+
+    def find_oldest(self, arguments: CallArguments, unmatched: Container[TaskId]) -> TaskId | None:
+        """Return the oldest of the `unmatched` calls that has these arguments. The others are forgotten."""
+        candidates = []
+        for layout, by_digests in self._layouts.values():
+            text = by_digests.get(arguments.predict_digests(layout))
+            if text is None or arguments.find_difference(text) is not None:
+                continue
+            calls = self._calls[text]
+            while calls and calls[0][1] not in unmatched:
+                calls.popleft()
+            if calls:
+                candidates.append(calls[0])
+        return min(candidates)[1] if candidates else None
 
 
 def _digest(data: Any) -> str:

@@ -42,7 +42,7 @@ from quorate.scheduling.model.journal import (
     TimedOut,
 )
 from quorate.scheduling.model.types import MAX_MS, TaskId
-from quorate.scheduling.workflows.arguments import NO_ARGUMENTS, CallArguments
+from quorate.scheduling.workflows.arguments import NO_ARGUMENTS, CallArguments, FingerprintIndex
 from quorate.scheduling.workflows.observations import Observations
 
 
@@ -145,6 +145,8 @@ class Replay:
         self._last_requested: Called | None = None
         self._occurrences: Counter[str] = Counter()
         self._unmatched: defaultdict[tuple[str, str], dict[TaskId, Called]] = defaultdict(dict)
+        self._indexes: dict[tuple[str, str], FingerprintIndex] = {}
+        """An index of `_unmatched`, for the names whose calls the code has not repeated in the recorded order."""
         self._last_rounds: dict[TaskId, int] = {}
         self._succeeded: set[TaskId] = set()
         self._cancelled: set[TaskId] = set()
@@ -166,6 +168,7 @@ class Replay:
                         self.calls[event.call].arguments = NO_ARGUMENTS
                     else:
                         self._unmatched[event.kind, event.name].setdefault(event.call, event)
+                        self._indexes.pop((event.kind, event.name), None)
                     if event.kind == "task":
                         self.unfinished_children.add(event.call)
                 case Ended():
@@ -334,7 +337,7 @@ class Replay:
     ) -> Call:
         """Return the recorded call with this name and these arguments, or queue a new one."""
         line, unmatched = line[-TEXT_MAX:], self._unmatched[kind, name]
-        recorded = self._find_match(unmatched.values(), arguments)
+        recorded = self._find_match(kind, name, arguments)
         if recorded is None:
             call_id = self._derive_id(f"{kind}/{name}/{arguments.identity}", unmatched)
             fingerprint = arguments.fingerprint
@@ -347,20 +350,26 @@ class Replay:
 
     def has_call(self, name: str, arguments: CallArguments) -> bool:
         """Return whether the journal has a call that a request would match."""
-        kinds = ("step", "task", "detached")
-        return any(self._find_match(self._unmatched[kind, name].values(), arguments) for kind in kinds)
+        return any(self._find_match(kind, name, arguments) for kind in ("step", "task", "detached"))
 
-    def _find_match(self, unmatched: Iterable[Called], arguments: CallArguments) -> Called | None:
-        for recorded in unmatched:
-            if recorded.name in self.observations.accepted_names or self._has_arguments(recorded, arguments):
-                return recorded
-        return None
+    def _find_match(self, kind: str, name: str, arguments: CallArguments) -> Called | None:
+        unmatched = self._unmatched[kind, name]
+        oldest = next(iter(unmatched.values()), None)
+        if oldest is None or name in self.observations.accepted_names or self._has_arguments(oldest, arguments):
+            return oldest
+        if (kind, name) not in self._indexes:
+            calls = [(each.call, text) for each in unmatched.values() for text in self._list_fingerprints(each)]
+            self._indexes[kind, name] = FingerprintIndex(calls)
+        call = self._indexes[kind, name].find_oldest(arguments, unmatched)
+        return None if call is None else unmatched[call]
 
     def _has_arguments(self, recorded: Called, arguments: CallArguments) -> bool:
-        if not arguments.is_compared or arguments.find_difference(recorded.fingerprint) is None:
-            return True
+        return not arguments.is_compared or None in map(arguments.find_difference, self._list_fingerprints(recorded))
+
+    def _list_fingerprints(self, recorded: Called) -> list[str]:
+        """List the fingerprint of a call, and those of the other arguments that an operator has accepted for it."""
         accepted = self.observations.find("difference", recorded.call)
-        return any(arguments.find_difference((each.value or b"").decode()) is None for each in accepted)
+        return [recorded.fingerprint, *[each.value.decode() for each in accepted if each.value]]
 
     def _derive_id(self, key: str, reserved: Collection[TaskId] = ()) -> TaskId:
         """Return the first ID of the sequence that `key` names which no call has."""

@@ -11,8 +11,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorate.scheduling.model.handler import Handler
-from quorate.scheduling.model.journal import FINGERPRINT_MAX
-from quorate.scheduling.workflows.arguments import CallArguments
+from quorate.scheduling.model.journal import FINGERPRINT_MAX, JournalEntry
+from quorate.scheduling.model.types import TaskId
+from quorate.scheduling.workflows.arguments import CallArguments, FingerprintIndex
+from quorate.scheduling.workflows.replay import Replay
+
+TASK = TaskId("01ARZ3NDEKTSV4RRFFQ69G5FAV")
 
 Old: Any = make_dataclass("Line", [("sku", str)])
 New: Any = make_dataclass(
@@ -52,6 +56,10 @@ def pass_value(kind: Any, value: Any) -> CallArguments:
     return CallArguments(converter.encode_arguments({"value": value}), converter)
 
 
+def is_found(arguments: CallArguments, recorded: CallArguments) -> bool:
+    return FingerprintIndex([(TASK, recorded.fingerprint)]).find_oldest(arguments, {TASK}) == TASK
+
+
 @pytest.mark.parametrize(
     ("old", "new"),
     [
@@ -66,6 +74,7 @@ def pass_value(kind: Any, value: Any) -> CallArguments:
 )
 def test_compatible_change_matches(old: tuple[Any, Any], new: tuple[Any, Any]) -> None:
     assert pass_value(*new).find_difference(pass_value(*old).fingerprint) is None
+    assert is_found(pass_value(*new), pass_value(*old))
 
 
 @pytest.mark.parametrize(
@@ -87,6 +96,7 @@ def test_other_change_is_a_difference(old: tuple[Any, Any], new: tuple[Any, Any]
     difference = pass_value(*new).find_difference(pass_value(*old).fingerprint)
     assert difference is not None
     assert difference.name == "value"
+    assert not is_found(pass_value(*new), pass_value(*old))
 
 
 def test_new_fields_do_not_change_the_identity() -> None:
@@ -104,6 +114,30 @@ def test_omitted_argument_matches_its_default() -> None:
     assert default.find_difference(omitted.fingerprint) is None
     assert omitted.find_difference(other.fingerprint) == ("count", "")
     assert other.find_difference(omitted.fingerprint) == ("count", "2")
+    assert is_found(omitted, default)
+    assert is_found(default, omitted)
+    assert not is_found(omitted, other)
+
+
+@pytest.mark.parametrize("offset", [0, 1_000], ids=["reordered", "changed"])
+def test_replay_compares_a_call_with_few_records(monkeypatch: pytest.MonkeyPatch, offset: int) -> None:
+    count, first, replay = 200, Replay(TASK), Replay(TASK)
+    records = [first.request("task", "f", CallArguments([n % count])).record for n in range(2 * count)]
+    replay.load(JournalEntry(1, record) for record in records)
+    compared, find_difference = [], CallArguments.find_difference
+
+    def count_comparison(arguments: CallArguments, recorded: str) -> object:
+        compared.append(recorded)
+        return find_difference(arguments, recorded)
+
+    monkeypatch.setattr(CallArguments, "find_difference", count_comparison)
+    order = [*reversed(range(count)), *reversed(range(count, 2 * count))]
+    calls = [replay.request("task", "f", CallArguments([n % count + offset])) for n in order]
+    assert len(compared) <= 2 * len(calls)
+    if offset:
+        assert not any(map(replay.is_recorded, calls))
+    else:
+        assert [call.id for call in calls] == [records[n].call for n in order]
 
 
 @given(st.dictionaries(st.text(max_size=300), st.integers(), max_size=200), st.integers(0, 2_000))
