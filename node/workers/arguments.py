@@ -16,7 +16,7 @@ import msgspec
 from quorate.conversion.blobs import INLINE_BYTES, JOURNALED_INLINE_BYTES, find_blobs, holds_bytes, value_size
 from quorate.conversion.codec import Codec, list_parts
 from quorate.conversion.converter import Argument
-from quorate.conversion.plain import ConversionError, convert_named, decode_exact, encode_json
+from quorate.conversion.plain import ConversionError, convert_named, encode_json
 from quorate.conversion.references import is_reference, may_have_references
 from quorate.conversion.restoration import restoring
 from quorate.conversion.untyped import encode_or_keep, encode_untyped, untag_container
@@ -137,7 +137,7 @@ def _decode_arguments(
     read: ArgumentReader | None,
 ) -> Arguments:
     converter, references = handler.converter, None
-    decode = decode_exact if converter.codecs.needs_exact_numbers else msgspec.json.decode
+    decode = converter.parse
     if RESULT_MARKER in attempt.args:
         # A result that the arguments do not use may be large, or even lost.
         results = attempt.results.items()

@@ -54,6 +54,8 @@ def to_task_error(exception: BaseException, raised: BaseException | None = None)
 def pass_on_error(exception: BaseException) -> TaskError:
     """Like `to_task_error`, but the error of another task keeps its description, apart from a longer traceback."""
     error = to_task_error(exception)
+    if find_origin(exception) is None:
+        return error
     described = _describe_original(exception, MESSAGE_MAX, ATTRIBUTES_MAX_BYTES)
     return replace(error, **asdict(replace(described, traceback=error.traceback)))
 

@@ -9,7 +9,7 @@ import msgspec
 
 from quorate.conversion.codec import Codec, SchemaBuilder, call_user_code, find_change
 from quorate.conversion.plain import TAG, ConversionError, NoneType, convert_items, describe_json, encode_json, get_tag
-from quorate.conversion.restoration import RecordTraits, Restoration, find_restoration
+from quorate.conversion.restoration import RecordTraits, Restoration, find_restoration, is_restoring_exactly
 from quorate.conversion.schema import TypeNode, check_fields, describe_length, merge_errors, require_json
 from quorate.conversion.untyped import AnyCodec, encode_pairs, read_tagged, untag_collection
 
@@ -52,7 +52,7 @@ class CollectionCodec(Codec):
         if not self._item.unchanged.issuperset(map(type, data)):
             data = convert_items(self._item.decode, data)
         value = call_user_code(self.name, self._build, data)
-        if len(value) != len(data) and (restoration := find_restoration()) and restoration.is_exact:
+        if len(value) != len(data) and is_restoring_exactly():
             raise ConversionError(f"a {self.name} would drop the repeated items")
         return value
 

@@ -10,10 +10,12 @@ from collections import abc
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple, NoReturn, Self
 
+import msgspec
+
 from quorate.conversion.annotations import Scope, UnresolvedNameError, UnsupportedTypeError
 from quorate.conversion.codec import Codec, has_record
 from quorate.conversion.compiler import Compiler, make_unusable
-from quorate.conversion.plain import ConversionError, UntypedValueError, convert_named, to_plain
+from quorate.conversion.plain import ConversionError, UntypedValueError, convert_named, decode_exact, to_plain
 from quorate.conversion.references import is_reference
 from quorate.conversion.restoration import RecordTraits, merge_traits, restoring
 from quorate.conversion.untyped import decode_tags
@@ -93,6 +95,11 @@ class Converter:
         if self._codecs is None:
             self._codecs = self._compile(is_final=True)
         return self._codecs
+
+    @property
+    def parse(self) -> Callable[[bytes], Any]:
+        """The function that parses JSON arguments. It keeps the digits of numbers if a parameter needs them."""
+        return decode_exact if self.codecs.needs_exact_numbers else msgspec.json.decode
 
     @functools.cached_property
     def traits(self) -> RecordTraits:
@@ -234,10 +241,6 @@ class Converter:
                 arguments[key] = decode_tags(kept[key])
             except ConversionError:
                 continue  # The annotation asks for another type, which `decode_arguments` has checked.
-
-    def name_positional(self, position: int) -> str:
-        """Return the name of the parameter that receives a positional argument."""
-        return self._find_positional(position)[0]
 
     def _find_positional(self, position: int) -> tuple[str, Codec]:
         codecs = self.codecs

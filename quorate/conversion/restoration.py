@@ -41,6 +41,11 @@ _RESTORATION: ContextVar[Restoration | None] = ContextVar("quorate_restoration",
 find_restoration = _RESTORATION.get
 
 
+def is_restoring_exactly() -> bool:
+    restoration = find_restoration()
+    return restoration is not None and restoration.is_exact
+
+
 @contextmanager
 def restoring(*, is_exact: bool = True) -> Iterator[Restoration]:
     """Treat the values that are converted in the block as already accepted."""

@@ -24,7 +24,7 @@ from quorate.conversion.plain import (
     to_plain,
     unwrap_numpy,
 )
-from quorate.conversion.restoration import find_restoration
+from quorate.conversion.restoration import is_restoring_exactly
 from quorate.conversion.schema import PRIMITIVES, TypeNode, describe_choices, require_json
 
 _OTHER_JSON_TYPES: Final = {"decimal": PRIMITIVES["float"], "bytes": frozenset[type]({bytes})}
@@ -204,7 +204,7 @@ class OpenEnumCodec(Codec):
             member = self._cls(round_numbers(data))
         except (ValueError, TypeError, AttributeError):
             raise ConversionError(f"not a valid {self.name}") from None
-        if member.value != round_numbers(data) and (restoration := find_restoration()) and restoration.is_exact:
+        if member.value != round_numbers(data) and is_restoring_exactly():
             raise ConversionError(f"{self.name} replaces this value with another member")
         return member
 
@@ -227,7 +227,7 @@ class SubclassCodec(Codec):
     def decode(self, data: Any) -> Any:
         value = call_user_code(self.name, self._cls, self._base.decode(data))
         encoded = self._base.encode(value, False)  # A narrow float type overflows to infinity.
-        if (restoration := find_restoration()) and restoration.is_exact and encoded != self._base.decode(data):
+        if is_restoring_exactly() and encoded != self._base.decode(data):
             raise ConversionError(f"the value cannot be represented exactly as {self.name}")
         return value
 

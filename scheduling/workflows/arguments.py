@@ -138,9 +138,9 @@ class CallArguments:
             elif name not in recorded.digests:
                 if name not in defaults or _digest(normalize(defaults[name])) != self._digests[name]:
                     return Difference(name, _preview(self._values[name]))
-            elif self._digests[name] != recorded.digests[name] and not self._matches(
-                name, self._values[name], recorded
-            ):
+            elif self._digests[name] == recorded.digests[name]:
+                continue
+            elif not self._matches(name, self._values[name], recorded):
                 return Difference(name, _preview(self._values[name]))
         return None
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from quorate.conversion.blobs import BlobId
-from quorate.conversion.plain import ConversionError, decode_exact
+from quorate.conversion.plain import ConversionError
 from quorate.conversion.references import is_reference, may_have_references
 from quorate.node.handlers.context import Context
 from quorate.node.handlers.effects import DEFAULT_STAGING
@@ -193,7 +193,7 @@ def check_known_arguments(handler: Handler, context: Context) -> str:
     attempt, converter, store = context.assignment, handler.converter, context.open_values()
     values = RecordedValues(Replay(context.task), store)
     try:
-        data = store.load(attempt.args, decode_exact if converter.codecs.needs_exact_numbers else msgspec.json.decode)
+        data = store.load(attempt.args, converter.parse)
         if is_reference(data):
             return ""
         handler.check_arguments(data)

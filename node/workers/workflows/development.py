@@ -3,13 +3,12 @@
 Invariant: a check warns, and never changes the outcome of a step.
 """
 
-import functools
 import inspect
 import warnings
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any
 
-from quorate.conversion.converter import split_arguments
+from quorate.conversion.converter import POSITIONAL_KEY, Argument, split_arguments
 from quorate.conversion.plain import encode_json
 from quorate.node.handlers.context import Context
 from quorate.scheduling.model.handler import Handler
@@ -30,25 +29,21 @@ def warn_of_changed_arguments(context: Context) -> Iterator[None]:
     try:
         yield
     finally:
-        for key, encoded in _encode_arguments(step, context).items():
-            if before.get(key) not in (None, encoded):
-                _warn(step, key if isinstance(key, str) else step.converter.name_positional(key))
+        for name, encoded in _encode_arguments(step, context).items():
+            if before.get(name) not in (None, encoded):
+                _warn(step, name)
 
 
-def _encode_arguments(step: Handler, context: Context) -> dict[int | str, bytes | None]:
-    """Return the stored form of each argument, by position or keyword."""
-    args, kwargs = split_arguments(context.args)
-    encoded: dict[int | str, bytes | None] = {}
-    for position, value in enumerate(args):
-        encoded[position] = _encode(functools.partial(step.converter.encode_positional, position), value)
-    for name, value in kwargs.items():
-        encoded[name] = _encode(functools.partial(step.converter.encode_keyword, name), value)
-    return encoded
+def _encode_arguments(step: Handler, context: Context) -> dict[str, bytes | None]:
+    """Return the stored form of each argument, by name."""
+    positional, keywords = split_arguments(context.args)
+    arguments = step.converter.locate_arguments({POSITIONAL_KEY: list(positional), **keywords})
+    return {argument.name: _encode(argument) for argument in arguments}
 
 
-def _encode(convert: Callable[[Any], Any], value: Any) -> bytes | None:
+def _encode(argument: Argument) -> bytes | None:
     try:
-        return encode_json(convert(value))
+        return encode_json(argument.codec.encode(argument.value, True))
     except Exception:  # noqa: BLE001 - the step may have made the value invalid, and encoding runs user code
         return None
 

@@ -71,7 +71,7 @@ STEP_DELAY_MAX_MS = 300_000
 DELAYS = ("delayed", "stale_config")
 """The rejections that never reach the function. After the second, the tasks must be built again."""
 DECISIONS = ("argument", "result", "signal")
-"""The kinds of `Observed` records that the same code may not repeat."""
+"""The kinds of `Observed` records whose value a replay of the same code could decide differently."""
 IDLE_YIELD = 0.1
 """After this fraction of its timeout, an attempt in which no step is running hands over to a new attempt."""
 BUSY_YIELD = 0.5

@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from quorate.conversion.blobs import JOURNALED_INLINE_BYTES
 from quorate.conversion.codec import Codec, find_change, has_record
 from quorate.conversion.converter import Argument, Converter, join_arguments, split_arguments
-from quorate.conversion.plain import ConversionError, convert_named, decode_exact
+from quorate.conversion.plain import ConversionError, convert_named
 from quorate.conversion.restoration import normalize, restoring
 from quorate.conversion.untyped import AnyCodec, decode_untyped
 from quorate.node.handlers.values import NoRoomError, ValueStore
@@ -49,7 +49,7 @@ class RecordedValues:
 
     def read_argument(self, converter: Converter, argument: Argument, is_accepted: bool) -> Any:
         """Convert an argument of the workflow. Unless it `is_accepted` already, this may raise `ConversionError`."""
-        source, parse = Observed("argument", argument.name[:TEXT_MAX]), _find_parser(converter)
+        source, parse = Observed("argument", argument.name[:TEXT_MAX]), converter.parse
         if is_accepted or self._observations.has_progress or self._find(source):
             subject = f"the argument `{argument.name}`"
             return self._restore(source, argument.codec, lambda: argument.value, parse, subject)
@@ -70,7 +70,7 @@ class RecordedValues:
         source = Observed("defaults", "")
         recorded: dict[str, Any] = {}
         for observed in self._find(source)[-1:]:
-            recorded = self._store.load(observed.value or b"{}", _find_parser(converter))
+            recorded = self._store.load(observed.value or b"{}", converter.parse)
         if current.keys() - recorded.keys():
             self._observations.record(self._attach(source, current | recorded))
         restored = {}
@@ -107,7 +107,7 @@ class RecordedValues:
 
     def read_signal(self, signal: "Signal[Any]", position: int, stored: bytes) -> Any:
         """Convert the value of a signal. If no attempt has read it before, this may raise `ConversionError`."""
-        source, parse = Observed("signal", str(position)), _find_parser(signal.converter)
+        source, parse = Observed("signal", str(position)), signal.converter.parse
         codec = signal.converter.codecs.named["value"]
         if self._find(source):
             subject = f"the value of the signal {signal.name} (entry {position})"
@@ -223,7 +223,3 @@ class RandomStream:
                 f"the code uses {use} more or less often than before {self._replay.describe_last_request()}, "
                 "which changes the values that it gets"
             )
-
-
-def _find_parser(converter: Converter) -> Parser:
-    return decode_exact if converter.codecs.needs_exact_numbers else msgspec.json.decode

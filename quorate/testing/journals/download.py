@@ -124,9 +124,10 @@ def _read_workflow(client: Client, task: str) -> tuple[TaskInfo, list[JournalEnt
         if info.has_ended and info.workflow is not None and info.workflow.journal_length != len(entries):
             continue
         start = next((entry for entry in entries if entry.event == "started"), None)
-        if start is None or _fetch(client, workflows_api.JOURNAL, task, cursor=start.number, limit=1).entries == [
-            start
-        ]:
+        if start is None:
+            return info, entries
+        current = _fetch(client, workflows_api.JOURNAL, task, cursor=start.number, limit=1)
+        if current.entries == [start]:  # A restart would have replaced this entry.
             return info, entries
     return _fetch(client, tasks_api.GET, task), []
 
