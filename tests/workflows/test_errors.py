@@ -30,7 +30,9 @@ class RoutingError(Exception):
 
 def fail(how: str) -> None:
     if how == "http":
-        raise urllib.error.HTTPError("http://localhost", 404, "gone", Message(), None)
+        error = urllib.error.HTTPError("http://localhost", 404, "gone", Message(), None)
+        error.close()  # Python 3.14 warns about an open response.
+        raise error
     if how == "validation":
         pydantic.TypeAdapter(int).validate_python("x")
     if how == "final":
