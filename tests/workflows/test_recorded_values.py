@@ -469,6 +469,31 @@ def test_equal_calls_keep_their_order_across_a_new_field(cluster: Cluster) -> No
     assert handle.result() == [1, 2, 3]
 
 
+@pytest.mark.parametrize("delay", [quorate.RetryAfter, quorate.Snooze])
+def test_child_that_has_run_again_is_not_held_at_once_by_a_later_deploy(cluster: Cluster, delay: Any) -> None:
+    def deploy(kind: Any) -> None:
+        @quorate.task("values.poll", retry=quorate.Retry(max=10))
+        def poll(value: kind) -> None:
+            raise delay(HOUR)
+
+        @quorate.workflow("values.watch")
+        def watch() -> None:
+            poll(5)
+
+        cluster.deploy(poll, watch)
+
+    deploy(int)
+    cluster.submit("values.watch")
+    cluster.run(1)
+    (child,) = cluster.tasks(handler="values.poll")
+    for _ in range(2):
+        deploy(str)
+        cluster.run_until(lambda: cluster.info(child.id).reason == "diverged", 2 * HOUR)
+        assert cluster.info(child.id).state == "scheduled"
+        deploy(int)
+        cluster.run(60)
+
+
 def test_child_with_an_unsuitable_result_of_another_task_fails(cluster: Cluster) -> None:
     @quorate.task("values.count")
     def count(number: int) -> str:

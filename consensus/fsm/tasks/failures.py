@@ -59,6 +59,7 @@ def fail_attempt(
     if error.type == "UnknownHandler" and task.has_recorded_arguments and not is_in_failure_handler(task):
         workflows.stall(store, task, DIVERGED, error.message)  # A deploy has removed the handler since the claim.
         return
+    workflows.end_stall(store, task)
     if planned.counts:
         breakers.record_attempt(store, task, breakers.FAILED)
         rollouts.record_outcome(store, task, "failed")
@@ -144,6 +145,7 @@ def snooze(store: Store, task: Task, outcome: SnoozeAttempt) -> None:
         fail_by_policy(store, task, TaskError("TooManySnoozes", message))
         return
     runtime.snoozes += 1
+    workflows.end_stall(store, task)
     transitions.reschedule(store, task, outcome.delay_ms, "snoozed", outcome.reason)
 
 

@@ -76,7 +76,7 @@ def record_status(store: Store, task: Task, record: WorkflowRecord, status: Work
         record.signals_read = min(record.signals, sum(status.signals_read.values()))
     if advanced:
         record.timed_out, record.hold = False, ""
-        _end_stall(store, task)
+        end_stall(store, task)
         if task.peer_failures and not status.is_suspect:
             store.tasks.touch(task.id)
             task.peer_failures = 0
@@ -148,7 +148,8 @@ def list_stalled_children(store: Store, task: Task) -> list[Task]:
     return [child for child in children if child is not None and child.reason in RETRIED_HOLDS and is_held(child)]
 
 
-def _end_stall(store: Store, task: Task) -> None:
+def end_stall(store: Store, task: Task) -> None:
+    """Note that a task has made progress, so that it is tried for the full time if it stalls again."""
     if task.runtime is not None and task.runtime.stalled_age is not None:
         store.tasks.touch(task.id)
         task.runtime.stalled_age = None
@@ -255,7 +256,7 @@ def cancel_one_abandoned(store: Store, abandoned: AbandonedChildren) -> None:
 
 def release(store: Store, task: Task, event: Released) -> None:
     """Tell a started workflow that an operator has ended its hold."""
-    _end_stall(store, task)
+    end_stall(store, task)
     record = journals.find_open(store, task.id)
     if record is not None and record.version:
         journals.append(store, record, event)
