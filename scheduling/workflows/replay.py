@@ -84,6 +84,8 @@ class Call(Trigger):
     """What the caller needs to submit or run the call."""
     arguments: CallArguments = NO_ARGUMENTS
     """The arguments of a new call, until it is recorded. They explain a divergence."""
+    cause: str = ""
+    """For a compensation, the exception that ended its saga. It explains a divergence too."""
     outcome: Ended | None = None
     tries: list[Ended] = field(default_factory=list)
     """The failed or snoozed tries of a step."""
@@ -324,6 +326,8 @@ class Replay:
         namesakes = [call for call in new if (call.record.kind, call.record.name) == (recorded.kind, recorded.name)]
         if namesakes and recorded.fingerprint:
             instead = _describe_difference(recorded, namesakes[0])
+        elif new and new[0].cause:
+            instead = f"raised {new[0].cause}, and requested the compensation {describe_call(new[0].record)}"
         elif new:
             instead = f"requested {describe_call(new[0].record)}"
         else:

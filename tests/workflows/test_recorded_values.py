@@ -391,6 +391,32 @@ def test_divergence_names_the_argument_that_differs(cluster: Cluster) -> None:
     assert 'is now "new 0"' in explanation
 
 
+def test_divergence_names_the_exception_that_made_a_saga_compensate(cluster: Cluster) -> None:
+    def deploy(prices: dict[str, int]) -> Any:
+        @quorate.step
+        def release() -> None:
+            cluster.effect("release")
+
+        @quorate.workflow("values.sell")
+        def sell() -> int:
+            with quorate.saga() as undo:
+                undo(release)
+                cents = prices["tea"]
+                quorate.sleep(HOUR)
+            return cents
+
+        cluster.deploy(sell)
+        return sell
+
+    handle = deploy({"tea": 3}).submit()
+    cluster.run(60)
+    deploy({})
+    assert "raised KeyError: 'tea', and requested the compensation step release" in wait_until_stalled(
+        cluster, handle.id
+    )
+    assert cluster.effects("release") == []
+
+
 def test_divergence_marks_arguments_that_it_abbreviates(cluster: Cluster) -> None:
     handle = deploy_mailer(cluster, "old").submit()
     cluster.run(60)

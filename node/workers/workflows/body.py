@@ -29,7 +29,7 @@ from quorate.errors import TaskCancelledError, TaskFailedError, find_origin
 from quorate.node.handlers.effects import StagedHandle
 from quorate.node.handlers.values import NoRoomError, ValueLostError
 from quorate.node.workers.arguments import stall
-from quorate.node.workers.errors import flatten_group, to_task_error
+from quorate.node.workers.errors import flatten_group, pass_on_error, to_task_error
 from quorate.node.workers.workflows.branches import Branch
 from quorate.node.workers.workflows.closures import find_variables
 from quorate.node.workers.workflows.driver import ChildPayload, Driver, StepPayload
@@ -570,6 +570,9 @@ class Body:
         yield from calls
         for start in reversed(starts):
             call = start()._call
+            if not self.replay.is_recorded(call):
+                described = pass_on_error(raised)
+                call.cause = f"{described.type}: {described.message}" if described.message else described.type
             yield call
             while call.outcome is not None and call.outcome.result is None:
                 error = call.outcome.error
