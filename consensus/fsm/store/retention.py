@@ -22,7 +22,7 @@ from quorate.scheduling.model.task import Task, all_arguments
 BLOCKS = 128
 """The history expires in blocks of about 1/128 of `Limits.history_bytes`, so that the state needs no size per task."""
 PAGE_BYTES = 4_096
-ROW_BYTES = 216
+ROW_BYTES = 219
 """The size of the fixed fields in a history row."""
 INDEX_BYTES = 138
 """The size of the fixed fields in the index entries of a history row."""
@@ -44,7 +44,7 @@ def _stored_bytes(task: Task, payload: int) -> int:
     """Estimate the disk space of a history row, including its index entries and the unused part of its pages."""
     names = len(task.namespace) + len(task.queue) + len(task.handler) + len(task.key)
     lineage = 0 if task.lineage is None else LINEAGE_BYTES
-    row = ROW_BYTES + 2 * names + len(task.principal) + len(task.trace) + payload + lineage
+    row = ROW_BYTES + 2 * names + len(task.principal) + len(task.trace) + len(task.types_digest) + payload + lineage
     row = PAGE_BYTES // (PAGE_BYTES // row) if row <= PAGE_BYTES else -(-row // PAGE_BYTES) * PAGE_BYTES
     if task.labels:
         # Each label is also stored in a table and in the index of that table.
