@@ -29,6 +29,8 @@ DYNAMIC_CODE: dict[str, str] = {
     "tests/netsim/stock/files.py": "its journal's own source, over simulated files",
     "tests/netsim/stock/peer.py": "the same source, unguarded, in the simulated world",
     "tests/platforms/missing_names.py": "evaluates the platform conditions of typeshed",
+    "tests/workflows/generated/program.py": "runs the programs that the generator writes",
+    "tests/workflows/test_deploys.py": "deploys edited copies of a module",
     "tests/quorate/test_errors.py": "checks that exceptions survive pickling, which process pools require",
     "tests/quorate/test_task_errors.py": "checks that task errors survive pickling",
 }
@@ -38,6 +40,8 @@ DYNAMIC_CALLS = {"eval", "exec"}
 
 # Files whose sleeps use virtual time.
 VIRTUAL_SLEEPS: dict[str, str] = {
+    "tests/workflows/generated/oracle.py": "programs on an event loop with virtual time",
+    "tests/workflows/generated/system.py": "handlers of a simulated cluster",
     "tests/workflows/test_calls.py": "handlers of a simulated cluster",
     "tests/quorate/testing/test_cluster.py": "handlers of a simulated cluster",
     "tests/quorate/testing/test_effects.py": "handlers of a simulated cluster",

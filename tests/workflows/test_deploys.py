@@ -67,6 +67,13 @@ def charge(order: Order) -> Order:
 def release(order: Order) -> None:
     act("release", order=order.name)
 
+class Declined(Exception):
+    pass
+
+@quorate.step
+def use_voucher() -> None:
+    raise Declined
+
 @quorate.step
 def audit() -> None: ...
 
@@ -81,6 +88,10 @@ def sale(order: Order, days: int = 3) -> list[float]:
 
     with quorate.saga() as undo:
         undo(release, order)
+        try:
+            use_voucher()
+        except Declined:
+            pass
         reserved = reserve(order)
         send("offer")
         quorate.sleep(10)
@@ -168,6 +179,7 @@ CHANGES = [
         Verdict.HELD,
         {"charge(order: Order) -> Order:\n": "charge(sold: Order) -> Order:\n    order = sold\n"},
     ),
+    Change("Rename or remove an exception class", Verdict.HELD, {"Declined": "Rejected"}),
     guard("Pass other arguments to a call", RESERVE, "        reserved = reserve(order, 2)\n"),
     guard("Add, remove or reorder calls or waits", RESERVE, f"        audit()\n{RESERVE}"),
     guard("Add, remove or reorder calls or waits", "        quorate.sleep(10)\n", "        pass\n"),
@@ -205,6 +217,7 @@ class Releases:
         source = re.sub(r"FACTORY\(([\w.]+)\)", lambda found: factory.format(found[1]), source)
         module: Any = types.ModuleType(f"release_{next(self._numbers)}")
         module.cluster = self._cluster
+        self._monkeypatch.undo()  # Every class moves to another module, and the old module is gone.
         self._monkeypatch.setitem(sys.modules, module.__name__, module)
         exec(compile(source, "shop.py", "exec", dont_inherit=True), vars(module))  # noqa: S102
         self._cluster.deploy(module.sale, module.charge)

@@ -261,7 +261,8 @@ def test_explanation_does_not_describe_a_foreign_dependency(tenants: Tenants) ->
     blocked = tenants.create("root", "/v1/tasks", reader_of(held))
     assert "tenants.secret" in tenants.get("both", f"/v1/tasks/{blocked}/why").text
     reply = tenants.get("shop", f"/v1/tasks/{blocked}/why")
-    assert (reply.json["waits_for"], "tenants.secret" in reply.text, "held" in reply.text) == ([], False, False)
+    assert (reply.json["waits_for"], reply.json["held_descendants"]) == ([], [])
+    assert ("tenants.secret" in reply.text, "held" in reply.text.replace("held_descendants", "")) == (False, False)
 
 
 def test_cluster_status_counts_only_readable_tasks(tenants: Tenants) -> None:

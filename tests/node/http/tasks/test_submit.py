@@ -239,6 +239,10 @@ async def test_submit_with_prefer_wait_header_waits_for_whole_batch(site: Site) 
         "traceback": "line 1",
         "classes": [],
         "members": [],
+        "attributes": {},
+        "omitted": [],
+        "importable": [],
+        "namesakes": [],
     }
 
 
