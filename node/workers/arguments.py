@@ -14,8 +14,8 @@ from typing import Any
 import msgspec
 
 from quorate.conversion.blobs import INLINE_BYTES, JOURNALED_INLINE_BYTES, find_blobs, holds_bytes, value_size
-from quorate.conversion.codec import Codec, list_parts
-from quorate.conversion.converter import Argument
+from quorate.conversion.codec import Codec, list_parts, was_validated
+from quorate.conversion.converter import Argument, join_arguments, split_arguments
 from quorate.conversion.plain import ConversionError, convert_named, encode_json
 from quorate.conversion.references import is_reference, may_have_references
 from quorate.conversion.restoration import restoring
@@ -86,7 +86,9 @@ def stall(hold: Hold, reason: str) -> Suspend:
     return Suspend(WorkflowStatus(0), None, sanitize(reason, MESSAGE_MAX)[:MESSAGE_MAX], hold)
 
 
-def restore_value(codec: Codec, data: Any, subject: str, *, is_exact: bool = True) -> tuple[Any, bool]:
+def restore_value(
+    codec: Codec, data: Any, subject: str, *, is_exact: bool = True, validated: set[bytes] | None = None
+) -> tuple[Any, bool]:
     """Convert data that has been accepted before. Return the value, and whether it has new fields.
 
     Raises:
@@ -95,7 +97,7 @@ def restore_value(codec: Codec, data: Any, subject: str, *, is_exact: bool = Tru
     if type(data) in codec.unchanged:
         return data, False
     try:
-        with restoring(is_exact=is_exact) as restoration:
+        with restoring(is_exact=is_exact, validated=validated) as restoration:
             return convert_named("", codec.decode, data), restoration.has_new_fields
     # Conversion runs user code, such as the `__hash__` method of a key.
     except Exception as error:  # noqa: BLE001
@@ -219,9 +221,8 @@ def encode_result(value: object, handler: Handler, context: Context) -> bytes | 
     max_bytes = context.settings.limits.result_bytes
     may_be_journaled = context.origin is not None or context.parent is not None
     inline_bytes = JOURNALED_INLINE_BYTES if may_be_journaled else INLINE_BYTES
-    is_durable = handler.is_workflow or context.assignment.has_recorded_arguments
     try:
-        data = handler.converter.encode_result(value, trusts_records=is_durable)
+        data = _convert_result(value, handler, context)
         result, size = context.open_values().dump(data, max_bytes, inline_bytes=inline_bytes)
     except OSError:
         raise
@@ -233,6 +234,29 @@ def encode_result(value: object, handler: Handler, context: Context) -> bytes | 
         problem = f"the result of {handler.name} is too large: got {size:,} bytes, expected at most {max_bytes:,}"
         return TaskError("ResultTooLarge", f"{problem}; return less data or raise `limits.result_bytes`")
     return result
+
+
+def _convert_result(value: object, handler: Handler, context: Context) -> Any:
+    """Return the JSON form of a result. In a workflow, validators cannot reject what they have accepted before."""
+    converter = handler.converter
+    is_durable = handler.is_workflow or context.assignment.has_recorded_arguments
+    try:
+        return converter.encode_result(value, trusts_records=is_durable)
+    except ConversionError:
+        if not is_durable or not was_validated(converter.codecs.result, value, _list_validated(handler, context)):
+            raise
+    with restoring():
+        return converter.encode_result(value)
+
+
+def _list_validated(handler: Handler, context: Context) -> set[bytes]:
+    if handler.is_workflow and context.workflow is not None:
+        return context.workflow.values.validated
+    with restoring() as restoration:
+        for argument in handler.converter.locate_arguments(join_arguments(*split_arguments(context.args))):
+            with contextlib.suppress(ConversionError):
+                argument.codec.encode(argument.value, True)
+    return restoration.validated
 
 
 def _make_error(kind: str, message: str) -> TaskError:

@@ -31,7 +31,8 @@ class JournalEntryInfo(msgspec.Struct, omit_defaults=True):
         call: ID of the call that an entry begins, ends or cancels. A child has this task ID.
         kind: What was called: a child `task`, a `detached` task, an inline `step`, a `timer` or a wait for a `signal`.
             In an `observed` entry, what the workflow saw: an `argument`, the `defaults` of its parameters, a `result`,
-            a `signal`, values of `random` or `uuid`, or a `difference` in arguments that an operator has accepted.
+            a `signal`, the `types` in such a value, values of `random` or `uuid`, or a `difference` in arguments that
+            an operator has accepted.
         name: Name of the handler, step, patch or signal, or the subject of an `observed` entry.
         arguments: The beginning of the call's JSON arguments.
         line: The place of the call in the workflow's code, as `file:line`.
@@ -42,6 +43,7 @@ class JournalEntryInfo(msgspec.Struct, omit_defaults=True):
         outcome: How a child task, or one try of an inline step, ended.
         value: The result of a call that succeeded, the value of a signal, or what an `observed` entry records.
         has_value: Whether an `observed` entry has a `value`. Otherwise the workflow saw the original data.
+        has_typed_result: Whether the result of a call needed the return annotation of its handler.
         is_verifiable: False if the type of an observed value cannot convert it back to JSON.
         error: The error of a call that failed.
         retry_s: Seconds after which the failed step runs again.
@@ -74,6 +76,7 @@ class JournalEntryInfo(msgspec.Struct, omit_defaults=True):
     outcome: Literal["succeeded", "failed", "cancelled"] | None = None
     value: Any = None
     has_value: bool = False
+    has_typed_result: bool = False
     is_verifiable: bool = True
     error: ErrorInfo | None = None
     retry_s: float | None = None

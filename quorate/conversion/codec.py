@@ -1,5 +1,6 @@
 """The base class of codecs, each of which converts the values of one annotation."""
 
+import contextlib
 import dataclasses
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
@@ -16,7 +17,7 @@ from quorate.conversion.plain import (
     unwrap_numpy,
 )
 from quorate.conversion.references import Placeholder, Reference, is_reference
-from quorate.conversion.restoration import RecordTraits
+from quorate.conversion.restoration import RecordTraits, restoring
 from quorate.conversion.schema import ANY, ENTRIES_MAX, NODES_MAX, SCHEMA_MAX_BYTES, TEXT_MAX, TypeNode
 
 
@@ -164,6 +165,14 @@ def _fixed_offset(value: datetime) -> object:
     return "naive" if value.tzinfo is None else value.tzinfo.utcoffset(None)
 
 
+def was_validated(codec: Codec, value: Any, validated: set[bytes]) -> bool:
+    """Return whether the validators of a type have accepted a value, given the digests of earlier restorations."""
+    with contextlib.suppress(ConversionError), restoring() as restoration:
+        codec.encode(value, True)
+        return bool(restoration.validated) and restoration.validated <= validated
+    return False
+
+
 def has_record(value: Any) -> bool:
     """Return whether a value is or contains an instance of a class that can validate its fields, such as a model."""
     if isinstance(value, Mapping):
@@ -182,8 +191,12 @@ def list_parts(value: Any) -> Mapping[Any, Any] | None:
         return dict(enumerate(value))
     if hasattr(cls, "__pydantic_private__"):
         # A model also lists the values of the cached properties that have been read.
-        fields = {name: part for name, part in value if not isinstance(getattr(cls, name, None), cached_property)}
-        return fields | (value.__pydantic_private__ or {})
+        attributes = {
+            name: part
+            for name, part in vars(value).items()
+            if not name.startswith("_") and not isinstance(getattr(cls, name, None), cached_property)
+        }
+        return attributes | (value.__pydantic_extra__ or {}) | (value.__pydantic_private__ or {})
     if dataclasses.is_dataclass(cls):
         names = [field.name for field in dataclasses.fields(cls)]
     else:

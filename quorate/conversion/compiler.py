@@ -52,6 +52,7 @@ _MAPPINGS: Final[dict[Any, Callable[[dict[Any, Any]], Any]]] = {
     collections.OrderedDict: collections.OrderedDict,
     collections.Counter: collections.Counter,
 }
+_PLAIN: Final = {*SCALARS, *_MAPPINGS, *[cls for cls, build in _COLLECTIONS.items() if build is list]}
 _UNTYPED: Final = (Any, object, abc.Hashable, typing.NoReturn, typing.Never)
 _QUALIFIERS: Final = frozenset({"Final", "Required", "NotRequired", "ReadOnly"})
 NESTING_MAX: Final = 40
@@ -63,12 +64,14 @@ class Compiler:
 
     Attributes:
         needs_exact_numbers: Whether a codec needs the digits of JSON numbers that a float cannot hold.
+        has_typed_values: Whether a codec creates values that are not plain JSON, such as records or decimals.
         untyped: The codec for values without an annotation.
         records: The codecs that have been built for records and for Pydantic's types.
     """
 
     def __init__(self) -> None:
         self.needs_exact_numbers = False
+        self.has_typed_values = False
         self.untyped = AnyCodec(lambda: self.needs_exact_numbers)
         self.records: list[Codec] = []
         self._definitions: dict[Any, Codec] = {}
@@ -113,6 +116,7 @@ class Compiler:
             return self._compile_alias(origin, args, scope, bindings)
         if not isinstance(origin, type):
             raise _unsupported(annotation)
+        self.has_typed_values |= origin not in _PLAIN and not issubclass(origin, dict)
         if origin in REGISTERED:
             return REGISTERED[origin]
         if uses_pydantic(origin):
@@ -129,6 +133,9 @@ class Compiler:
 
     def _compile_pydantic(self, annotation: Any) -> Codec:
         self.needs_exact_numbers = True
+        self.has_typed_values |= (
+            typing.get_origin(annotation) is not typing.Annotated or annotation.__origin__ not in SCALARS
+        )
         try:
             codec = PydanticCodec(annotation)
         # Building a schema runs the model's own code.
@@ -170,6 +177,7 @@ class Compiler:
         if reader is not None:
             return self._define((cls, *codecs), lambda: self._compile_record(cls, reader, codecs, scope))
         if cls in _MAPPINGS:
+            self.has_typed_values |= str not in first.unchanged
             return MappingCodec(cls.__name__, _MAPPINGS[cls], first, second)
         if cls in _COLLECTIONS:
             return CollectionCodec(cls, _COLLECTIONS[cls], first)

@@ -38,6 +38,8 @@ class Codecs(NamedTuple):
     needs_exact_numbers: bool
     records: Sequence[Codec]
     """The codecs of the records in the parameters."""
+    has_typed_result: bool
+    """Whether the result needs its annotation, as a dataclass or a `Decimal` does."""
 
 
 class Argument(NamedTuple):
@@ -142,18 +144,21 @@ class Converter:
             if parameter.kind in (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY):
                 named[name] = codec
             variadic[parameter.kind] = codec
+        result_compiler = Compiler()
+        result = self._compile_result(result_compiler, scope, is_final=is_final)
         return Codecs(
             positional,
             named,
             variadic.get(Parameter.VAR_POSITIONAL, compiler.untyped),
             variadic.get(Parameter.VAR_KEYWORD, compiler.untyped),
-            self._compile_result(scope, is_final=is_final),
+            result,
             compiler.needs_exact_numbers,
             compiler.records,
+            result_compiler.has_typed_values and result is not result_compiler.untyped,
         )
 
-    def _compile_result(self, scope: Scope, *, is_final: bool) -> Codec:
-        compiler, annotation = Compiler(), self._signature.return_annotation
+    def _compile_result(self, compiler: Compiler, scope: Scope, *, is_final: bool) -> Codec:
+        annotation = self._signature.return_annotation
         try:
             annotation = Any if annotation is inspect.Signature.empty else scope.evaluate(annotation)
             if typing.get_origin(annotation) in (abc.Coroutine, abc.Awaitable):
@@ -252,14 +257,15 @@ class Converter:
         return self.codecs.named.get(name, self.codecs.var_keyword)
 
     def encode_result(self, value: Any, *, trusts_records: bool = False) -> Any:
-        """With `trusts_records`, the validators of an object cannot reject it, because they ran when it was created."""
+        """With `trusts_records`, the validators of an object, which ran at its creation, cannot reject or change it."""
         encode = functools.partial(convert_named, "result", self.codecs.result.encode, value, False, advice=_ADVICE)
         try:
             return encode()
         except ConversionError:
             if trusts_records and has_record(value):
-                with contextlib.suppress(ConversionError), restoring(is_exact=False):
-                    return encode()
+                for is_exact in (False, True):
+                    with contextlib.suppress(ConversionError), restoring(is_exact=is_exact):
+                        return encode()
             raise
 
     def decode_result(self, data: Any) -> Any:

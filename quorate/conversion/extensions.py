@@ -7,12 +7,13 @@ import functools
 import inspect
 import sys
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from hashlib import blake2b
 from typing import Annotated, Any, TypeVar
 
 import msgspec
 
 from quorate.conversion.blobs import INLINE_BYTES
-from quorate.conversion.codec import Codec, SchemaBuilder, call_user_code, find_change, list_parts
+from quorate.conversion.codec import Codec, SchemaBuilder, call_user_code, find_change, has_record, list_parts
 from quorate.conversion.plain import (
     SCALARS,
     ConversionError,
@@ -192,6 +193,7 @@ class PydanticCodec(Codec):
 
     def __init__(self, annotation: Any) -> None:
         self.name = getattr(annotation, "__name__", "value")
+        self._annotation = annotation
         self._adapter = sys.modules["pydantic"].TypeAdapter(annotation)
         # Since version 2.11, Pydantic can accept the names of fields in addition to their aliases.
         parameters = inspect.signature(self._adapter.validate_json).parameters
@@ -263,6 +265,9 @@ class PydanticCodec(Codec):
 
         if restoration.is_exact:
             self._serialize(value, check)
+        if self._traits.has_validators and not has_record(value):
+            identity = repr(self._annotation).encode(errors="replace") + encode_json(data)
+            restoration.validated.add(blake2b(identity, digest_size=16).digest())
         return value
 
     @functools.cached_property

@@ -31,9 +31,12 @@ class Restoration:
     Attributes:
         is_exact: Whether to undo the changes that validators make, and not only to ignore their objections.
         has_new_fields: Whether a field has received its default.
+        validated: Digests of the values, other than records, that have been converted with an annotation which has
+            validators. Each digest includes the annotation.
     """
 
     is_exact: bool
+    validated: set[bytes]
     has_new_fields: bool = False
 
 
@@ -47,9 +50,9 @@ def is_restoring_exactly() -> bool:
 
 
 @contextmanager
-def restoring(*, is_exact: bool = True) -> Iterator[Restoration]:
-    """Treat the values that are converted in the block as already accepted."""
-    restoration = Restoration(is_exact)
+def restoring(*, is_exact: bool = True, validated: set[bytes] | None = None) -> Iterator[Restoration]:
+    """Treat the values that are converted in the block as already accepted. Add their digests to `validated`."""
+    restoration = Restoration(is_exact, set() if validated is None else validated)
     token = _RESTORATION.set(restoration)
     try:
         yield restoration

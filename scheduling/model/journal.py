@@ -20,7 +20,7 @@ SIGNAL_NAME_PATTERN = r"[A-Za-z0-9_][A-Za-z0-9_.:-]{0,127}"
 
 Text = Annotated[str, msgspec.Meta(max_length=TEXT_MAX)]
 CallKind = Literal["task", "detached", "step", "timer", "signal"]
-ObservedKind = Literal["argument", "defaults", "result", "signal", "random", "uuid", "difference"]
+ObservedKind = Literal["argument", "defaults", "result", "signal", "types", "random", "uuid", "difference"]
 Hold = Literal["", "diverged", "value_lost", "journal_full", "needs_intervention"]
 
 
@@ -54,6 +54,8 @@ class Called(_Event, frozen=True, tag="called"):
     """The number of times that this call was made before an operator retried it."""
     fingerprint: Annotated[str, msgspec.Meta(max_length=FINGERPRINT_MAX)] = ""
     """What a replay compares with its arguments, as JSON. See `scheduling.workflows.arguments`."""
+    has_typed_result: bool = False
+    """Whether the handler had a return annotation without which the JSON form of its result loses its type."""
 
 
 class Ended(_Event, frozen=True, tag="ended"):
@@ -103,6 +105,7 @@ class Observed(_Event, frozen=True, tag="observed"):
     | `argument` | The parameter | The converted form, or None if that is the original data |
     | `signal` | The signal's position in the journal | The same |
     | `result` | The ID of the call | The result with the defaults of new fields |
+    | `types` | One of these kinds and its name | The types in the value that only its annotation gives |
     | `defaults` | Empty | The defaults of the workflow's omitted parameters, by name |
     | `random`, `uuid` | `Replay.moment` | How far the generator had advanced |
     | `difference` | The ID of the call | The fingerprint of other arguments, which an operator has accepted |
@@ -114,7 +117,7 @@ class Observed(_Event, frozen=True, tag="observed"):
     is_verifiable: bool = True
     """False if the type cannot convert the value back to JSON, as with a secret."""
     namespace: Text = ""
-    """For a result, `Ended.namespace`."""
+    """For a result and its types, `Ended.namespace`."""
 
 
 class CancelRequested(_Event, frozen=True, tag="cancel_requested"):

@@ -35,10 +35,13 @@ _encode_sorted = msgspec.json.Encoder(order="sorted").encode
 
 
 class Fingerprint(msgspec.Struct, array_like=True, omit_defaults=True):
-    """`fields` and `lengths` describe the objects and arrays by the name of the argument or field that has them."""
+    """`fields` and `lengths` describe the objects and arrays by the name of the argument or field that has them.
+
+    The objects in one place can be of several classes, so `fields` has each distinct list of their keys.
+    """
 
     digests: dict[str, str] = {}
-    fields: dict[str, set[str]] = {}
+    fields: dict[str, set[tuple[str, ...]]] = {}
     lengths: dict[str, int] = {}
 
 
@@ -75,6 +78,10 @@ class CallArguments:
         return self._converter is None or self._converter.compare_arguments
 
     @property
+    def has_typed_result(self) -> bool:
+        return self._converter is not None and self._converter.codecs.has_typed_result
+
+    @property
     def preview(self) -> str:
         if not self._positional:
             return _preview(self._keywords)
@@ -106,11 +113,10 @@ class CallArguments:
             for item in data:
                 self._list_fields(item, f"{owner}[]", fingerprint)
         elif type(data) is dict:
-            known = fingerprint.fields.setdefault(owner, set())
+            keys = {key if key in self._traits.fields else ALL for key in data}
+            fingerprint.fields.setdefault(owner, set()).add(tuple(sorted(keys)))
             for key, item in data.items():
-                is_field = key in self._traits.fields
-                known.add(key if is_field else ALL)
-                self._list_fields(item, key if is_field else owner + ALL, fingerprint)
+                self._list_fields(item, key if key in self._traits.fields else owner + ALL, fingerprint)
 
     def find_difference(self, recorded: str) -> Difference | None:
         """Return the first argument that does not match a fingerprint, or None if all of them do."""
@@ -120,13 +126,14 @@ class CallArguments:
             self._differences[recorded] = self._compare(_decode_fingerprint(recorded))
         return self._differences[recorded]
 
-    def predict_digests(self, layout: Fingerprint) -> tuple[str, ...]:
+    def predict_digests(self, layout: Fingerprint, has_extras: bool) -> tuple[str, ...]:
         """Return the digests that a matching fingerprint has, if it has the names, fields and lengths of `layout`."""
         defaults = {} if self._converter is None else self._converter.defaults
         digests = []
         for name in layout.digests:
             data = self._values[name] if name in self._values else normalize(defaults.get(name))
-            digests.append(_digest(self._remove_new_fields(data, name, layout) if self._traits.optional else data))
+            old = self._remove_new_fields(data, name, layout, has_extras) if self._traits.optional else data
+            digests.append(_digest(old))
         return tuple(digests)
 
     def _compare(self, recorded: Fingerprint) -> Difference | None:
@@ -145,11 +152,16 @@ class CallArguments:
         return None
 
     def _matches(self, name: str, data: Any, recorded: Fingerprint) -> bool:
-        old = self._remove_new_fields(data, name, recorded) if self._traits.optional else data
-        if _digest(old) != recorded.digests[name]:
-            return False
-        if old == data:
+        if _digest(data) == recorded.digests[name]:
             return True
+        # An object with keys that were not fields is a mapping, or else a model that allows extra fields.
+        for has_extras in (False, True) if self._traits.optional else ():
+            old = self._remove_new_fields(data, name, recorded, has_extras)
+            if _digest(old) == recorded.digests[name]:
+                return self._is_completion(name, data, old)
+        return False
+
+    def _is_completion(self, name: str, data: Any, old: Any) -> bool:
         codec = self._find_codec(name)
         try:
             with restoring():
@@ -164,18 +176,27 @@ class CallArguments:
         variadic = codecs.var_keyword if name in self._keywords else codecs.var_positional
         return codecs.named.get(name) or dict(codecs.positional).get(name, variadic)
 
-    def _remove_new_fields(self, data: Any, owner: str, recorded: Fingerprint) -> Any:
+    def _remove_new_fields(self, data: Any, owner: str, recorded: Fingerprint, has_extras: bool) -> Any:
         if type(data) is list:
             items = data[: recorded.lengths.get(owner)]
-            return [self._remove_new_fields(item, f"{owner}[]", recorded) for item in items]
+            return [self._remove_new_fields(item, f"{owner}[]", recorded, has_extras) for item in items]
         if type(data) is not dict or owner not in recorded.fields:
             return data
-        known = recorded.fields[owner]
+        candidates = [keys for keys in sorted(recorded.fields[owner]) if self._is_extension(data, keys)]
+        known = max(candidates, key=len, default=())
+        is_mapping = ALL in known and not has_extras
         return {
-            key: self._remove_new_fields(item, key if key in known else owner + ALL, recorded)
+            key: self._remove_new_fields(item, key if key in known else owner + ALL, recorded, has_extras)
             for key, item in data.items()
-            if key in known or ALL in known or key not in self._traits.optional
+            if key in known or is_mapping or key not in self._traits.optional
         }
+
+    def _is_extension(self, data: dict[str, Any], keys: tuple[str, ...]) -> bool:
+        """Return whether an object can have had these keys before it gained fields with defaults."""
+        others = data.keys() - keys
+        if ALL in keys:
+            return bool(others) and all(key in data or key == ALL for key in keys)
+        return others <= self._traits.optional and all(key in data for key in keys)
 
     def _has_only_defaults(self, data: Any, old: Any, completed: Any) -> bool:
         """Return whether `data` adds the same to `old` as its conversion does. A generated value can be anything."""
@@ -221,7 +242,8 @@ class FingerprintIndex:
         """Return the oldest of the `unmatched` calls that has these arguments. The others are forgotten."""
         candidates = []
         for layout, by_digests in self._layouts.values():
-            text = by_digests.get(arguments.predict_digests(layout))
+            text = by_digests.get(arguments.predict_digests(layout, has_extras=False))
+            text = text or by_digests.get(arguments.predict_digests(layout, has_extras=True))
             if text is None or arguments.find_difference(text) is not None:
                 continue
             calls = self._calls[text]

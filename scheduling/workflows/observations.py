@@ -39,7 +39,10 @@ class Observations:
                 self.has_progress = True
                 self.accepted_names.clear()
             case Observed():
-                self.has_progress |= event.kind != "argument"  # The next argument may have been rejected.
+                self.has_progress |= event.kind not in (
+                    "argument",
+                    "types",
+                )  # The next argument may have been rejected.
                 self._add(event)
             case Patched():
                 self.has_progress = True

@@ -344,8 +344,16 @@ class Replay:
         recorded = self._find_match(kind, name, arguments)
         if recorded is None:
             call_id = self._derive_id(f"{kind}/{name}/{arguments.identity}", unmatched)
-            fingerprint = arguments.fingerprint
-            record = Called(call_id, kind, name[:TEXT_MAX], arguments.preview, line, 0, compensates, 0, fingerprint)
+            record = Called(
+                call_id,
+                kind,
+                name[:TEXT_MAX],
+                arguments.preview,
+                line,
+                compensates=compensates,
+                fingerprint=arguments.fingerprint,
+                has_typed_result=arguments.has_typed_result,
+            )
             return self._add(Call(record, arguments=arguments))
         del unmatched[recorded.call]
         if name in self.observations.accepted_names and not self._has_arguments(recorded, arguments):

@@ -175,6 +175,15 @@ CHANGES = [
     change_record("Narrow or replace a type", Verdict.HELD, {"cents: int": "cents: str"}),
     change_record("Narrow or replace a type", Verdict.HELD, {'    RED = "red"\n': ""}),
     Change(
+        "Remove an annotation that a value needs",
+        Verdict.HELD,
+        {
+            "count: int = 1) -> Order:": "count: int = 1):",
+            "return order\n\n@quorate.task": "return msgspec.to_builtins(order)\n\n@quorate.task",
+            "reserved = reserve(order)": "reserved = msgspec.convert(reserve(order), Order)",
+        },
+    ),
+    Change(
         "Rename or remove a parameter",
         Verdict.HELD,
         {"charge(order: Order) -> Order:\n": "charge(sold: Order) -> Order:\n    order = sold\n"},

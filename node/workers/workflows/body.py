@@ -110,8 +110,9 @@ class ChildHandle(_HandleInBody):
     def result(self, timeout: Duration | None = None) -> Any:
         if (error := self.exception(timeout)) is not None:
             raise error
+        is_replaying = self._workflow.is_replaying
         with self._workflow.outside_body():
-            return self._workflow.values.read_result(self._call, self._converter)
+            return self._workflow.values.read_result(self._call, self._converter, is_replaying=is_replaying)
 
     def __await__(self) -> Generator[Any, None, Any]:
         try:

@@ -344,7 +344,9 @@ class Driver:
             kept = [record for record in replay.outbox if not isinstance(record, Called)]
             replay.outbox.clear()
             replay.outbox.extend(kept)
-        if records or replay.outbox or not is_reported:
+        # Only a replay needs the types of values, and none follows unless the function has failed.
+        has_news = any(not isinstance(record, Observed) or record.kind != "types" for record in replay.outbox)
+        if records or has_news or not is_reported:
             self._append(records)
 
     # --- Children ---

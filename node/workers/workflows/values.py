@@ -5,6 +5,7 @@ outcome, the journal records the converted form. Every later conversion restores
 
 Invariants:
 - A value that the current types cannot restore raises `DivergenceError`, which never reaches the body.
+- A value keeps the types of its parts, although other annotations may accept the same JSON data.
 - A field that a deploy adds receives its default once. A rollback returns to the form that the older code saw.
 """
 
@@ -19,11 +20,12 @@ import msgspec
 from msgspec.structs import replace
 
 from quorate.conversion.blobs import JOURNALED_INLINE_BYTES
-from quorate.conversion.codec import Codec, find_change, has_record
+from quorate.conversion.codec import Codec, find_change, has_record, was_validated
 from quorate.conversion.converter import Argument, Converter, join_arguments, split_arguments
-from quorate.conversion.plain import ConversionError, convert_named
+from quorate.conversion.plain import SCALARS, ConversionError, convert_named, encode_json
 from quorate.conversion.restoration import normalize, restoring
-from quorate.conversion.untyped import AnyCodec, decode_untyped
+from quorate.conversion.untyped import TAG_BYTES, AnyCodec
+from quorate.conversion.value_types import ValueTypes
 from quorate.node.handlers.values import NoRoomError, ValueStore
 from quorate.node.workers.arguments import restore_value
 from quorate.scheduling.model.handler import Arguments
@@ -36,6 +38,8 @@ if TYPE_CHECKING:
 
 Parser = Callable[[bytes], Any]
 
+_UNTYPED = AnyCodec(lambda: False)
+
 log = logging.getLogger("quorate.workflow")
 
 
@@ -43,6 +47,8 @@ class RecordedValues:
     """The values of one attempt. The methods raise `ValueLostError` if they need a blob that no peer has."""
 
     def __init__(self, replay: Replay, store: ValueStore) -> None:
+        self.validated: set[bytes] = set()
+        """The digests of the values that the workflow has received through validators. See `Restoration`."""
         self._replay = replay
         self._observations = replay.observations
         self._store = store
@@ -52,11 +58,14 @@ class RecordedValues:
         source, parse = Observed("argument", argument.name[:TEXT_MAX]), converter.parse
         if is_accepted or self._observations.has_progress or self._find(source):
             subject = f"the argument `{argument.name}`"
-            return self._restore(source, argument.codec, lambda: argument.value, parse, subject)
+            return self._restore(
+                source, argument.codec, lambda: argument.value, parse, subject, was_read=self._observations.has_progress
+            )
         value, observed = self._accept(source, argument.codec, argument.value, argument.name)
         # Without validators, the next attempt decides in the same way, and the write can be saved.
         if observed != source or converter.traits.has_validators:
             self._observations.record(observed)
+        self._record_types(source, value)
         return value
 
     def add_defaults(self, converter: Converter, arguments: Arguments) -> Arguments:
@@ -79,16 +88,23 @@ class RecordedValues:
                 restored[name], _ = restore_value(named[name], recorded[name], f"the default of `{name}`")
         return join_arguments(positional, {**keywords, **restored}) if restored else arguments
 
-    def read_result(self, call: Call, converter: Converter | None) -> Any:
+    def read_result(self, call: Call, converter: Converter | None, *, is_replaying: bool = False) -> Any:
         """Convert the result of a call that has succeeded. The worker that produced it has accepted it."""
         assert call.outcome is not None
         stored = call.outcome.result or b""
-        if converter is None:
-            return decode_untyped(self._store.load(stored))
         source = Observed("result", call.id, namespace=call.outcome.namespace)
         subject = f"the result of {describe_call(call.record)}"
-        codec = converter.codecs.result
-        return self._restore(source, codec, lambda: self._store.load(stored), msgspec.json.decode, subject)
+        codec = _UNTYPED if converter is None else converter.codecs.result
+        if call.record.has_typed_result and isinstance(codec, AnyCodec):
+            data = self._store.load(stored)
+            # Code without the annotation tags such values, so a tag shows that it has produced the result.
+            if type(data) in (str, list, dict) and data not in ([], {}) and TAG_BYTES not in encode_json(data):
+                raise DivergenceError(f"the code can no longer convert {subject}: its annotation has been removed")
+        # New code may read a result that the old code has ignored, so the missing record of a typed one proves nothing.
+        was_read = is_replaying and not call.record.has_typed_result
+        return self._restore(
+            source, codec, lambda: self._store.load(stored), msgspec.json.decode, subject, was_read=was_read
+        )
 
     def find_signal(self, signal: "Signal[Any]") -> list[Any]:
         """Return a list with the next value of a signal, or an empty one. Skip new values that do not convert."""
@@ -111,22 +127,26 @@ class RecordedValues:
         codec = signal.converter.codecs.named["value"]
         if self._find(source):
             subject = f"the value of the signal {signal.name} (entry {position})"
-            return self._restore(source, codec, lambda: self._store.load(stored, parse), parse, subject)
+            return self._restore(source, codec, lambda: self._store.load(stored, parse), parse, subject, was_read=True)
         value, observed = self._accept(source, codec, self._store.load(stored, parse), "value")
         self._observations.record(observed)
+        self._record_types(source, value)
         return value
 
     def encode_accepted(self, converter: Converter, arguments: list[Any] | dict[str, Any]) -> Any:
         """Encode arguments that a validator rejects now, if it has accepted them before. Otherwise return None.
 
-        The validators of an object ran when it was created. Other values were accepted if the journal has the call.
+        The validators of an object ran when it was created. Other values were accepted if the journal has the call,
+        or if the workflow has received them with the same annotation.
         """
         with contextlib.suppress(ConversionError):
             with restoring():
                 encoded = converter.encode_arguments(arguments)
             if not self._replay.has_call(converter.name, CallArguments(encoded, converter)):
                 for argument in converter.locate_arguments(arguments):
-                    if not has_record(argument.value):
+                    if not has_record(argument.value) and not was_validated(
+                        argument.codec, argument.value, self.validated
+                    ):
                         argument.codec.encode(argument.value, True)
             return encoded
         return None
@@ -140,11 +160,11 @@ class RecordedValues:
         if type(data) in codec.unchanged or isinstance(codec, AnyCodec):
             return value, source
         with contextlib.suppress(DivergenceError):
-            restored, has_new_fields = restore_value(codec, data, name)
+            restored, has_new_fields = restore_value(codec, data, name, validated=self.validated)
             if not has_new_fields and find_change(value, restored) is None:
                 return value, source
         try:
-            with restoring():
+            with restoring(validated=self.validated):
                 form = convert_named(name, codec.encode, value, True)
         except ConversionError as error:
             if find_change(value, convert_named(name, codec.decode, data)) is not None:
@@ -153,14 +173,22 @@ class RecordedValues:
             return value, replace(source, is_verifiable=False)
         return value, self._attach(source, form)
 
-    def _restore(self, source: Observed, codec: Codec, load: Callable[[], Any], parse: Parser, subject: str) -> Any:
+    def _restore(
+        self, source: Observed, codec: Codec, load: Callable[[], Any], parse: Parser, subject: str, *, was_read: bool
+    ) -> Any:
         """Convert the latest form of a value, or an earlier one if the code has been rolled back."""
         recorded = self._find(source)
         *earlier, latest = [source, *recorded] if source.kind == "result" or not recorded else recorded
 
         def restore(observed: Observed) -> tuple[Any, bool]:
             data = load() if observed.value is None else self._store.load(observed.value, parse)
-            return restore_value(codec, data, subject, is_exact=observed.is_verifiable)
+            value, has_new_fields = restore_value(
+                codec, data, subject, is_exact=observed.is_verifiable, validated=self.validated
+            )
+            if was_read:
+                self._check_plain(source, data, value, subject)
+            self._check_types(source, value, subject, is_annotated=not isinstance(codec, AnyCodec))
+            return value, has_new_fields
 
         try:
             value, has_new_fields = restore(latest)
@@ -173,7 +201,33 @@ class RecordedValues:
             raise
         if has_new_fields and latest.is_verifiable:
             self._record_new_fields(source, codec, value, subject)
+        if not isinstance(codec, AnyCodec):
+            self._record_types(source, value)
         return value
+
+    def _record_types(self, source: Observed, value: Any) -> None:
+        record = _identify_types(source)
+        if type(value) in SCALARS or self._find(record):
+            return
+        types = ValueTypes(value)
+        if not types.is_plain:
+            self._observations.record(replace(record, value=encode_json(types.describe())))
+
+    def _check_plain(self, source: Observed, data: Any, value: Any, subject: str) -> None:
+        """Check a value that an earlier attempt has read. Without recorded types, it was plain JSON or tagged."""
+        if type(value) in SCALARS or self._find(_identify_types(source)):
+            return
+        if not ValueTypes(value).is_plain and TAG_BYTES not in encode_json(data):
+            problem = "the plain JSON that the workflow saw would become another type"
+            raise DivergenceError(f"the code can no longer convert {subject}: {problem}")
+
+    def _check_types(self, source: Observed, value: Any, subject: str, *, is_annotated: bool) -> None:
+        for observed in self._find(_identify_types(source)):
+            try:
+                ValueTypes(value).check(msgspec.json.decode(observed.value or b"{}"), is_annotated=is_annotated)
+            except ConversionError as error:
+                problem = ConversionError(error.problem, error.path.removeprefix("."))
+                raise DivergenceError(f"the code can no longer convert {subject}: {problem}") from None
 
     def _record_new_fields(self, source: Observed, codec: Codec, value: Any, subject: str) -> None:
         try:
@@ -223,3 +277,7 @@ class RandomStream:
                 f"the code uses {use} more or less often than before {self._replay.describe_last_request()}, "
                 "which changes the values that it gets"
             )
+
+
+def _identify_types(source: Observed) -> Observed:
+    return Observed("types", f"{source.kind} {source.name}"[:TEXT_MAX], namespace=source.namespace)
