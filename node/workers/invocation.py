@@ -24,6 +24,7 @@ from quorate.node.handlers.context import Context, reset_current, set_current
 from quorate.node.handlers.values import NoRoomError
 from quorate.node.workers.arguments import encode_result, prepare_arguments
 from quorate.node.workers.errors import flatten_group, sanitize, skip_own_frames, to_task_error
+from quorate.node.workers.event_loops import switch_loop
 from quorate.node.workers.interruption import await_interruptibly, call_interruptibly
 from quorate.node.workers.output import finish_printed_lines
 from quorate.scheduling.model.handler import Handler
@@ -157,12 +158,8 @@ async def _call_wrapper(handler: Handler, context: Context) -> Any:
     args, kwargs = split_arguments(context.args)
 
     def call() -> Any:
-        loop = asyncio._get_running_loop()  # A simulated cluster has no threads, and calls this function on its loop.
-        asyncio._set_running_loop(None)
-        try:
+        with switch_loop(None):  # A simulated cluster has no threads, and calls this function on its loop.
             return variables.run(call_interruptibly, context, handler.function, args, kwargs)
-        finally:
-            asyncio._set_running_loop(loop)
 
     value = await asyncio.to_thread(call)
     for variable, setting in variables.items():  # The coroutine sees what its wrapper has set.

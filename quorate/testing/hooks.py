@@ -7,9 +7,9 @@ hook runs once per cluster, not once per peer. Hooks run on the test's thread an
 import asyncio
 from contextlib import ExitStack
 
+from quorate.node.workers.event_loops import switch_loop
 from quorate.node.workers.invocation import copy_variables
 from quorate.scheduling.model.hooks import Hook, Hooks
-from quorate.testing.process_loop import switch_loop
 
 
 class HookRunner:

@@ -9,8 +9,7 @@ Invariants:
 import asyncio
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import Callable
 from contextvars import Context
 from typing import Any, TypeVarTuple
 
@@ -18,6 +17,7 @@ from quorate.netsim.world.clock import VirtualClock
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.timeline import periodic
 from quorate.netsim.world.world import World
+from quorate.node.workers.event_loops import switch_loop
 
 Ts = TypeVarTuple("Ts")
 
@@ -115,16 +115,3 @@ class ProcessLoop(asyncio.BaseEventLoop, ABC):
                 error, self._error = self._error, None
                 if error is not None and not self._is_stopped:
                     raise error
-
-
-@contextmanager
-def switch_loop(loop: asyncio.AbstractEventLoop | None) -> Iterator[None]:
-    """Replace the thread's running loop. If the test is itself a coroutine, this suspends its loop and its task."""
-    outer_loop = asyncio._get_running_loop()
-    with ExitStack() as stack:
-        if outer_loop is not None and (outer_task := asyncio.current_task()) is not None:
-            asyncio._leave_task(outer_loop, outer_task)
-            stack.callback(asyncio._enter_task, outer_loop, outer_task)
-        asyncio._set_running_loop(loop)
-        stack.callback(asyncio._set_running_loop, outer_loop)
-        yield

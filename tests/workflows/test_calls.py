@@ -152,6 +152,19 @@ class Passing:
         return self.function(*args, **kwargs)
 
 
+def test_synchronous_step_of_an_async_workflow_may_run_an_event_loop(cluster: Cluster) -> None:
+    @quorate.step
+    def fetch() -> int:
+        return asyncio.run(asyncio.sleep(0, 1))
+
+    @quorate.workflow("calls.nested_loop")
+    async def flow() -> int:
+        return fetch() + await asyncio.sleep(1, 1)
+
+    cluster.register(flow)
+    assert cluster.submit(flow).result(timeout=60) == 2
+
+
 def running(function: Any) -> Any:
     return functools.wraps(function)(lambda *args, **kwargs: asyncio.run(function(*args, **kwargs)))
 

@@ -4,6 +4,7 @@
 
 import asyncio
 import contextlib
+import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from typing import Any
 
@@ -163,6 +164,7 @@ def test_cleanup_after_a_cancelled_task_group_is_not_interrupted(end: Any, group
 
 
 @only("return")
+@pytest.mark.skipif(sys.version_info >= (3, 13), reason="a failed TaskGroup repeats the cancellation itself")
 def test_cleanup_runs_if_a_task_group_replaces_an_earlier_cancellation_with_an_error(end: Any) -> None:
     async def member() -> None:
         try:

@@ -30,6 +30,7 @@ from quorate.node.handlers.effects import StagedHandle
 from quorate.node.handlers.values import NoRoomError, ValueLostError
 from quorate.node.workers.arguments import stall
 from quorate.node.workers.errors import flatten_group, pass_on_error, to_task_error
+from quorate.node.workers.event_loops import switch_loop
 from quorate.node.workers.workflows.branches import Branch
 from quorate.node.workers.workflows.closures import find_variables
 from quorate.node.workers.workflows.driver import ChildPayload, Driver, StepPayload
@@ -273,10 +274,10 @@ class Body:
     @contextlib.contextmanager
     def outside_body(self) -> Iterator[None]:
         """Run the runtime's own code. An error in the block ends the attempt, and is not raised in the function."""
-        loop, was_in_body, self.is_in_body = asyncio._get_running_loop(), self.is_in_body, False
-        asyncio._set_running_loop(None)  # A step may use asyncio itself.
+        was_in_body, self.is_in_body = self.is_in_body, False
         try:
-            yield
+            with switch_loop(None):  # A step may use asyncio itself.
+                yield
         except DivergenceError as error:
             self.diverge(error)
         except NoRoomError:
@@ -288,7 +289,6 @@ class Body:
         except Exception as error:  # noqa: BLE001
             self.driver.unwind(Failed(to_task_error(error), retry_override="fail"))
         finally:
-            asyncio._set_running_loop(loop)
             self.is_in_body = was_in_body
 
     def diverge(self, error: DivergenceError) -> NoReturn:

@@ -4,7 +4,6 @@ Invariant: the function runs on the runtime of a real attempt. Only the driver d
 would begin to work.
 """
 
-import asyncio
 import functools
 import weakref
 from collections.abc import Callable, Mapping, Sequence
@@ -21,6 +20,7 @@ from quorate.node.handlers.effects import DEFAULT_STAGING
 from quorate.node.handlers.registry import HandlerRegistry
 from quorate.node.handlers.values import DetachedFiles, ValueLostError
 from quorate.node.workers.arguments import prepare_arguments
+from quorate.node.workers.event_loops import switch_loop
 from quorate.node.workers.workflows.body import Body, ChildHandle
 from quorate.node.workers.workflows.driver import Driver
 from quorate.node.workers.workflows.run import run_attempt
@@ -153,12 +153,8 @@ def dry_run(handler: Handler, context: Context, entries: Sequence[JournalEntry],
 
 def _run_without_loop(body: Body, context: Context) -> AttemptOutcome:
     """Run an attempt as a worker's thread does, even if the caller is a coroutine."""
-    loop = asyncio._get_running_loop()
-    asyncio._set_running_loop(None)
-    try:
+    with switch_loop(None):
         outcome = run_attempt(body, context)
-    finally:
-        asyncio._set_running_loop(loop)
     if isinstance(outcome, Failed) and outcome.error.type == "KeyboardInterrupt":
         raise KeyboardInterrupt  # An attempt turns every exception into its outcome.
     return outcome
