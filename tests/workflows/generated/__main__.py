@@ -12,7 +12,7 @@ from tests.workflows.generated.campaign import check_seeds
 from tests.workflows.generated.generator import generate
 
 BATCH = 20
-PROGRESS_INTERVAL = 500
+PROGRESS_INTERVAL = 100
 
 
 def main() -> int:
