@@ -129,8 +129,8 @@ class RecordedValues:
             subject = f"the value of the signal {signal.name} (entry {position})"
             return self._restore(source, codec, lambda: self._store.load(stored, parse), parse, subject, was_read=True)
         value, observed = self._accept(source, codec, self._store.load(stored, parse), "value")
+        self._record_types(source, value)  # It comes first, because a write may end between the two records.
         self._observations.record(observed)
-        self._record_types(source, value)
         return value
 
     def encode_accepted(self, converter: Converter, arguments: list[Any] | dict[str, Any]) -> Any:
