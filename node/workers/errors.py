@@ -10,8 +10,8 @@ from types import TracebackType
 
 from msgspec.structs import asdict, replace
 
-from quorate.conversion.error_attributes import encode_attributes
-from quorate.conversion.error_classes import (
+from quorate.conversion.exceptions.attributes import encode_attributes
+from quorate.conversion.exceptions.classes import (
     CLASSES_MAX,
     is_importable,
     list_namesakes,

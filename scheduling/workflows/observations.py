@@ -39,10 +39,8 @@ class Observations:
                 self.has_progress = True
                 self.accepted_names.clear()
             case Observed():
-                self.has_progress |= event.kind not in (
-                    "argument",
-                    "types",
-                )  # The next argument may have been rejected.
+                # These kinds are also written for one argument if the next is rejected.
+                self.has_progress |= event.kind not in ("argument", "types")
                 self._add(event)
             case Patched():
                 self.has_progress = True

@@ -29,8 +29,8 @@ import pytest
 
 import quorate
 from quorate.api.tasks import ErrorInfo
-from quorate.conversion import task_errors
-from quorate.conversion.task_errors import make_task_error
+from quorate.conversion.exceptions import task_errors
+from quorate.conversion.exceptions.task_errors import make_task_error
 from quorate.errors import find_origin
 from quorate.node.http.task_info import render_error
 from quorate.node.workers.errors import ATTRIBUTES_MAX_BYTES, pass_on_error, to_task_error

@@ -20,11 +20,11 @@ from typing import TYPE_CHECKING, Any, Literal, NoReturn
 
 from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration, to_seconds
+from quorate.conversion.exceptions.task_errors import describe_change, make_task_error
 from quorate.conversion.plain import encode_json
 from quorate.conversion.references import HasOutput
 from quorate.conversion.requests import find_converter, normalize_request
 from quorate.conversion.restoration import find_restoration
-from quorate.conversion.task_errors import describe_change, make_task_error
 from quorate.errors import TaskCancelledError, TaskFailedError, find_origin
 from quorate.node.handlers.effects import StagedHandle
 from quorate.node.handlers.values import NoRoomError, ValueLostError

@@ -9,7 +9,7 @@ from quorate.api import tasks as tasks_api
 from quorate.api.endpoint import Endpoint
 from quorate.api.tasks import AcceptedLineInfo, MissingTaskInfo, RejectedLineInfo, TaskInfo
 from quorate.conversion.converter import Converter
-from quorate.conversion.task_errors import make_task_error
+from quorate.conversion.exceptions.task_errors import make_task_error
 from quorate.conversion.untyped import decode_untyped
 from quorate.errors import (
     NotFoundError,

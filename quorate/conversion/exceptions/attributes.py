@@ -17,7 +17,7 @@ from typing import Any, Final
 
 import msgspec
 
-from quorate.conversion.error_classes import find_enum, is_gone, is_importable, name_class
+from quorate.conversion.exceptions.classes import find_enum, is_gone, is_importable, name_class
 from quorate.conversion.formats import FORMATS
 from quorate.conversion.plain import SCALARS, TAG, ConversionError, encode_json, get_tag
 from quorate.conversion.untyped import decode_untyped, encode_untyped

@@ -19,7 +19,7 @@ from typing import Any
 
 import msgspec
 
-from quorate.conversion.error_attributes import (
+from quorate.conversion.exceptions.attributes import (
     SHARED_NAMES,
     STORAGE_DESCRIPTORS,
     VALIDATION_DETAILS,
@@ -27,7 +27,7 @@ from quorate.conversion.error_attributes import (
     decode_attributes,
     describe_changed_attribute,
 )
-from quorate.conversion.error_classes import ErrorFields, describe_changed_class, find_classes, name_class
+from quorate.conversion.exceptions.classes import ErrorFields, describe_changed_class, find_classes, name_class
 from quorate.errors import ORIGIN, ErrorOrigin, TaskFailedError
 
 CACHED_CLASSES_MAX = 256

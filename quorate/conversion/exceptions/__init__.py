@@ -1,0 +1,1 @@
+"""Send the exception of a task to its caller, with its classes and its plain attributes."""
