@@ -111,8 +111,7 @@ class Replay:
         """The number of entries that have been delivered."""
         self.position = 0
         """The same, but including the entry whose timestamp is firing timers."""
-        self.now_ms = 0
-        self.seed = b""
+        self.now_ms, self.seed = 0, b""
         self.calls: dict[TaskId, Call] = {}
         self.outbox: deque[Record] = deque()
         self.observations = Observations(self.outbox.append)
@@ -150,6 +149,8 @@ class Replay:
         self._indexes: dict[tuple[str, str], FingerprintIndex] = {}
         """An index of `_unmatched`, for the names whose calls the code has not repeated in the recorded order."""
         self._last_rounds: dict[TaskId, int] = {}
+        self._calls_end = 0
+        """The position after the last `Called` entry."""
         self._succeeded: set[TaskId] = set()
         self._cancelled: set[TaskId] = set()
         self._patches: dict[str, bool] = {}
@@ -165,7 +166,7 @@ class Replay:
             self.observations.load(entry.event)
             match event := entry.event:
                 case Called():
-                    self._last_rounds[event.call] = event.round
+                    self._last_rounds[event.call], self._calls_end = event.round, len(self.entries)
                     if event.call in self.calls:
                         self.calls[event.call].arguments = NO_ARGUMENTS
                     else:
@@ -495,6 +496,16 @@ class Replay:
 
     def _identify_wait(self, name: str) -> TaskId:
         return ulid.derive(self._task, f"signal/{name}/{self.signals_read[name]}", self.seed)
+
+    def check_first_read(self, name: str) -> None:
+        """Check that the code may read a signal which no attempt has read. It would otherwise shift the later values.
+
+        Raises:
+            DivergenceError: An earlier attempt went on from here without reading it.
+        """
+        later = next(filter(self._is_unrequested, self.entries[self.cursor : self._calls_end]), None)
+        if later is not None and not any(isinstance(entry.event, Retried) for entry in self.entries[self.cursor :]):
+            self._check_requested(later, f"read a further value of the signal {name}")
 
     def take_signal(self, name: str) -> None:
         """Remove the oldest unread signal of a name, which the code has read or skipped."""

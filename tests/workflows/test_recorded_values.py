@@ -321,6 +321,27 @@ def test_signal_that_was_read_is_never_skipped(cluster: Cluster) -> None:
     assert handle.result() == [1, "two"]
 
 
+def test_new_read_of_a_buffered_signal_does_not_shift_the_later_values(cluster: Cluster) -> None:
+    def deploy(skipped: int) -> Any:
+        @quorate.workflow("values.tab")
+        def tab() -> int:
+            quorate.sleep(10)
+            *_, cents = [quorate.Signal("payment", int).get() for _ in range(skipped + 1)]
+            quorate.sleep(HOUR)
+            return cents
+
+        cluster.deploy(tab)
+        return tab
+
+    handle = deploy(0).submit()
+    send_payments(cluster, handle.id, 305, 5)
+    cluster.run(60)
+    deploy(1)
+    assert "read a further value of the signal payment" in wait_until_stalled(cluster, handle.id)
+    deploy(0)
+    assert handle.result() == 305
+
+
 # --- Lost values
 
 

@@ -112,6 +112,8 @@ class RecordedValues:
         while unread := replay.signals[signal.name]:
             position, stored = unread[0]
             if position not in self._observations.skipped_signals:
+                if not self._observations.find("signal", str(position)):
+                    replay.check_first_read(signal.name)
                 try:
                     return [self.read_signal(signal, position, stored)]
                 except (ConversionError, msgspec.DecodeError, RecursionError) as error:

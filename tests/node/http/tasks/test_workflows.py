@@ -155,10 +155,12 @@ async def test_journal_hides_the_result_of_a_child_in_an_unreadable_namespace(
     declare(site)
     task = site.peer.put(handler=FLOW)
     called, child = journal.Called(CALL, "task", "shop.charge"), NewTask(CALL, "shop.charge", b"{}", "bank")
-    site.peer._apply(AppendJournal(task, site.peer.start(task), 0, WorkflowStatus(1), (called,), StageTasks((child,))))
+    fence, restored = site.peer.start(task), journal.Observed("result", CALL, b'"secret"', namespace="bank")
+    site.peer._apply(AppendJournal(task, fence, 0, WorkflowStatus(1), (called,), StageTasks((child,))))
     site.peer._apply(Finish(CALL, site.peer.start(CALL), (SetResult(b'"secret"'),)))
-    ended = (await site.get(f"/v1/tasks/{task}/journal"))[1]["entries"][-1]
-    assert (ended["outcome"], ended.get("value")) == ("succeeded", value)
+    site.peer._apply(AppendJournal(task, fence, 1, WorkflowStatus(3), (restored,)))
+    *_, ended, observed = (await site.get(f"/v1/tasks/{task}/journal"))[1]["entries"]
+    assert (ended["outcome"], ended.get("value"), observed.get("value")) == ("succeeded", value, value)
 
 
 async def test_journal_is_paged_by_count_and_by_size(site: Site) -> None:
