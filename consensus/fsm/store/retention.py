@@ -22,7 +22,7 @@ from quorate.scheduling.model.task import Task, all_arguments
 BLOCKS = 128
 """The history expires in blocks of about 1/128 of `Limits.history_bytes`, so that the state needs no size per task."""
 PAGE_BYTES = 4_096
-ROW_BYTES = 219
+ROW_BYTES = 228
 """The size of the fixed fields in a history row."""
 INDEX_BYTES = 138
 """The size of the fixed fields in the index entries of a history row."""
