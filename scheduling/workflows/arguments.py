@@ -93,9 +93,14 @@ class CallArguments:
         if not self.is_compared:
             return ""
         optional = self._traits.optional
-        if not optional:
-            return _digest(self._digests)
-        return _digest({name: _digest(remove_keys(value, optional)) for name, value in self._values.items()})
+        digests = {name: digest for name, digest in self._digests.items() if not self._is_default(name)}
+        if optional:
+            digests = {name: _digest(remove_keys(self._values[name], optional)) for name in digests}
+        return _digest(digests)
+
+    def _is_default(self, name: str) -> bool:
+        defaults = {} if self._converter is None else self._converter.defaults
+        return name in defaults and _digest(normalize(defaults[name])) == self._digests[name]
 
     @functools.cached_property
     def fingerprint(self) -> str:
@@ -143,7 +148,7 @@ class CallArguments:
                 if name not in defaults or not self._matches(name, normalize(defaults[name]), recorded):
                     return Difference(name, "")
             elif name not in recorded.digests:
-                if name not in defaults or _digest(normalize(defaults[name])) != self._digests[name]:
+                if not self._is_default(name):
                     return Difference(name, _preview(self._values[name]))
             elif self._digests[name] == recorded.digests[name]:
                 continue

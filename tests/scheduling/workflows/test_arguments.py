@@ -110,6 +110,7 @@ def test_omitted_argument_matches_its_default() -> None:
 
     converter = Handler("f", function).converter
     omitted, default, other = [CallArguments(data, converter) for data in ({}, [1], {"count": 2})]
+    assert omitted.identity == default.identity != other.identity
     assert omitted.find_difference(default.fingerprint) is None
     assert default.find_difference(omitted.fingerprint) is None
     assert omitted.find_difference(other.fingerprint) == ("count", "")
