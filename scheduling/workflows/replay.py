@@ -464,10 +464,10 @@ class Replay:
         made = [call for call in self.calls.values() if self.is_recorded(call) or call.record.kind == "detached"]
         last = max([call.number for call in made], default=0)
         failed = [self.calls[TaskId(cause)] for cause in causes if cause in self.calls]
-        first = min([call.number for call in failed], default=0)
-        if any(call.record.compensates and call.number >= first for call in made):
-            return Raised(obstacle="its compensations have run")
         moments = [call.observed_at for call in failed]
+        first = min([moment or 0 for moment in moments], default=0)
+        if any(call.record.compensates and call.number > first for call in made):
+            return Raised(obstacle="its compensations have run")
         if any(moment is not None and moment < last for moment in (*moments, self._requests_at_cancellation)):
             return Raised(obstacle="it made further calls after the error")
         return Raised(tuple([call.id for call in self.calls.values() if self._is_repeatable(call, last, causes)]))

@@ -38,6 +38,21 @@ def test_retry_continues_a_fan_out_under_a_semaphore(cluster: Cluster, style: St
     assert Outside.calls() == ["a", "b", "b", "c"]
 
 
+@pytest.mark.parametrize("style", ["async"], indirect=True)
+def test_retry_is_allowed_after_a_compensation_that_preceded_the_error(cluster: Cluster, style: Style) -> None:
+    async def flow() -> Any:
+        slow: Any = work.submit("slow", 100)
+        with contextlib.suppress(ValueError):
+            async with quorate.saga() as undo:
+                undo(work, "undo")
+                raise ValueError
+        return await slow
+
+    Outside.broken = {"slow"}
+    assert retry(cluster, style.deploy(None, flow).submit()).result() == "SLOW"
+    assert Outside.calls() == ["undo", "slow", "slow"]
+
+
 def test_retry_restarts_the_timeout_that_failed_the_workflow(cluster: Cluster, style: Style) -> None:
     def flow() -> bool:
         quorate.sleep(DAY)
