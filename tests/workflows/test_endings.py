@@ -440,6 +440,24 @@ def test_child_is_not_spared_if_an_earlier_cleanup_cancels_its_branch(
     assert Outside.calls() == ["cleanup"]
 
 
+def test_child_stays_spared_if_a_timeout_expires_in_the_cleanup_of_its_branch(cluster: Cluster, start: Any) -> None:
+    async def ship() -> None:
+        try:
+            await work_async("ship", 200)
+        finally:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(2):
+                    await approval
+
+    async def body() -> None:
+        asyncio.create_task(ship())
+        await asyncio.sleep(END_S)
+
+    start(body).result()
+    cluster.run(300)
+    assert Outside.calls() == ["ship"]
+
+
 def test_saga_leaves_the_branches_from_outside_its_block_alone(start: Any) -> None:
     async def body() -> None:
         outside = asyncio.create_task(work_async("outside", 100))

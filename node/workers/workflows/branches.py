@@ -126,7 +126,9 @@ class Branch(asyncio.Task[Any]):
 
     def cancel(self, msg: Any = None) -> bool:
         caller = self._branches.stopping or self._branches.current
-        if caller is None or not caller.is_stopped:
+        if caller is None:  # This is a callback, such as that of a timeout in the branch's cleanup.
+            return super().cancel(msg)
+        if not caller.is_stopped:
             self.cancel_spared()
             return super().cancel(msg)
         caller._dependents.append(self)
