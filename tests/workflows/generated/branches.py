@@ -26,7 +26,7 @@ class Branch(asyncio.Task[Any]):
         """Whether an ending has just reached the branch, so that asyncio must not pass it a second cancellation."""
         self.spares_children = False
         self.has_survived = False
-        """Whether it has caught an error during a cancellation, after which it may or may not be cleaning up."""
+        """Whether it has caught an error during a cancellation or lost it, so that it may not be cleaning up."""
         super().__init__(*arguments, **options)
 
     def __hash__(self) -> int:

@@ -13,6 +13,7 @@ import functools
 import inspect
 import itertools
 import queue
+import sys
 import threading
 from collections import defaultdict, deque
 from collections.abc import Awaitable, Callable, Generator, Iterable, Iterator
@@ -111,7 +112,9 @@ class World:
 
     def _see(self, label: str, value: Any, lap: int = 0) -> Any:
         branch = find_branch()
-        if branch is not None and isinstance(value, Exception) and branch.cancelling():
+        # Before Python 3.12, `asyncio.wait_for` drops a cancellation if its result is ready.
+        is_outside_cleanup = sys.exception() is None
+        if branch is not None and branch.cancelling() and (isinstance(value, Exception) or is_outside_cleanup):
             branch.has_survived = True
         return self.outside.see(label, value, lap)
 
