@@ -197,6 +197,8 @@ class Suspend(_Event, frozen=True, tag="suspend"):
     reason: Annotated[str, msgspec.Meta(max_length=1_000)]
     """What the workflow waits for, or why it is held."""
     hold: Hold = ""
+    is_cached: bool = False
+    """Whether the peer keeps the function in memory, so that the next attempt can continue it there."""
 
 
 class Restart(_Event, frozen=True, tag="restart"):

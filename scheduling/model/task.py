@@ -425,6 +425,8 @@ class Attempt(msgspec.Struct, frozen=True):
     """Whether the task has made progress as a workflow, which a plain handler would repeat."""
     has_recorded_arguments: bool = False
     types_digest: bytes = b""
+    resumed_fence: FencingToken = 0
+    """The fencing token of the attempt whose cached workflow this attempt may continue, or 0 if it must replay."""
 
     @property
     def owner_id(self) -> str:

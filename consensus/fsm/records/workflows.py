@@ -4,7 +4,7 @@ import msgspec
 
 from quorate.consensus.fsm.records.sorted_index import SortedIndex
 from quorate.scheduling.model.journal import Ended, Hold
-from quorate.scheduling.model.types import Count, Instant, TaskError, TaskId
+from quorate.scheduling.model.types import Count, FencingToken, Instant, TaskError, TaskId
 
 RECORD_BYTES = 512
 """The approximate memory of an empty journal."""
@@ -55,6 +55,10 @@ class WorkflowRecord(msgspec.Struct, array_like=True, gc=False):
     observations: Count = 0
     """The number of `Observed` entries."""
     observation_bytes: Count = 0
+    cached_fence: FencingToken = 0
+    """Until the next attempt starts, the fencing token of the attempt whose function `Task.peer` has cached, or 0."""
+    resumed_fence: FencingToken = 0
+    """The value of `cached_fence` when the latest attempt started. No other attempt's function may be continued."""
 
     @property
     def unread_signals(self) -> int:

@@ -2,6 +2,7 @@
 
 Invariants:
 - No wake-up is lost. A workflow is suspended only if it has seen its whole journal, and every later event wakes it.
+- An attempt may continue only the cached function of the attempt directly before it, and only after an ordinary wait.
 - A started workflow is cancelled by request, so that it can clean up. Only `force` ends it at once.
 - A workflow fails if its function raises an exception. A timeout, a crash or a faulty deploy only interrupts it.
 """
@@ -67,6 +68,7 @@ def start(store: Store, task: Task) -> WorkflowRecord:
 def begin_attempt(store: Store, task: Task) -> None:
     record = start(store, task)
     record.next_number, record.waiting_for, record.is_cancellation_new = 0, None, False
+    record.resumed_fence, record.cached_fence = record.cached_fence, 0
 
 
 def record_status(store: Store, task: Task, record: WorkflowRecord, status: WorkflowStatus, *, advanced: bool) -> None:
@@ -109,6 +111,7 @@ def suspend(store: Store, task: Task, outcome: Suspend) -> None:
         delay_ms = outcome.wake_at_ms - store.scheduling_ms
         task.state, task.due_ms, task.due_by_age = State.SCHEDULED, min(store.age + delay_ms, MAX_MS), True
     record.waiting_for = outcome.reason
+    record.cached_fence = task.fence if outcome.is_cached and task.state is not State.HELD else 0
     transitions.end_attempt(store, task, "suspended", outcome.reason)
 
 
@@ -138,6 +141,8 @@ def _wake_parent(store: Store, child: Task) -> None:
         return
     parent = store.tasks.records[record.task]
     if parent.state in (State.BLOCKED, State.SCHEDULED):
+        store.workflows.touch(parent.id)
+        record.cached_fence = 0
         transitions.make_ready(store, parent)
 
 
