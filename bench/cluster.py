@@ -213,11 +213,11 @@ class BenchCluster:
         return f"end of the peer's log:\n{log}\npeer status: {self.status(name)}"
 
 
-def wait_until(predicate: Callable[[], object], timeout_s: float, description: str) -> float:
+def wait_until(predicate: Callable[[], object], timeout_s: float, description: str, poll_s: float = POLL_S) -> float:
     """Poll until the predicate holds and return the elapsed seconds. Raises TimeoutError."""
     started = time.monotonic()
     while not predicate():
         if time.monotonic() - started > timeout_s:
             raise TimeoutError(f"timed out after {timeout_s:g} s waiting for: {description}")
-        time.sleep(POLL_S)
+        time.sleep(poll_s)
     return time.monotonic() - started

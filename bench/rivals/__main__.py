@@ -1,5 +1,6 @@
 """The command line of the comparison. `make bench-rivals ARGS=--help` lists the options."""
 
+import itertools
 import os
 import platform
 import re
@@ -11,11 +12,10 @@ from importlib import metadata, util
 from pathlib import Path
 
 import click
-import msgspec
 
 from bench import probes
-from bench.rivals.publish import publish, save_json
-from bench.rivals.results import ROWS, TITLES, Results
+from bench.rivals.publish import PublishError, check_publishable, load_json, publish, save_json
+from bench.rivals.results import ROWS, TASK_ROWS, TITLES, WORKFLOW_ROWS, Results
 from bench.rivals.table import format_table
 from bench.rivals.trial import Trial, TrialError, run_trial
 
@@ -41,7 +41,7 @@ RUNS = 3
     "--publish",
     "should_publish",
     is_flag=True,
-    help="Update the table in bench/README.md, its chart and its JSON file.",
+    help="Update the measured rows in bench/README.md, its chart and its JSON file.",
 )
 @click.option(
     "--dir",
@@ -61,40 +61,47 @@ def main(
     directory: Path,
 ) -> None:
     """Compare three Quorate peers with Celery and Dramatiq on Redis, and with DBOS."""
-    if load is not None:
-        results = msgspec.json.decode(load.read_bytes(), type=Results)
-    else:
-        systems = systems or tuple(TITLES)
-        rows = tuple(row for row in ROWS if (row in rows or not rows) and set(ROWS[row].systems) & set(systems))
-        systems = tuple(name for name in TITLES if name in systems and any(name in ROWS[row].systems for row in rows))
-        if not rows:
-            raise click.ClickException("the selected systems have none of the selected rows")
-        results = _measure(systems, rows, quick, directory)
-    click.echo(format_table(results))
-    if output is not None:
-        save_json(results, output)
-    if should_publish:
-        if results.quick or list(results.samples) != list(ROWS) or results.systems != list(TITLES):
-            raise click.ClickException("cannot publish a partial run; omit --quick, --system and --row")
-        publish(results, BENCH_DIRECTORY)
+    try:
+        if load is not None:
+            results = load_json(load)
+        else:
+            systems_by_row = _select(systems or tuple(TITLES), rows or tuple(ROWS))
+            if should_publish:
+                check_publishable(systems_by_row, quick=quick)  # Fail before the measurement, which takes minutes.
+            results = _measure(systems_by_row, quick, directory)
+        click.echo(format_table(results))
+        if output is not None:
+            save_json(results, output)
+        if should_publish:
+            publish(results, BENCH_DIRECTORY)
+    except (PublishError, TrialError) as error:
+        raise click.ClickException(str(error)) from error
 
 
-def _measure(systems: tuple[str, ...], rows: tuple[str, ...], quick: bool, directory: Path) -> Results:
+def _select(systems: tuple[str, ...], rows: tuple[str, ...]) -> dict[str, list[str]]:
+    """Return the selected systems of each selected row that has any."""
+    candidates = {row: [system for system in ROWS[row].systems if system in systems] for row in ROWS if row in rows}
+    if not any(candidates.values()):
+        raise click.ClickException("the selected systems have none of the selected rows")
+    return {row: own_systems for row, own_systems in candidates.items() if own_systems}
+
+
+def _measure(systems_by_row: dict[str, list[str]], quick: bool, directory: Path) -> Results:
     os.sync()  # Writing back a fresh installation would slow down the first system.
+    systems = tuple(system for system in TITLES if any(system in selected for selected in systems_by_row.values()))
     environment = f"{_describe_machine(directory)}\n{_describe_software(systems)}"
-    samples: dict[str, dict[str, list[float]]] = {row: {} for row in rows}
+    samples: dict[str, dict[str, list[float]]] = {row: {} for row in systems_by_row}
     runs = 1 if quick else RUNS
-    for run in range(1, runs + 1):
-        for system in systems:
-            click.echo(f"Run {run} of {runs}: {TITLES[system]}", err=True)
-            own_rows = tuple(row for row in rows if system in ROWS[row].systems)
-            try:
-                values = run_trial(Trial(system, own_rows, quick), directory)
-            except TrialError as error:
-                raise click.ClickException(str(error)) from error
-            for row, value in values.items():
-                samples[row].setdefault(system, []).append(round(value, 4))
-    return Results(environment, quick, samples)
+    # Each group has servers of its own, so its values are the same whether or not the other group is selected.
+    groups = {"tasks": TASK_ROWS, "workflows": WORKFLOW_ROWS}
+    for group, run, system in itertools.product(groups, range(1, runs + 1), systems):
+        rows = tuple(row for row in groups[group] if system in systems_by_row.get(row, ()))
+        if not rows:
+            continue
+        click.echo(f"Run {run} of {runs}: {TITLES[system]}, {group}", err=True)
+        for row, value in run_trial(Trial(system, rows, quick), directory).items():
+            samples[row].setdefault(system, []).append(round(value, 4))
+    return Results(dict.fromkeys(samples, environment), quick, samples)
 
 
 def _describe_machine(directory: Path) -> str:

@@ -14,10 +14,22 @@ Verdict = Literal["goal met", "met", "missed", ""]
 
 
 class Target(msgspec.Struct, frozen=True):
-    """A limit on Quorate's median: a multiple of a rival's median, or an absolute value if `rival` is None."""
+    """A limit on Quorate's median.
+
+    The limit is a multiple of the median of `rival` in the same row, or of Quorate's own median in the row `baseline`.
+    If both are None, it is an absolute value.
+    """
 
     limit: float
     rival: str | None = None
+    baseline: str | None = None
+
+    @property
+    def reference(self) -> str:
+        """The name of the value that the limit multiplies, which is empty for an absolute limit."""
+        if self.baseline is not None:
+            return f"`{self.baseline}`"
+        return "" if self.rival is None else TITLES[self.rival]
 
 
 class Row(msgspec.Struct, frozen=True):
@@ -29,6 +41,10 @@ class Row(msgspec.Struct, frozen=True):
     required: Target | None = None
     goal: Target | None = None
     systems: tuple[str, ...] = QUEUES
+
+    @property
+    def targets(self) -> list[Target]:
+        return [target for target in (self.required, self.goal) if target is not None]
 
 
 ROWS = {
@@ -42,7 +58,15 @@ ROWS = {
     "chain": Row("Chain of 100 tasks", "s", "lower", Target(0.6, "celery"), Target(0.4, "celery")),
     "bulk": Row("Bulk submission", "tasks/s", "higher", Target(7, "dramatiq"), Target(15, "dramatiq")),
     "workflow": Row("One workflow of ten steps", "ms", "lower", Target(1, "dbos"), Target(0.6, "dbos"), ENGINES),
-    "workflows": Row("100 such workflows", "steps/s", "higher", Target(1.5, "dbos"), Target(4, "dbos"), ENGINES),
+    "workflows": Row("100 such workflows", "steps/s", "higher", Target(2, "dbos"), Target(4, "dbos"), ENGINES),
+    "async-200": Row("200 async workflows of 2 s", "s", "lower", Target(1.1, "dbos"), systems=ENGINES),
+    "async-2000": Row("2,000 async workflows of 2 s", "s", "lower", Target(1, "dbos"), systems=ENGINES),
+    "signal-200": Row("Signal after 200 steps", "ms", "lower", Target(1, "dbos"), systems=ENGINES),
+    "signal-2000": Row("Signal after 2,000 steps", "ms", "lower", Target(1.3, baseline="signal-200"), systems=ENGINES),
+    "children-10": Row("50 workflows of 10 children", "children/s", "higher", systems=ENGINES),
+    "children-100": Row(
+        "50 workflows of 100 children", "children/s", "higher", Target(1, baseline="children-10"), systems=ENGINES
+    ),
     "calls": Row("`submit(f).result()`", "Python calls", "lower", Target(2_000), Target(1_000), ("quorate",)),
     "rejoin": Row("Restart of a peer under load", "s", "lower", Target(5), Target(3), ("quorate",)),
     "start-cpu": Row("Start-up CPU", "s", "lower"),
@@ -50,18 +74,20 @@ ROWS = {
     "idle-cpu": Row("Idle CPU", "% of a core", "lower"),
     "idle-memory": Row("Idle memory (PSS)", "MB", "lower"),
 }
+WORKFLOW_ROWS = tuple(name for name, row in ROWS.items() if row.systems == ENGINES)
+TASK_ROWS = tuple(name for name in ROWS if name not in WORKFLOW_ROWS)
 
 
 class Results(msgspec.Struct, frozen=True):
     """The contents of the JSON output.
 
     Attributes:
-        environment: A description of the machine and the software versions.
+        environments: A description of the machine and the software versions, by row.
         quick: Whether the workloads were shortened.
         samples: The value of each run, by row and then by system.
     """
 
-    environment: str
+    environments: dict[str, str]
     quick: bool
     samples: dict[str, dict[str, list[float]]]
 
@@ -70,18 +96,18 @@ class Results(msgspec.Struct, frozen=True):
         return [system for system in TITLES if any(system in values for values in self.samples.values())]
 
     def median(self, row: str, system: str) -> float | None:
-        values = self.samples[row].get(system)
+        values = self.samples.get(row, {}).get(system)
         return statistics.median(values) if values else None
 
-    def ratio(self, row: str, rival: str) -> float | None:
-        """Return Quorate's median divided by the rival's, or None if either system was not measured."""
-        ours, theirs = self.median(row, "quorate"), self.median(row, rival)
+    def ratio(self, row: str, target: Target) -> float | None:
+        """Return Quorate's median divided by the reference of a relative target, or None if either is missing."""
+        ours, theirs = self.median(row, "quorate"), self.median(target.baseline or row, target.rival or "quorate")
         if ours is None or theirs is None:
             return None
         return ours / theirs if theirs else math.inf
 
     def verdict(self, row: str) -> Verdict:
-        """Return the verdict, which is empty if the row has no target or a system that it needs was not measured."""
+        """Return the verdict, which is empty if the row has no target or a value that it needs was not measured."""
         is_met = self._meets(row, ROWS[row].required)
         if is_met is None:
             return ""
@@ -92,7 +118,7 @@ class Results(msgspec.Struct, frozen=True):
     def _meets(self, row: str, target: Target | None) -> bool | None:
         if target is None:
             return None
-        value = self.ratio(row, target.rival) if target.rival else self.median(row, "quorate")
+        value = self.ratio(row, target) if target.reference else self.median(row, "quorate")
         if value is None:
             return None
         return value >= target.limit if ROWS[row].better == "higher" else value <= target.limit

@@ -23,9 +23,6 @@ WORKER_PROCESSES = os.cpu_count() or 1
 """One per core, which is the default of both rivals. Quorate also adds workers up to the number of cores."""
 RESULT_TIMEOUT_MS = 120_000
 
-RunWorkflows = Callable[[int, int], Sequence[object]]
-"""Starts a number of workflows one at a time, each with a number of steps, and returns their results."""
-
 
 @dataclass(frozen=True)
 class System:
@@ -41,7 +38,6 @@ class System:
         run_bulk: Runs a number of no-ops through the bulk interface and returns their results.
         run_chain: Runs a number of no-ops that each wait for the previous one, and returns the last result.
         cluster: Quorate's peers.
-        run_workflows: Runs Quorate's workflows.
     """
 
     servers: ProcessLauncher
@@ -53,7 +49,23 @@ class System:
     run_bulk: Callable[[int], Sequence[object]]
     run_chain: Callable[[int], object]
     cluster: BenchCluster | None = None
-    run_workflows: RunWorkflows | None = None
+
+
+@dataclass(frozen=True)
+class Engine:
+    """A running workflow engine.
+
+    Attributes:
+        submit: Starts the workflow of a name with a number of steps or children, and returns a handle.
+        result: Waits for the result of a handle.
+        awaits_signal: Returns whether the engine has recorded that the workflow of a handle waits for its signal.
+        signal: Sends a number to the workflow of a handle.
+    """
+
+    submit: Callable[[str, int], Any]
+    result: Callable[[Any], object]
+    awaits_signal: Callable[[Any], bool]
+    signal: Callable[[Any, int], object]
 
 
 @contextmanager
@@ -69,10 +81,6 @@ def start_quorate(directory: Path) -> Iterator[System]:
             ]
             return client.submit_many(tasks)[-1].result()
 
-        def run_workflows(count: int, steps: int) -> list[int]:
-            handles = [client.submit(app.steps, steps) for _ in range(count)]
-            return [handle.result() for handle in handles]
-
         yield System(
             cluster.processes,
             app.noop,
@@ -83,7 +91,6 @@ def start_quorate(directory: Path) -> Iterator[System]:
             run_bulk=lambda count: list(client.map(app.noop, range(count))),
             run_chain=run_chain,
             cluster=cluster,
-            run_workflows=run_workflows,
         )
 
 
@@ -140,27 +147,54 @@ def start_dramatiq(directory: Path) -> Iterator[System]:
 
 
 @contextmanager
-def start_dbos() -> Iterator[RunWorkflows]:
+def start_quorate_engine(directory: Path) -> Iterator[Engine]:
+    from bench.rivals.apps import quorate_app as app
+
+    def awaits_signal(handle: quorate.Handle[int]) -> bool:
+        workflow = handle.info().workflow
+        return workflow is not None and app.RESUME.name in (workflow.waiting_for or "")
+
+    with BenchCluster(directory, modules=[app.__name__]) as cluster, quorate.Client(cluster.urls) as client:
+        yield Engine(
+            submit=lambda name, length: client.submit(getattr(app, name), length),
+            result=lambda handle: handle.result(),
+            awaits_signal=awaits_signal,
+            signal=lambda handle, value: handle.signal(app.RESUME, value),
+        )
+
+
+@contextmanager
+def start_dbos(_directory: Path) -> Iterator[Engine]:
     from dbos import DBOS
 
     from bench.rivals.apps import dbos_app as app
     from tests.live.postgres import PostgresServer
 
-    def run_workflows(count: int, steps: int) -> list[object]:
-        handles = [DBOS.start_workflow(app.steps, steps) for _ in range(count)]
-        return [handle.get_result() for handle in handles]
+    def awaits_signal(handle: Any) -> bool:
+        # `DBOS.recv` records its timeout as a sleep just before it blocks.
+        steps = DBOS.list_workflow_steps(handle.workflow_id, load_output=False)
+        return any(step["function_name"] == "DBOS.sleep" for step in steps)
 
     with PostgresServer(fsync=True) as postgres:
         url = f"postgresql://postgres@127.0.0.1:{postgres.port}/bench"
         DBOS(config={"name": "bench", "system_database_url": url, "log_level": "ERROR"})
         DBOS.launch()
-        yield run_workflows
+        yield Engine(
+            submit=lambda name, length: DBOS.start_workflow(getattr(app, name), length),
+            result=lambda handle: handle.get_result(),
+            awaits_signal=awaits_signal,
+            signal=lambda handle, value: DBOS.send(handle.workflow_id, value),
+        )
 
 
 SYSTEMS: dict[str, Callable[[Path], AbstractContextManager[System]]] = {
     "quorate": start_quorate,
     "celery": start_celery,
     "dramatiq": start_dramatiq,
+}
+WORKFLOW_ENGINES: dict[str, Callable[[Path], AbstractContextManager[Engine]]] = {
+    "quorate": start_quorate_engine,
+    "dbos": start_dbos,
 }
 
 

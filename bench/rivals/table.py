@@ -13,17 +13,26 @@ def format_table(results: Results) -> str:
     runs = max(len(values) for samples in results.samples.values() for values in samples.values())
     summary = f"Medians of {runs} alternating runs, with the range in parentheses." if runs > 1 else "One run."
     caveat = " The workloads were shortened with --quick." if results.quick else ""
-    return f"{table}\n\n{summary} The ratio is Quorate's value divided by the rival's.{caveat}\n{results.environment}"
+    ratio = "The ratio is Quorate's value divided by the rival's, or by its own in the row that is named."
+    return f"{table}\n\n{summary}{caveat}\n{ratio}\n\n{_format_environments(results)}"
+
+
+def _format_environments(results: Results) -> str:
+    rows_by_environment: dict[str, list[str]] = {}
+    for name, environment in results.environments.items():
+        rows_by_environment.setdefault(environment, []).append(f"`{name}`")
+    if len(rows_by_environment) == 1:
+        return next(iter(rows_by_environment))
+    return "\n\n".join(f"Rows {', '.join(rows)}:\n{environment}" for environment, rows in rows_by_environment.items())
 
 
 def _build_cells(results: Results, name: str) -> list[str]:
     row = ROWS[name]
-    rivals = dict.fromkeys(target.rival for target in (row.required, row.goal) if target and target.rival)
-    ratios = [f"{ratio:.2f}x {TITLES[rival]}" for rival in rivals if (ratio := results.ratio(name, rival)) is not None]
+    ratios = {target.reference: results.ratio(name, target) for target in row.targets if target.reference}
     return [
         f"{row.title}, {row.unit}",
         *(_format_samples(results, name, system) for system in results.systems),
-        ", ".join(ratios),
+        ", ".join(f"{ratio:.2f}x {reference}" for reference, ratio in ratios.items() if ratio is not None),
         _format_target(row, row.required),
         _format_target(row, row.goal),
         results.verdict(name),
@@ -41,4 +50,4 @@ def _format_target(row: Row, target: Target | None) -> str:
     if target is None:
         return ""
     bound = "≥" if row.better == "higher" else "≤"
-    return f"{bound} {target.limit:g}" + (f"x {TITLES[target.rival]}" if target.rival else "")
+    return f"{bound} {target.limit:g}" + (f"x {target.reference}" if target.reference else "")

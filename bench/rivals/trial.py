@@ -13,16 +13,19 @@ from pathlib import Path
 
 import msgspec
 
-from bench.rivals.systems import SYSTEMS, start_dbos
-from bench.rivals.workloads import Workloads, measure_workflows
+from bench.rivals.results import WORKFLOW_ROWS
+from bench.rivals.systems import SYSTEMS, WORKFLOW_ENGINES
+from bench.rivals.workloads import WorkflowWorkloads, Workloads
 from quorate.platforms.launcher import ProcessLauncher
 
-TIMEOUT_S = 600.0
+TIMEOUT_S = 900.0
 STOP_TIMEOUT_S = 10.0
 VALUES_FILE = "values.json"
 
 
 class Trial(msgspec.Struct, frozen=True):
+    """One run of one system. The rows are either all task rows or all workflow rows."""
+
     system: str
     rows: tuple[str, ...]
     quick: bool
@@ -49,9 +52,9 @@ def run_trial(trial: Trial, parent: Path) -> dict[str, float]:
 
 
 def _measure(trial: Trial, directory: Path) -> None:
-    if trial.system == "dbos":
-        with start_dbos() as run_workflows:
-            values = measure_workflows(run_workflows, trial.rows)
+    if set(trial.rows) <= set(WORKFLOW_ROWS):
+        with WORKFLOW_ENGINES[trial.system](directory) as engine:
+            values = WorkflowWorkloads(engine, quick=trial.quick).measure(trial.rows)
     else:
         with SYSTEMS[trial.system](directory) as system:
             values = Workloads(system, quick=trial.quick).measure(trial.rows)

@@ -16,7 +16,7 @@ from bench.cluster import READY_TIMEOUT_S, BenchCluster, wait_until
 from bench.probes import precise_cpu_s_of_tree, read_counters
 from bench.rivals.apps.work import sum_squares
 from bench.rivals.calls import TOGGLE, count_calls
-from bench.rivals.systems import RunWorkflows, System
+from bench.rivals.systems import Engine, System
 
 WARM_UP_TASKS = 20
 SETTLE_S = 2.0
@@ -30,6 +30,13 @@ COUNTED_TASKS = 200
 WORKFLOWS = 100
 WORKFLOW_STEPS = 10
 SINGLE_WORKFLOWS = 21
+SLOW_STEPS = 2
+PARENT_WORKFLOWS = 50
+SIGNALLED_WORKFLOWS = 11
+QUICK_SIGNALLED_WORKFLOWS = 3
+SIGNAL_VALUE = 1
+WAITING_TIMEOUT_S = 300.0
+WAITING_POLL_S = 0.5
 REJOIN_TASKS_PER_S = 100
 BULK_TASKS = 3_000
 CHAIN_LENGTH = 100
@@ -50,7 +57,7 @@ class WrongResultError(Exception):
 
 
 class Workloads:
-    """Measures one running system. With `quick`, the workloads are shorter and are not repeated."""
+    """Measures one running task queue. With `quick`, the workloads are shorter and are not repeated."""
 
     def __init__(self, system: System, *, quick: bool) -> None:
         self._system = system
@@ -76,8 +83,6 @@ class Workloads:
             "large": self._large_per_s,
         }
         values |= {row: workload() for row, workload in workloads.items() if row in rows}
-        if self._system.run_workflows is not None:
-            values |= measure_workflows(self._system.run_workflows, rows)
         if self._system.cluster is not None and "calls" in rows:
             values["calls"] = self._calls_per_task(self._system.cluster)
         if self._system.cluster is not None and "rejoin" in rows:
@@ -105,7 +110,7 @@ class Workloads:
 
     def _measure_loop(self) -> float:
         count = LOOP_TASKS // self._divisor
-        return count / self._median_s(lambda: self._run_loop(self._system.noop, count), [1] * count)
+        return count / _median_s(lambda: self._run_loop(self._system.noop, count), [1] * count, self._repeats)
 
     def _pipeline_per_s(self) -> float:
         count, system = PIPELINE_TASKS // self._divisor, self._system
@@ -115,13 +120,15 @@ class Workloads:
                 handles = [system.submit(system.noop, None) for _ in range(count)]
             return [system.result(handle) for handle in handles]
 
-        return count / self._median_s(run, [1] * count)
+        return count / _median_s(run, [1] * count, self._repeats)
 
     def _threads_per_s(self) -> float:
         count, run = THREAD_TASKS // self._divisor, self._system.run
         with ThreadPoolExecutor(THREADS) as threads:
             check_results(list(threads.map(lambda _: run(), range(2 * THREADS))), [1] * 2 * THREADS)
-            return count / self._median_s(lambda: list(threads.map(lambda _: run(), range(count))), [1] * count)
+            return count / _median_s(
+                lambda: list(threads.map(lambda _: run(), range(count))), [1] * count, self._repeats
+            )
 
     def _calls_per_task(self, cluster: BenchCluster) -> float:
         """Count the calls of the client and of the peers' event loops, but not those of the workers."""
@@ -143,10 +150,10 @@ class Workloads:
 
     def _bulk_per_s(self) -> float:
         count = BULK_TASKS // self._divisor
-        return count / self._median_s(lambda: self._system.run_bulk(count), [1] * count)
+        return count / _median_s(lambda: self._system.run_bulk(count), [1] * count, self._repeats)
 
     def _chain_s(self) -> float:
-        return self._median_s(lambda: [self._system.run_chain(CHAIN_LENGTH)], [1])
+        return _median_s(lambda: [self._system.run_chain(CHAIN_LENGTH)], [1], self._repeats)
 
     def _cpu_per_s(self) -> float:
         count = CPU_TASKS // self._divisor
@@ -173,26 +180,65 @@ class Workloads:
         handles = [self._system.submit(task, argument) for _ in range(count)]
         return [self._system.result(handle) for handle in handles]
 
-    def _median_s(self, run: Callable[[], Sequence[object]], expected: Sequence[object]) -> float:
-        durations_s: list[float] = []
-        while len(durations_s) < self._repeats and sum(durations_s) < REPEAT_S:
-            durations_s.append(_time_s(run, expected))
-        return statistics.median(durations_s)
 
+class WorkflowWorkloads:
+    """Measures one running workflow engine.
 
-def measure_workflows(run: RunWorkflows, rows: Collection[str]) -> dict[str, float]:
-    """Return the values of the named rows that concern workflows."""
+    With `quick`, the workloads take fewer samples. They keep their size, because their limits depend on it.
+    """
 
-    def time_s(count: int) -> float:
-        return _time_s(lambda: run(count, WORKFLOW_STEPS), [WORKFLOW_STEPS] * count)
+    def __init__(self, engine: Engine, *, quick: bool) -> None:
+        self._engine = engine
+        self._repeats = 1 if quick else REPEATS
+        self._signalled_workflows = QUICK_SIGNALLED_WORKFLOWS if quick else SIGNALLED_WORKFLOWS
 
-    workloads: dict[str, Callable[[], float]] = {
-        "workflow": lambda: 1000 * statistics.median(time_s(1) for _ in range(SINGLE_WORKFLOWS)),
-        "workflows": lambda: WORKFLOWS * WORKFLOW_STEPS / time_s(WORKFLOWS),
-    }
-    if workloads.keys() & set(rows):
-        time_s(WARM_UP_TASKS)
-    return {row: workload() for row, workload in workloads.items() if row in rows}
+    def measure(self, rows: Collection[str]) -> dict[str, float]:
+        """Return the value of each named row. The workloads always run in the same order."""
+        check_results(self._run("steps", WORKFLOW_STEPS, WARM_UP_TASKS), [WORKFLOW_STEPS] * WARM_UP_TASKS)
+        check_results(self._run("slow_steps", 1, 1) + self._run("children", 1, 1), [1, 1])
+        workloads: dict[str, Callable[[], float]] = {
+            "workflow": self._single_workflow_ms,
+            "workflows": lambda: self._calls_per_s("steps", WORKFLOW_STEPS, WORKFLOWS),
+            "async-200": lambda: self._duration_s("slow_steps", SLOW_STEPS, 200),
+            "children-10": lambda: self._calls_per_s("children", 10, PARENT_WORKFLOWS),
+            "children-100": lambda: self._calls_per_s("children", 100, PARENT_WORKFLOWS),
+            "signal-200": lambda: self._signal_ms(200),
+            "signal-2000": lambda: self._signal_ms(2_000),
+            # This workload is last, so that the threads and memory that it leaves behind affect no other row.
+            "async-2000": lambda: self._duration_s("slow_steps", SLOW_STEPS, 2_000),
+        }
+        return {row: workload() for row, workload in workloads.items() if row in rows}
+
+    def _single_workflow_ms(self) -> float:
+        run = functools.partial(self._run, "steps", WORKFLOW_STEPS, 1)
+        return 1000 * statistics.median(_time_s(run, [WORKFLOW_STEPS]) for _ in range(SINGLE_WORKFLOWS))
+
+    def _calls_per_s(self, name: str, length: int, count: int) -> float:
+        return count * length / self._duration_s(name, length, count)
+
+    def _duration_s(self, name: str, length: int, count: int) -> float:
+        return _median_s(lambda: self._run(name, length, count), [length] * count, self._repeats)
+
+    def _signal_ms(self, steps: int) -> float:
+        """Wait until all workflows wait for their signal, and then time each one from its signal to its result."""
+        engine = self._engine
+        handles = [engine.submit("steps_then_signal", steps) for _ in range(self._signalled_workflows)]
+        for handle in handles:
+            is_waiting = functools.partial(engine.awaits_signal, handle)
+            wait_until(is_waiting, WAITING_TIMEOUT_S, f"a workflow to finish {steps} steps", WAITING_POLL_S)
+        time.sleep(SETTLE_S)  # The delayed writes of the steps are not part of the first sample.
+
+        def resume(handle: object) -> list[object]:
+            engine.signal(handle, SIGNAL_VALUE)
+            return [engine.result(handle)]
+
+        durations_s = [_time_s(functools.partial(resume, handle), [steps + SIGNAL_VALUE]) for handle in handles]
+        return 1000 * statistics.median(durations_s)
+
+    def _run(self, name: str, length: int, count: int) -> list[object]:
+        """Submit `count` workflows of `length` steps or children one at a time, and then fetch each result."""
+        handles = [self._engine.submit(name, length) for _ in range(count)]
+        return [self._engine.result(handle) for handle in handles]
 
 
 def _rejoin_s(cluster: BenchCluster) -> float:
@@ -212,6 +258,13 @@ def check_results(results: Sequence[object], expected: Sequence[object]) -> None
     for number, (result, wanted) in enumerate(zip(results, expected, strict=True)):
         if result != wanted:
             raise WrongResultError(f"task {number} returned {result!r}, expected {wanted!r}")
+
+
+def _median_s(run: Callable[[], Sequence[object]], expected: Sequence[object], repeats: int) -> float:
+    durations_s: list[float] = []
+    while len(durations_s) < repeats and sum(durations_s) < REPEAT_S:
+        durations_s.append(_time_s(run, expected))
+    return statistics.median(durations_s)
 
 
 def _time_s(run: Callable[[], Sequence[object]], expected: Sequence[object]) -> float:

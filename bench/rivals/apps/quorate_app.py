@@ -1,10 +1,13 @@
 """The Quorate application."""
 
+import asyncio
 import functools
 from typing import Any
 
 import quorate
-from bench.rivals.apps.work import sum_squares
+from bench.rivals.apps.work import SLOW_STEP_S, sum_squares
+
+RESUME = quorate.Signal("resume", int)
 
 
 @quorate.task("bench.noop")
@@ -25,3 +28,33 @@ def increment(number: int) -> int:
 @quorate.workflow("bench.steps")
 def steps(count: int) -> int:
     return functools.reduce(lambda number, _: increment(number), range(count), 0)
+
+
+@quorate.step
+async def increment_slowly(number: int) -> int:
+    await asyncio.sleep(SLOW_STEP_S)
+    return number + 1
+
+
+@quorate.workflow("bench.slow_steps")
+async def slow_steps(count: int) -> int:
+    number = 0
+    for _ in range(count):
+        number = await increment_slowly(number)
+    return number
+
+
+@quorate.task("bench.increment_in_child")
+def increment_in_child(number: int) -> int:
+    return number + 1
+
+
+@quorate.workflow("bench.children")
+def children(count: int) -> int:
+    return functools.reduce(lambda number, _: increment_in_child(number), range(count), 0)
+
+
+@quorate.workflow("bench.steps_then_signal")
+def steps_then_signal(count: int) -> int:
+    total = functools.reduce(lambda number, _: increment(number), range(count), 0)
+    return total + RESUME.get()

@@ -2,6 +2,7 @@
 
 REDIS_URL_VARIABLE = "BENCH_REDIS_URL"
 SQUARES = 200_000
+SLOW_STEP_S = 1.0
 
 
 def sum_squares() -> int:
