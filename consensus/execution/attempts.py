@@ -18,7 +18,7 @@ from typing import Protocol
 
 from quorate.consensus.execution.delegation import DelegatedClaims
 from quorate.consensus.execution.placement import NO_LOAD, LoadMeter, is_distant
-from quorate.consensus.execution.planner import Planner, UrgentQueue, find_successors
+from quorate.consensus.execution.planner import Planner, UrgentQueue, find_successors, find_woken, may_wake_at_once
 from quorate.consensus.execution.plugins import DEFAULT_OPTIONS, TaskAnnotator, plan_recovery
 from quorate.consensus.execution.proctor import Proctor
 from quorate.consensus.fsm import PeerSession, StateMachine
@@ -47,7 +47,7 @@ from quorate.consensus.replica.proposer import Reply, ignore
 from quorate.consensus.replica.replica import Replica
 from quorate.consensus.replica.ticker import Tickable
 from quorate.scheduling.model.hlc import clock_offset_ms
-from quorate.scheduling.model.journal import Restart, WorkflowOutcome
+from quorate.scheduling.model.journal import Restart, Suspend, WorkflowOutcome
 from quorate.scheduling.model.options import OnPartition
 from quorate.scheduling.model.task import (
     NO_ROOM,
@@ -324,19 +324,31 @@ class AttemptManager(Tickable):
 
     def _claim_successors(self, task: TaskId, children: Sequence[NewTask] = ()) -> None:
         """Claim the tasks that become ready when the result of `task`, which has just finished, is committed."""
+        successors = find_successors(self._replica.machine, task, children)
+        if successors and self.free_slots() > 0:
+            self._claim_in_advance(successors, self._replica.propose_reserved)
+
+    def claim_with_signal(self, task: TaskId) -> None:
+        """Claim a workflow in the same batch as a signal that wakes it, if no ready task is ahead of it."""
+        self._claim_in_advance(find_woken(self._replica.machine, task), self._replica.propose)
+
+    def _claim_in_advance(self, successors: Sequence[Task | NewTask], propose: ProposeFunction) -> None:
+        """Claim the tasks that the command which was just passed to `propose` is expected to make ready."""
         machine, me = self._replica.machine, self._settings.me
-        successors = find_successors(machine, task, children)
-        if not successors or self.free_slots() <= 0:
+        # A workflow that still runs here receives the event, or is claimed again when it suspends.
+        successors = [successor for successor in successors if successor.id not in self._held]
+        if not successors:
             return
+        peers = [me, *self._nearby_peers()] if self.free_slots() > 0 else self._nearby_peers()
         # The leader is the first to learn of a commit, so a chain advances fastest there.
-        preferred = sorted([me, *self._nearby_peers()], key=lambda peer: peer != self._replica.raft.leader)
+        preferred = sorted(peers, key=lambda peer: peer != self._replica.raft.leader)
         placed = self.planner.place_successors(machine, successors, preferred, len(self._finishing))
         own = placed.get(me)
         if own is not None and len(self._held) + self.planner.claiming >= self._ports.work.slots_for(own.handler):
             return
         for peer, successor in placed.items():
             attempts = successor.started_attempts if isinstance(successor, Task) else 0
-            self._claim(peer, [(successor.id, attempts, successor.handler)], self._replica.propose_reserved)
+            self._claim(peer, [(successor.id, attempts, successor.handler)], propose)
 
     def _nearby_peers(self) -> list[PeerId]:
         """Return the other peers that are expected to start a task promptly if this peer claims it for them."""
@@ -501,6 +513,8 @@ class AttemptManager(Tickable):
             self._finish(task, fence, self._operations(task, result))
             if isinstance(result, Succeeded):
                 self._claim_successors(task)
+            elif isinstance(result, Suspend) and may_wake_at_once(self._replica.machine, task, result):
+                self._claim_in_advance(find_woken(self._replica.machine, task), self._replica.propose_reserved)
         if self._replica.machine.stopping and self._is_stopping(task, fence):
             self._report_if_stopped(task, fence)
 

@@ -8,7 +8,7 @@ Invariants:
 
 import math
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 import msgspec
 from msgspec.structs import replace
@@ -20,6 +20,7 @@ from quorate.consensus.fsm.records.resources import RolloutRecord
 from quorate.consensus.fsm.store.capacity import SlotUsage, is_suitable
 from quorate.scheduling.model.rollout import select_variant
 from quorate.scheduling.model.task import AttemptOutcome, Failed, State, Succeeded, Task
+from quorate.scheduling.placement.constraints import satisfies
 from quorate.scheduling.placement.resources import free_resources
 from quorate.scheduling.placement.score import Candidate, PeerLoad, PlacementRequest, Score, score_candidates
 from quorate.scheduling.placement.strategies import SPREAD, PlacementPolicy, by_affinity
@@ -81,6 +82,27 @@ def rank_peers(
         return by_affinity(task.id, [session.peer for session in suitable])
     candidates = [candidate_of(session, held.get(session.peer, {}), usage[session.peer], loads) for session in suitable]
     return policy.rank(strategy_of(task, policy), placement_request_of(task), candidates)
+
+
+def find_sticky_peer(machine: StateMachine, task: Task, ranked: Sequence[str]) -> str:
+    """Return the peer that goes before all the `ranked` ones because it has cached the workflow, or "" if none does.
+
+    The cache takes precedence over the placement strategy, but not over the task's own preferences.
+    """
+    peer = machine.workflows.caching_peer(task.id)
+    if peer not in ranked:
+        return ""
+    session = machine.sessions[peer]
+    if session.missed_claim or not session.slots or not machine.takes_tasks(peer):
+        return ""
+    if task.handler not in session.info.handlers:
+        return ""
+    preferences = (task.options or DEFAULT_OPTIONS).prefer
+
+    def count_met(other: str) -> int:
+        return sum([satisfies(other, machine.sessions[other].info, preference) for preference in preferences])
+
+    return "" if preferences and count_met(peer) < count_met(ranked[0]) else peer
 
 
 def candidate_of(
@@ -162,6 +184,8 @@ def explain_placement(
     ranked = rank_peers(task, suitable, held, usage, policy, loads)
     if is_spread(task, policy):
         ranked = tuple(sorted(ranked, key=lambda peer: usage[peer].running / max(1, usage[peer].workers)))
+    if sticky := find_sticky_peer(machine, task, ranked):
+        ranked = (sticky, *[peer for peer in ranked if peer != sticky])
     recommended = [
         RecommendedPeer(eligibility[peer], suitable[peer].info.region, score[peer], max(0, usage[peer].free))
         for peer in ranked

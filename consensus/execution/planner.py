@@ -7,6 +7,8 @@ Invariants:
 - The placement strategy ranks the peers for each task. The peer at rank k may claim it after k times `steal_delay_s`,
   so a frozen peer delays tasks only briefly.
 - The `spread` strategy ranks the least loaded peers first. Sync and async handlers have separate slots and loads.
+- The peer that has cached a workflow ranks first for it. It keeps that rank while its slots are full, because a slot
+  is usually free sooner than another peer could replay the journal.
 - A task that fits nowhere is skipped at first. One peer later reserves capacity for it, so it does not starve.
 """
 
@@ -18,12 +20,20 @@ from math import inf
 
 import msgspec
 
-from quorate.consensus.execution.placement import is_distant, is_spread, placement_policy_for, rank_peers
+from quorate.consensus.execution.placement import (
+    find_sticky_peer,
+    is_distant,
+    is_spread,
+    placement_policy_for,
+    rank_peers,
+)
 from quorate.consensus.fsm import PeerSession, StateMachine
 from quorate.consensus.fsm.records.sort_keys import order_key, sort_priority
+from quorate.consensus.fsm.records.sorted_index import Counts
 from quorate.consensus.fsm.store.capacity import SlotUsage
 from quorate.consensus.protocol.commands import PeerDescriptor
 from quorate.consensus.protocol.ports import ISOLATED_TASK, PeerId
+from quorate.scheduling.model.journal import Suspend
 from quorate.scheduling.model.task import NewTask, State, Task, TaskId
 from quorate.scheduling.placement.score import PeerLoad
 from quorate.scheduling.placement.strategies import SPREAD, PlacementPolicy, by_affinity, load_bound
@@ -94,10 +104,19 @@ class ObservedTask(msgspec.Struct, frozen=True, gc=False):
 
     since: float
     """The time at which this peer first saw the task."""
+    fence: int
+    """The task's fencing token then. If it has changed, the task has run and become ready again in the meantime."""
     ranked: tuple[PeerId, ...]
     """The suitable peers, best first."""
     spread: bool
     """Whether the ranking is only the hash order, which gives way to the load of the peers."""
+    sticky: PeerId = ""
+    """The peer that goes before all others because it has cached the workflow, if any."""
+
+    def order(self, eligible: list[PeerId], slots: "SlotLedger") -> list[PeerId]:
+        """Return some of the ranked peers in the order in which they may claim the task."""
+        ordered = slots.by_load(eligible) if self.spread else eligible
+        return sorted(ordered, key=lambda peer: peer != self.sticky) if self.sticky else ordered
 
 
 class SlotLedger:
@@ -213,6 +232,8 @@ class Planner:
         self._pending_resources: dict[TaskId, Mapping[str, int]] = {}
         """The resources of chosen tasks whose claims are not yet applied."""
         self._claiming: dict[TaskId, PendingClaim] = {}
+        self._superseded: Counts[TaskId] = Counts()
+        """The number of unresolved claims for each task that a later claim has replaced in `_claiming`."""
         self._claim_counts: Counter[PendingClaim] = Counter()
         self.claiming = 0
         """The number of uncommitted claims for this peer's own slots."""
@@ -290,8 +311,15 @@ class Planner:
             slots = ledgers.get(kind)
             if slots is None or task.id in self._claiming or task.id in held or self._is_avoided(task.id, now):
                 continue
-            observed = self._seen.get(task.id) or self._observe(task, machine, capacity, slots, now)
-            eligible = [peer for peer in observed.ranked if slots.free[peer] > 0 and handler in handlers[peer]]
+            observed = self._seen.get(task.id)
+            if observed is None or observed.fence != task.fence:
+                observed = self._observe(task, machine, capacity, slots, now)
+            sticky = observed.sticky
+            eligible = [
+                peer
+                for peer in observed.ranked
+                if (slots.free[peer] > 0 or peer == sticky) and handler in handlers[peer]
+            ]
             requires = NO_RESOURCES if task.options is None else task.options.requires
             if requires:
                 eligible = capacity.with_resources(eligible, requires) or capacity.reserve(
@@ -299,8 +327,7 @@ class Planner:
                 )
             if me not in eligible:
                 continue  # Earlier tasks in this pass used up the resources.
-            if observed.spread:
-                eligible = slots.by_load(eligible)
+            eligible = observed.order(eligible, slots)
             open_at = observed.since + self._steal_delay_s * eligible.index(me)
             if now < open_at:
                 slots.assign(eligible[0])
@@ -387,12 +414,13 @@ class Planner:
             task.options is None and task.runtime is None and not machine.rollouts and self._policy.default == SPREAD
         )
         if is_plain and not machine.router.is_mixed(task.handler):
-            return ObservedTask(now, by_affinity(task.id, machine.sessions), True)
+            return ObservedTask(now, task.fence, by_affinity(task.id, machine.sessions), True)
         policy = placement_policy_for(task, machine.rollouts, self._policy)
         spread = is_spread(task, policy)
         usage = {} if spread else slots.usage()
         sessions = machine.router.sessions_for(task)
-        return ObservedTask(now, rank_peers(task, sessions, capacity.held, usage, policy, self._loads), spread)
+        ranked = rank_peers(task, sessions, capacity.held, usage, policy, self._loads)
+        return ObservedTask(now, task.fence, ranked, spread, find_sticky_peer(machine, task, ranked))
 
     def place_new(
         self, machine: StateMachine, tasks: Iterable[NewTask], others: Sequence[PeerId], held: int, free: int
@@ -438,8 +466,9 @@ class Planner:
     def place_successors(
         self, machine: StateMachine, tasks: Sequence[Task | NewTask], preferred: Sequence[PeerId], finishing: int
     ) -> dict[PeerId, Task | NewTask]:
-        """Choose a different, least loaded peer for each task that a finishing attempt is about to make ready.
+        """Choose a different peer for each task that an uncommitted command is about to make ready.
 
+        That is the peer on which a workflow is cached or still running, and otherwise the least loaded peer.
         If any of the tasks cannot be placed in this way, none is placed, so that the ready queue decides their order.
 
         Args:
@@ -458,12 +487,24 @@ class Planner:
             slots.assign(self._me, -min(finishing, slots.running[self._me]))
             for peer in placed:
                 slots.assign(peer)
-            idle = [peer for peer in serving if slots.has_idle_worker(peer)]
+            idle = self._find_idle_peers(machine, task, serving, slots)
             best = min(idle, key=lambda peer: (slots.load(peer), rank.get(peer, len(rank))), default="")
             if best not in rank or best in placed:
                 return {}
             placed[best] = task
         return placed
+
+    def _find_idle_peers(
+        self, machine: StateMachine, task: Task | NewTask, serving: Sequence[PeerId], slots: SlotLedger
+    ) -> list[PeerId]:
+        """Return the peers that can start a successor at once. A workflow stays on the peer that has its function."""
+        if isinstance(task, Task) and task.state is State.RUNNING:
+            # The next attempt takes over the slot of the current one.
+            return [task.peer] if task.peer in serving and machine.takes_tasks(task.peer) else []
+        sticky = find_sticky_peer(machine, task, serving) if isinstance(task, Task) else ""
+        if sticky == self._me:
+            return [sticky] if slots.free[sticky] > 0 else []  # Only a peer itself may prefetch.
+        return [peer for peer in ([sticky] if sticky else serving) if slots.has_idle_worker(peer)]
 
     def _refresh_peers(self, machine: StateMachine) -> None:
         """Rebuild the caches if a rollout, or the handlers or capacity that any peer advertises, has changed."""
@@ -491,12 +532,17 @@ class Planner:
         return self._policy.default == SPREAD and not in_rollout and not machine.router.is_mixed(task.handler)
 
     def on_claim_sent(self, task: TaskId, peer: PeerId, is_async: bool) -> None:
+        if task in self._claiming:
+            self._superseded.adjust(task, 1)
         self._forget_claim(task)
         claim = self._claiming[task] = PendingClaim(peer, is_async)
         self._claim_counts[claim] += 1
         self.claiming += peer == self._me
 
     def on_claim_resolved(self, task: TaskId) -> None:
+        if task in self._superseded:
+            self._superseded.adjust(task, -1)
+            return
         self._forget_claim(task)
         self._pending_resources.pop(task, None)
 
@@ -519,11 +565,12 @@ def find_successors(machine: StateMachine, task: TaskId, children: Sequence[NewT
     link of a chain needs one Raft commit instead of two.
 
     A wrong prediction is harmless. The state machine checks these claims like any other, and the planners claim the
-    tasks that were missed.
+    tasks that were missed. That allows a claim for a parent that is still running, whose suspension may be committed
+    first. `may_wake_at_once` covers the opposite order.
     """
     if machine.ready_count or (record := machine.tasks.get(task)) is None:
         return []
-    parent = None if record.lineage is None else machine.workflows.suspended_parent(record)
+    parent = None if record.lineage is None else machine.workflows.waiting_parent(record)
     if not 0 < machine.dependent_count(task) + len(children) + (parent is not None) <= MAX_INSPECTED:
         return []
     if record.throttle is not None:
@@ -542,9 +589,36 @@ def find_successors(machine: StateMachine, task: TaskId, children: Sequence[NewT
         if not (child.held or child.delay_ms)
         and not any(other != task and (other in siblings or other in machine.tasks) for other in child.after)
     ]
-    successors: list[Task | NewTask] = [*unblocked, *startable, *([] if parent is None else [parent])]
+    successors: list[Task | NewTask] = [*unblocked, *startable]
+    # A guess must not take a peer from the tasks that are certain to become ready.
+    if parent is not None and not (successors and parent.state is State.RUNNING):
+        successors.append(parent)
     if any(successor.not_before_ms > machine.scheduling_ms for successor in successors):
         return []
-    if any(successor.options is not None and successor.options.on_failure is not None for successor in successors):
+    if any(map(_has_failure_handler, successors)):
         return []  # If `task` fails after all, the claim would start a failure handler that the peer may not have.
     return sorted(successors, key=lambda successor: -successor.priority)
+
+
+def find_woken(machine: StateMachine, task: TaskId) -> list[Task]:
+    """Return the workflow that an uncommitted signal or suspension may make ready, as its only successor.
+
+    As with `find_successors`, the list is empty if the workflow would overtake another task.
+    """
+    workflow = None if machine.ready_count else machine.workflows.wakeable(task)
+    if workflow is None or workflow.throttle is not None or _has_failure_handler(workflow):
+        return []
+    return [workflow]
+
+
+def may_wake_at_once(machine: StateMachine, task: TaskId, outcome: Suspend) -> bool:
+    """Return whether a workflow may be ready in the log entry that suspends it, as it is if a child has just ended."""
+    record = machine.workflows.get(task)
+    if record is None or outcome.hold:
+        return False
+    is_due = outcome.wake_at_ms is not None and outcome.wake_at_ms <= machine.scheduling_ms
+    return is_due or bool(record.children) or record.length > outcome.status.seen
+
+
+def _has_failure_handler(task: Task | NewTask) -> bool:
+    return task.options is not None and task.options.on_failure is not None

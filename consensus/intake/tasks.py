@@ -13,6 +13,7 @@ import msgspec
 
 from quorate.consensus.execution.attempts import AttemptManager
 from quorate.consensus.execution.plugins import TaskAnnotator
+from quorate.consensus.fsm.codec import read_command
 from quorate.consensus.protocol.commands import (
     Command,
     Done,
@@ -21,6 +22,7 @@ from quorate.consensus.protocol.commands import (
     Refused,
     Release,
     RetryTask,
+    SendSignal,
     Submit,
     Withdraw,
 )
@@ -61,9 +63,13 @@ class Intake(WaitList):
     def propose(self, command: Command, deadline: float, reply: Reply) -> None:
         """Replicate a client command that needs no data from the history of finished tasks."""
         replica = self._replica
-        if not replica.reject_if_unavailable(reply):
-            propose = replica.propose_reserved if isinstance(command, RELEASE_COMMANDS) else replica.propose
-            propose(self._annotator.annotate_command(command), deadline, reply)
+        if replica.reject_if_unavailable(reply):
+            return
+        propose = replica.propose_reserved if isinstance(command, RELEASE_COMMANDS) else replica.propose
+        propose(self._annotator.annotate_command(command), deadline, reply)
+        request = read_command(command.command) if isinstance(command, IdempotentCommand) else command
+        if isinstance(request, SendSignal):
+            self._attempts.claim_with_signal(request.task)
 
     def _with_history(self, deadline: float, reply: Reply, proceed: Callable[[], None]) -> None:
         """Call `proceed` once the local history is complete, or reject the request at its deadline."""

@@ -266,9 +266,25 @@ class WorkflowQueries:
         room = 0 if is_full else store.bounds.journal_entries - record.length + record.signals + record.observations
         return JournalPage(tuple(journals.read(store, record, start, limit_bytes)), record.length, room, record.seen)
 
-    def suspended_parent(self, task: Task) -> Task | None:
+    def wakeable(self, task: TaskId) -> Task | None:
+        """Return a workflow if a new journal entry would wake it, either at once or when its attempt suspends."""
+        record = journals.find_open(self._store, task)
+        if record is None or record.hold:
+            return None
+        workflow = self._store.tasks.records[task]
+        is_suspended = record.waiting_for is not None and workflow.state in (State.BLOCKED, State.SCHEDULED)
+        return workflow if is_suspended or workflow.state is State.RUNNING else None
+
+    def waiting_parent(self, task: Task) -> Task | None:
         """Return the workflow that the end of a task will wake, if any."""
         record = None if task.lineage is None else self.get(task.lineage.parent)
-        if record is None or record.waiting_for is None or record.hold or task.id not in record.children:
-            return None
-        return self._store.tasks.records[record.task]
+        return None if record is None or task.id not in record.children else self.wakeable(record.task)
+
+    def caching_peer(self, task: TaskId) -> str:
+        """Return the peer whose current process has cached the function of a workflow, or "" if none has."""
+        record = self.get(task)
+        if record is None or not record.cached_fence or record.cached_on is None:
+            return ""
+        peer, incarnation = record.cached_on
+        session = self._store.sessions.records.get(peer)
+        return peer if session is not None and session.incarnation == incarnation else ""

@@ -56,9 +56,11 @@ class WorkflowRecord(msgspec.Struct, array_like=True, gc=False):
     """The number of `Observed` entries."""
     observation_bytes: Count = 0
     cached_fence: FencingToken = 0
-    """Until the next attempt starts, the fencing token of the attempt whose function `Task.peer` has cached, or 0."""
+    """Until the next attempt starts, the fencing token of the attempt whose function is cached, or 0."""
     resumed_fence: FencingToken = 0
     """The value of `cached_fence` when the latest attempt started. No other attempt's function may be continued."""
+    cached_on: tuple[str, Count] | None = None
+    """The ID and incarnation of the peer that ran the attempt `cached_fence`. It means nothing while that is 0."""
 
     @property
     def unread_signals(self) -> int:

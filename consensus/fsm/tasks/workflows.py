@@ -112,6 +112,7 @@ def suspend(store: Store, task: Task, outcome: Suspend) -> None:
         task.state, task.due_ms, task.due_by_age = State.SCHEDULED, min(store.age + delay_ms, MAX_MS), True
     record.waiting_for = outcome.reason
     record.cached_fence = task.fence if outcome.is_cached and task.state is not State.HELD else 0
+    record.cached_on = (task.peer, task.incarnation) if record.cached_fence else None
     transitions.end_attempt(store, task, "suspended", outcome.reason)
 
 

@@ -381,11 +381,12 @@ def test_second_half_of_the_task_limit_is_reserved_for_started_workflows(log: Wo
     log.call(1, new(2, handler="flow"))
 
 
-def test_suspended_parent_is_a_successor_of_its_child(log: WorkflowHarness) -> None:
+def test_waiting_parent_is_a_successor_of_its_child(log: WorkflowHarness) -> None:
     log.start()
     log.call(1, new(2))
     log.claim(2)
-    assert find_successors(log.machine, id_of(2), []) == []
+    assert find_successors(log.machine, id_of(2), []) == [log.task(1)]
+    assert find_successors(log.machine, id_of(2), [new(3)]) == [new(3)]
     log.suspend()
     assert find_successors(log.machine, id_of(2), []) == [log.task(1)]
 

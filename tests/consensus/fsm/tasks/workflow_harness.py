@@ -58,8 +58,8 @@ class WorkflowHarness(LogHarness):
     def end(self, number: int, outcome: OutcomeOp) -> None:
         self.done(Finish(id_of(number), self.task(number).fence, (outcome,)))
 
-    def suspend(self, number: int = 1, wake_at_ms: int | None = None, hold: Hold = "") -> None:
-        self.end(number, Suspend(self.status(number), wake_at_ms, "something", hold))
+    def suspend(self, number: int = 1, wake_at_ms: int | None = None, hold: Hold = "", is_cached: bool = False) -> None:
+        self.end(number, Suspend(self.status(number), wake_at_ms, "something", hold, is_cached))
 
     def raise_error(self, number: int = 1, obstacle: str = "", kind: str = "Broken") -> None:
         self.done(self.writing(number, Raised(obstacle=obstacle)))
