@@ -1,6 +1,6 @@
 """Run the benchmarks and compare each measurement with its target.
 
-Usage: python -m bench [CASE ...] [--quick] [-o FILE] [--dir DIRECTORY]
+Usage: python -m bench [CASE ...] [--quick] [--size N] [-o FILE] [--dir DIRECTORY]
 """
 
 import os
@@ -27,12 +27,13 @@ from bench.cases.rolling_restart import measure_rolling_restart
 from bench.cases.shards import forwarding, shard_cpu, shard_traffic
 from bench.cases.start_latency import start_latency
 from bench.cases.takeover import takeover
-from bench.cases.workflows import sleeping_workflows, workflow_length
+from bench.cases.workflows import sleeping_workflows, timer_storm, workflow_length
 from bench.measurement import HEADER, Measurement, format_row, to_json
 
 CASES: dict[str, Case] = {
     "workflow-length": workflow_length,
     "sleeping-workflows": sleeping_workflows,
+    "timer-storm": timer_storm,
     "slow-disk": slow_disk,
     "slow-link": slow_link,
     "failover": failover,
@@ -57,6 +58,7 @@ CASES: dict[str, Case] = {
 @click.command()
 @click.argument("cases", nargs=-1, type=click.Choice(list(CASES)))
 @click.option("--quick", is_flag=True, help="Use shorter, less precise runs.")
+@click.option("--size", type=click.IntRange(1), help="The number of workflows in sleeping-workflows and timer-storm.")
 @click.option(
     "-o", "--output", type=click.Path(dir_okay=False, path_type=Path), help="Also write the results to this JSON file."
 )
@@ -67,7 +69,7 @@ CASES: dict[str, Case] = {
     default=Path(__file__).parent,
     help="Directory for temporary peer data, on the disk under test. Defaults to bench/.",
 )
-def main(cases: tuple[str, ...], quick: bool, output: Path | None, directory: Path) -> None:
+def main(cases: tuple[str, ...], quick: bool, size: int | None, output: Path | None, directory: Path) -> None:
     """Run the benchmark CASES, or all cases by default."""
     host = _describe_host(directory)
     for name, value in host.items():
@@ -75,7 +77,7 @@ def main(cases: tuple[str, ...], quick: bool, output: Path | None, directory: Pa
     click.echo("\n" + HEADER)
     measurements: list[Measurement] = []
     for name in cases or CASES:
-        for measurement in CASES[name](BenchOptions(directory, quick)):
+        for measurement in CASES[name](BenchOptions(directory, quick, size)):
             measurements.append(measurement)
             click.echo(format_row(measurement))
     if output is not None:

@@ -25,6 +25,11 @@ def timestamp() -> float:
     return time.time()
 
 
+@quorate.task("bench.timestamp_async")
+async def timestamp_async() -> float:
+    return time.time()
+
+
 @quorate.task("bench.echo")
 def echo(number: int) -> int:
     return number
@@ -75,6 +80,25 @@ def parallel_children(count: int) -> int:
 def sleeper(number: int) -> None:
     increment(number)
     quorate.sleep(30 * 86_400)
+
+
+@quorate.workflow("bench.async_sleeper")
+async def async_sleeper(number: int) -> None:
+    await increment_async(number)
+    await asyncio.sleep(30 * 86_400)
+
+
+@quorate.workflow("bench.alarm")
+def alarm(due: float) -> None:
+    """Sleep until the Unix time `due`, and then run a step."""
+    quorate.sleep(max(0.0, due - quorate.current().now().timestamp()))
+    increment(0)
+
+
+@quorate.workflow("bench.async_alarm")
+async def async_alarm(due: float) -> None:
+    await asyncio.sleep(max(0.0, due - quorate.current().now().timestamp()))
+    await increment_async(0)
 
 
 @quorate.task("bench.backlog", queue="backlog")

@@ -14,10 +14,12 @@ class BenchOptions(msgspec.Struct, frozen=True):
     Attributes:
         directory: Directory for the peers' data, on the disk that is being measured.
         quick: Whether to use shorter runs. The results must meet the same performance targets.
+        size: The number of workflows in the cases `sleeping-workflows` and `timer-storm`, or None for their default.
     """
 
     directory: Path
     quick: bool
+    size: int | None = None
 
     def choose(self, full: int, quick: int) -> int:
         return quick if self.quick else full
