@@ -6,6 +6,7 @@ expires use the same budget. Only an expired peer session can exceed it, because
 """
 
 from collections.abc import Callable
+from functools import partial
 from itertools import compress
 from operator import attrgetter
 from typing import Any, NamedTuple
@@ -148,7 +149,7 @@ JOBS: tuple[Job, ...] = (
         _timer,
         lambda store, timer: store.throttle_index.wake(timer[1], store.now.elapsed),
     ),
-    Job("timers.delays.head", _by_age, _for_task(transitions.make_ready)),
+    Job("timers.delays.head", _by_age, _for_task(partial(transitions.make_ready, by_timer=True))),
     Job("timers.starts.head", _timer, _for_task(transitions.make_ready), by_wall=True),
     Job(
         "tombstone_expiry",

@@ -239,3 +239,5 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False):
     """Whether the task has failed while a workflow waited for it, so that the workflow may have acted on the error."""
     dependency_results: tuple[tuple[TaskId, bytes | None, tuple[str, str] | None], ...] = ()
     """The ID, result and producer of a failed task's dependencies, for a retry after they have left the history."""
+    is_woken_by_timer: bool = False
+    """Whether the task is a workflow that last became ready because its timer was due."""

@@ -100,12 +100,17 @@ def evaluate_policy(policy: PriorityPolicy, inputs: PriorityInputs) -> int:
 
 
 def is_promotion_turn(fence: int) -> bool:
-    """Return whether the start with this fencing token promotes a task.
+    """Return whether the start with this fencing token promotes a task."""
+    return is_turn(fence, PROMOTION_INTERVAL)
+
+
+def is_turn(fence: int, interval: int) -> bool:
+    """Return True for one fencing token in `interval`.
 
     Fibonacci hashing (Knuth, volume 3, section 6.4) spreads the turns evenly, even over a queue that gets only every
     second or every tenth token.
     """
-    return fence * 0x9E3779B9 & 0xFFFFFFFF >= (1 << 32) - (1 << 32) // PROMOTION_INTERVAL
+    return fence * 0x9E3779B9 & 0xFFFFFFFF >= (1 << 32) - (1 << 32) // interval
 
 
 class LocalQueue(Generic[T]):

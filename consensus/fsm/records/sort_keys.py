@@ -64,6 +64,11 @@ def priority_offset_of(task: Task) -> int:
     return 0 if runtime is None else runtime.boost_ms
 
 
+def priority_in(key: int) -> int:
+    """Return the `sort_priority` of the task that has this `order_key`."""
+    return -((key + PRIORITY_UNIT // 2) // PRIORITY_UNIT)
+
+
 def oldest_below(priority: int, ready_before: int, queues: Iterable[SortedInts]) -> int | None:
     """Return the `seq` of the oldest task in `queues` that has a lower priority and was ready before the given time."""
     oldest = limit = with_seq(ready_before, 0)
@@ -73,7 +78,7 @@ def oldest_below(priority: int, ready_before: int, queues: Iterable[SortedInts])
         position = keys.bisect_left(_end_of(priority))
         while position < len(keys):
             first = keys[position]
-            lower = -((first + PRIORITY_UNIT // 2) // PRIORITY_UNIT)
+            lower = priority_in(first)
             oldest = min(oldest, first + lower * PRIORITY_UNIT)
             position = keys.bisect_left(_end_of(lower))
     return None if oldest == limit else seq_in(oldest)

@@ -6,6 +6,8 @@ resource requests and constraints.
 Invariants:
 - Namespaces, and the queues within each, are ordered by virtual time (see `fair_share`). Tasks within a queue are
   ordered by `order_key` across all classes. With one namespace and one queue, this is a single total order.
+- The exception is that workflows which their timers have woken leave every second start to the other tasks of their
+  priority. Any number of timers can be due at once, and a new task would otherwise wait for all of them.
 - If a peer is not eligible for the first task of a class, it skips the whole class.
 - Only virtual times are stored. Everything else is rebuilt on restore.
 """
@@ -16,10 +18,11 @@ from functools import partial
 from heapq import merge
 from itertools import islice
 
-from quorate.consensus.fsm.records.sort_keys import SEQ_MASK, SortedInts, order_key
+from quorate.consensus.fsm.records.sort_keys import SEQ_MASK, SortedInts, order_key, priority_in
 from quorate.consensus.fsm.records.sorted_index import SortedIndex
 from quorate.consensus.fsm.store.fair_share import FairScheduler, Shares
 from quorate.scheduling.model.task import Task
+from quorate.scheduling.policy.priority import is_turn
 
 MAX_CACHED_CLASSES = 4_096
 """Up to this many `SchedulingClass` objects are cached. Above this number, one is deleted when it becomes empty."""
@@ -44,13 +47,39 @@ class QueueNode:
     count: int = 0
     by_handler: dict[str, list["SchedulingClass"]] = field(default_factory=dict)
 
-    def keys(self, handlers: Collection[str], select: ClassFilter) -> Iterator[int]:
-        """Yield, in ascending order, the sort keys of the ready tasks for `handlers` that pass the filter `select`."""
+    def keys(self, handlers: Collection[str], select: ClassFilter, fence: int) -> Iterator[int]:
+        """Yield the sort keys of the ready tasks for `handlers` that pass `select`, in the order of their starts."""
         by_handler = self.by_handler
         names = handlers if len(handlers) <= len(by_handler) else filter(handlers.__contains__, by_handler)
-        classes = [task_class.keys for name in names for task_class in by_handler.get(name, ())]
-        parts = [part for keys in classes if keys.head and (part := select(keys)) is not None]
+        woken: list[Iterable[int]] = []
+        others: list[Iterable[int]] = []
+        for name in names:
+            for task_class in by_handler.get(name, ()):
+                part = select(task_class.keys) if task_class.keys.head else None
+                if part is not None:
+                    (woken if task_class.is_woken_by_timer else others).append(part)
+        if woken and others:
+            return _take_turns(merge(*woken), merge(*others), may_overtake=is_turn(fence, 2))
+        parts = woken or others
         return iter(parts[0]) if len(parts) == 1 else merge(*parts)
+
+
+def _take_turns(woken: Iterable[int], others: Iterable[int], *, may_overtake: bool) -> Iterator[int]:
+    """Merge two ascending sequences of sort keys. In every second place, `others` go first if the priority is equal."""
+    woken, others = iter(woken), iter(others)
+    next_woken, next_other = next(woken, None), next(others, None)
+    while next_woken is not None and next_other is not None:
+        if next_other < next_woken or (may_overtake and priority_in(next_other) == priority_in(next_woken)):
+            yield next_other
+            next_other = next(others, None)
+        else:
+            yield next_woken
+            next_woken = next(woken, None)
+        may_overtake = not may_overtake
+    for key, rest in ((next_woken, woken), (next_other, others)):
+        if key is not None:
+            yield key
+            yield from rest
 
 
 @dataclass(slots=True, eq=False)
@@ -59,6 +88,7 @@ class SchedulingClass:
 
     handler: str
     queue: QueueNode
+    is_woken_by_timer: bool
     keys: SortedInts = field(default_factory=SortedIndex)
 
 
@@ -75,14 +105,15 @@ class NamespaceNode:
 
 
 class ReadyQueue:
-    """All ready tasks, in the order in which they should start."""
+    """All ready tasks, in the order in which they should start. `last_fence` returns the latest fencing token."""
 
-    def __init__(self, shares: Shares, weight_of: WeightLookup) -> None:
+    def __init__(self, shares: Shares, weight_of: WeightLookup, last_fence: Callable[[], int]) -> None:
         self.count = 0
         self.active = 0
         """Number of queues, across all namespaces, that have ready tasks."""
         self._shares = shares
         self._weight_of = weight_of
+        self._last_fence = last_fence
         self._scheduler: FairScheduler[NamespaceNode] = FairScheduler(shares, None)
         self._namespaces: dict[str, NamespaceNode] = {}
         self._classes: dict[ClassKey, SchedulingClass] = {}
@@ -90,7 +121,8 @@ class ReadyQueue:
 
     def adjust(self, task: Task, change: int) -> None:
         """Add a task if `change` is 1, or remove it if `change` is -1."""
-        key = (task.namespace, task.queue, task.handler) if task.options is None else _class_key(task)
+        is_plain = task.options is None and task.runtime is None
+        key = (task.namespace, task.queue, task.handler) if is_plain else _class_key(task)
         task_class = self._classes.get(key) or self._open(key, task)
         if change > 0:
             task_class.keys.add(order_key(task))
@@ -117,7 +149,7 @@ class ReadyQueue:
     def _open(self, key: ClassKey, task: Task) -> SchedulingClass:
         parent = self._namespace_node(task.namespace)
         queue = parent.queues.setdefault(task.queue, QueueNode(task.queue, parent))
-        task_class = self._classes[key] = SchedulingClass(task.current_handler, queue)
+        task_class = self._classes[key] = SchedulingClass(task.current_handler, queue, _is_woken_by_timer(task))
         queue.by_handler.setdefault(task_class.handler, []).append(task_class)
         return task_class
 
@@ -149,11 +181,11 @@ class ReadyQueue:
 
         The filter `select` is called once per set of tasks with identical requirements. Each task costs O(log n).
         """
-        offered, weight_of = dict.fromkeys(handlers), self._weight_of
+        offered, weight_of, fence = dict.fromkeys(handlers), self._weight_of, self._last_fence()
 
         def keys_in(parent: NamespaceNode) -> Iterator[int]:
             return parent.scheduler.iter_keys(
-                lambda queue: queue.keys(offered, select), partial(weight_of, parent.name)
+                lambda queue: queue.keys(offered, select, fence), partial(weight_of, parent.name)
             )
 
         return (key & SEQ_MASK for key in self._scheduler.iter_keys(keys_in, lambda name: weight_of(name, "")))
@@ -206,6 +238,11 @@ class ReadyQueue:
 
 def _class_key(task: Task) -> ClassKey:
     options = task.options
-    if options is None:
-        return task.namespace, task.queue, task.handler
-    return task.namespace, task.queue, task.current_handler, tuple(sorted(options.requires.items())), options.where
+    key: ClassKey = (task.namespace, task.queue, task.current_handler)
+    if options is not None:
+        key += (tuple(sorted(options.requires.items())), options.where)
+    return (*key, "woken") if _is_woken_by_timer(task) else key
+
+
+def _is_woken_by_timer(task: Task) -> bool:
+    return task.runtime is not None and task.runtime.is_woken_by_timer

@@ -241,7 +241,7 @@ class Store(Tables):
         self.limits.put(self.bounds)
         self.by_seq, self.seqs, self.keys = self.tasks.records.by_seq, self.tasks.records.seqs, self.tasks.keys
         self.blob_index.records = self.blobs.records
-        self.ready = ReadyQueue(self.shares, self.weight_of)
+        self.ready = ReadyQueue(self.shares, self.weight_of, self._last_fence)
         self.throttle_index = ThrottleIndex(self.throttles, self.ready, self.by_seq)
         self.attach, self.detach = partial(self._index_task, 1), partial(self._index_task, -1)
         self.enter, self.leave = partial(self._index_state, 1), partial(self._index_state, -1)
@@ -297,6 +297,9 @@ class Store(Tables):
         if known is None:
             return 1
         return known.queues.get(queue, 1) if queue else known.weight
+
+    def _last_fence(self) -> int:
+        return self.now.fence
 
     def live_in(self, namespace: str) -> int:
         """Return the number of unfinished tasks in a namespace."""

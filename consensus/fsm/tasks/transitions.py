@@ -131,7 +131,7 @@ def _mark_ready(store: Store, task: Task) -> None:
     task.state, task.due_ms, task.due_by_age = READY, 0, False
     task.ready_stamp, task.ready_elapsed = store.now.stamp, store.now.elapsed
     if task.runtime is not None:
-        task.runtime.promoted = False
+        task.runtime.promoted = task.runtime.is_woken_by_timer = False
     update_boost(store, task)
 
 
@@ -149,11 +149,13 @@ def unblock(store: Store, task: Task) -> None:
     enqueue(store, task, "scheduled" if _pending_start(store, task) else "ready")
 
 
-def make_ready(store: Store, task: Task) -> None:
+def make_ready(store: Store, task: Task, *, by_timer: bool = False) -> None:
     """Move a scheduled task that is due, or a workflow that can continue, to the ready queue."""
     store.tasks.touch(task.id)
     store.leave(task)
     _mark_ready(store, task)
+    if by_timer and task.runtime is not None:
+        task.runtime.is_woken_by_timer = task.runtime.has_journal
     task.reason = task.reason if task.reason in RETRIED_HOLDS else ""
     store.enter(task)
     record_event(store, task, "ready")
