@@ -177,6 +177,12 @@ class _QueueModel(Struct):
         return None
 
 
+class _TurnModel(Struct):
+    waiting: set[TaskId] = set()
+    """The ready tasks of one queue and priority that have no options and have not slept."""
+    woken_in_a_row: int = 0
+
+
 class PriorityOrder(LedgerChecker):
     """Checks that higher priorities start first and that lower ones still make progress.
 
@@ -186,16 +192,22 @@ class PriorityOrder(LedgerChecker):
     - While a task waits, at most `MAX_INVERSIONS` tasks of a lower priority start in a row.
     - Once a task has waited for `PROMOTION_AGE_MS`, at most `MAX_OVERTAKES` tasks start in a row with the highest
       waiting priority.
+    - While a task waits, at most `MAX_SKIPPED_GRANTS` workflows of its queue and priority start in a row after a sleep,
+      whatever their handlers and options.
 
-    Both limits allow for the claims that peers have already sent. A task can also wait for the peer that it is reserved
+    The limits allow for the claims that peers have already sent. A task can also wait for the peer that it is reserved
     for, so the first limit applies only after `PROMOTION_AGE_MS` in a run with faults.
     """
 
     name = "priority_order"
 
     _queues: dict[tuple[str, str, str], _QueueModel] = field(default_factory=lambda: defaultdict(_QueueModel))
+    _asleep: set[TaskId] = set()
+    """The workflows that were suspended with a timer, and have not started since."""
+    _turns: dict[tuple[str, str, int], _TurnModel] = field(default_factory=lambda: defaultdict(_TurnModel))
 
     def on_task_event(self, entry: LedgerEntry, event: TaskEvent) -> None:
+        self._check_turns(event)
         record = event.record
         if record.options is not None:
             return
@@ -208,6 +220,19 @@ class PriorityOrder(LedgerChecker):
             is_inherited = record.runtime is not None and record.runtime.inherited_priority is not None
             if not is_inherited:
                 self._check_start(entry, event, queue, priority)
+
+    def _check_turns(self, event: TaskEvent) -> None:
+        turns, has_slept = self._turns[event.namespace, event.queue, event.record.priority], event.task in self._asleep
+        turns.waiting.discard(event.task)
+        if event.kind == "suspended" and event.state is State.SCHEDULED:
+            self._asleep.add(event.task)
+        elif event.state is State.READY and not has_slept and event.record.options is None:
+            turns.waiting.add(event.task)
+        elif event.kind == "running":
+            self._asleep.discard(event.task)
+            turns.woken_in_a_row = turns.woken_in_a_row + 1 if has_slept and turns.waiting else 0
+        if turns.woken_in_a_row > MAX_SKIPPED_GRANTS:
+            raise self.bad_entry(f"starts {turns.woken_in_a_row} woken workflows in a row while another task waits")
 
     def _check_start(self, entry: LedgerEntry, event: TaskEvent, queue: _QueueModel, priority: int) -> None:
         waited_ms = {other: entry.elapsed - next(iter(tasks.values())) for other, tasks in queue.ready.items()}

@@ -234,6 +234,7 @@ _ALL = (
     Mutant(scheduler.schedule_in_global_fifo_order, "", ("single_tasks_during_flood",)),
     Mutant(scheduler.ignore_priorities, "", ("urgent_stream_meets_old_backlog",)),
     Mutant(scheduler.never_promote, "", ("urgent_stream_meets_old_backlog",)),
+    Mutant(scheduler.queue_woken_workflows_by_age, "", ("timers_are_due_together",)),
     Mutant(scheduler.ignore_throttle_concurrency, "", ("throttled_tasks_with_idle_workers",)),
     Mutant(scheduler.leak_throttle_slots, "", (), (("scheduling", 0),)),
     Mutant(scheduler.ignore_throttle_rate, "", (), (("scheduling", 5),)),

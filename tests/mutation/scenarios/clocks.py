@@ -1,7 +1,7 @@
 """Scenarios in which clocks jump, or the whole cluster is off."""
 
-from quorate.netsim.scenario.operations import ScheduleParams
-from quorate.netsim.scenario.scenario import Fault, Operation, Scenario
+from quorate.netsim.scenario.operations import ScheduleParams, WorkflowParams
+from quorate.netsim.scenario.scenario import Conditions, Fault, Operation, Scenario
 from tests.mutation.scenarios.harness import play_or_raise
 
 EVERY_SECOND = Operation(at=2.0, do="set_schedule", via="a", key="s1", params=ScheduleParams())
@@ -34,3 +34,11 @@ def leader_clock_is_ahead() -> None:
     """Set only the leader's clock ahead, for longer than a jump must last. The cluster must not follow it."""
     jump = Fault(at=2.0, do="clock_jump", on=("leader",), amount=600.0)
     play_or_raise(Scenario(name="one wrong clock", seconds=9.0, faults=(jump,)))
+
+
+def timers_are_due_together() -> None:
+    """Wake far more workflows than there are slots. A task that arrives meanwhile must not wait for all of them."""
+    params = WorkflowParams(actions=("sleep", "step"), run_s=0.5)
+    workflows = [Operation(at=2.0, do="run_workflow", key=f"w{number}", params=params) for number in range(200)]
+    operations = (*workflows, Operation(at=3.0, do="submit", via="a", key="task"))
+    play_or_raise(Scenario(name="a storm", seconds=6.0, conditions=Conditions(workflows=True), operations=operations))
