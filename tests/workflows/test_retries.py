@@ -129,3 +129,26 @@ def test_retry_does_not_repeat_a_skipped_compensation(cluster: Cluster, style: S
     cluster.ready(handle.id, skip=True)
     assert retry(cluster, handle).result() == "MAIL"
     assert Outside.calls() == ["charge", "refund", "mail", "mail"]
+
+
+@pytest.mark.parametrize("style", ["async"], indirect=True)
+@pytest.mark.parametrize("call", [work_async, inline_async], ids=["task", "step"])
+@pytest.mark.parametrize(
+    ("reaction", "executions"), [("nothing", 2), ("call", 1), ("timer", 1)], ids=["nothing", "call", "timer"]
+)
+def test_retry_repeats_a_caught_error_unless_a_call_or_timer_has_followed(
+    cluster: Cluster, style: Style, call: Any, reaction: str, executions: int
+) -> None:
+    async def flow() -> Any:
+        slow: Any = work.options(delay=HOUR).submit("slow")
+        with contextlib.suppress(quorate.Fail):
+            await call("caught")
+        if reaction == "call":
+            await call("reaction")
+        elif reaction == "timer":
+            await asyncio.sleep(1)
+        return await slow
+
+    Outside.broken = {"caught", "slow"}
+    assert retry(cluster, style.deploy(None, flow).submit()).result() == "SLOW"
+    assert Outside.calls().count("caught") == executions

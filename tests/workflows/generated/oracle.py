@@ -174,8 +174,8 @@ class World:
         if self._retry is None or self._outages or call.label != self._retry.label:
             waiting = [each for each in self.calls if each.outcome is None and each not in call.list_ancestors()]
             has_workflows = any(each.function.kind == "workflow" for each in waiting)
-            has_ignored_error = any(each.has_ignored_error for each in self.calls if each is not call)
-            is_simple = not (has_workflows or has_ignored_error or self.loop.list_due_events())
+            repeats_others = any(each.is_repeatable for each in self.calls if each is not call)
+            is_simple = not (has_workflows or repeats_others or self.loop.list_due_events())
             self._outages.append(Outage(call, self.loop.hour, self.count_actions(), is_simple))
             return False
         self._outages.append(Outage(call, self.loop.hour, 0, is_simple=False))
@@ -208,7 +208,7 @@ class Outage(NamedTuple):
     hour: int
     actions: int
     is_simple: bool
-    """Whether only delayed tasks, timers and signals were pending when it happened."""
+    """Whether only delayed tasks, timers and signals were pending when it happened, and no other call is repeatable."""
 
 
 # --- Tasks, steps and child workflows ---
@@ -260,11 +260,15 @@ class Call:
         self.run: Run | None = None
         self.mailboxes: defaultdict[str, Mailbox] = defaultdict(Mailbox)
         self.is_observed = False
+        self.is_final = False
+        """Whether its workflow has made a further call since it saw the outcome."""
         self.has_failed_saga = False
         self.started: list[Any] = []
         self._start: Event | None = None
         world.calls.append(self)
         if parent is not None:
+            for earlier in parent.calls:
+                earlier.is_final = earlier.is_observed
             parent.calls.append(self)
             parent.actions += 1
             for saga in () if compensates else _SAGAS.get():
@@ -279,6 +283,13 @@ class Call:
     @property
     def has_ignored_error(self) -> bool:
         return self.outcome is not None and self.outcome[0] != "succeeded" and not self.is_observed
+
+    @property
+    def is_repeatable(self) -> bool:
+        """Whether a retry of its workflow may run it again. A timer makes an error final too, but is not counted."""
+        if self.outcome is None or self.outcome[0] != "failed" or self.compensates:
+            return self.has_ignored_error
+        return not self.is_final
 
     def list_ancestors(self) -> list["Call"]:
         return [self] if self.parent is None else [self, *self.parent.call.list_ancestors()]

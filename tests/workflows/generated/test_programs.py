@@ -38,6 +38,10 @@ def test_programs_match_the_oracle(start: int) -> None:
         pytest.fail("\n\n".join(reports), pytrace=False)
 
 
+def test_oracle_allows_a_retry_to_repeat_an_error_that_no_call_has_followed() -> None:
+    assert check_seeds(range(100348, 100349), shrinks=False) == []
+
+
 def test_oracle_does_not_import_quorate() -> None:
     script = "import sys, tests.workflows.generated.generator as g; g.generate(0); sys.exit('quorate' in sys.modules)"
     subprocess.run([sys.executable, "-c", script], check=True, cwd=Path(__file__).parents[3])
