@@ -122,7 +122,7 @@ def build_attempt(machine: StateMachine, task: Task, fence: int, now: float) -> 
         needs_replay=workflow is not None and workflow.seen > 0,
         resumed_fence=0 if workflow is None else workflow.resumed_fence,
         has_recorded_arguments=task.has_recorded_arguments and not is_failing,
-        types_digest=b"" if is_failing else task.types_digest,
+        types_digest=b"" if is_failing else machine.find_expected_types(task),
         producers=_find_producers(machine, task) if task.after and b'"$result' in task.current_args else {},
     )
 

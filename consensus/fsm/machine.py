@@ -18,6 +18,7 @@ from quorate.consensus.fsm.idempotency import find_duplicate
 from quorate.consensus.fsm.proposal_dedup import ACKNOWLEDGED, ProposalDedup
 from quorate.consensus.fsm.queries import kv, reservations, tasks
 from quorate.consensus.fsm.queries.coordination import CoordinationQueries
+from quorate.consensus.fsm.queries.deploys import find_expected_types
 from quorate.consensus.fsm.queries.explain import (
     cluster_blocking_reason,
     explain_task,
@@ -95,6 +96,7 @@ class StateMachine:
         self.is_purged = partial(is_purged, store)
         self.purged_spans = partial(purged_spans, store)
         self.expected_ms = partial(expected_ms, store)
+        self.find_expected_types = partial(find_expected_types, store)
         self.accepts_joins = partial(join_tokens.accepts_joins, store)
         self.is_async = partial(capacity.is_async, store)
         self.slot_usage = partial(capacity.slot_usage, store)

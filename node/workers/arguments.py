@@ -73,7 +73,7 @@ def prepare_arguments(
     except ConversionError as error:
         problem = str(error) if isinstance(error, BadArguments) else f"{handler.name}: argument {error}"
         if attempt.types_digest and attempt.types_digest != digest_types(handler):
-            return stall("diverged", f"the types have changed since the submission: {problem}")
+            return stall("diverged", f"the types have changed since the workflow was submitted: {problem}")
         return _make_error("BadArguments", problem)
     # Conversion runs user code, such as the `__hash__` method of a key.
     except Exception as error:  # noqa: BLE001

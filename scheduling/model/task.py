@@ -425,6 +425,7 @@ class Attempt(msgspec.Struct, frozen=True):
     """Whether the task has made progress as a workflow, which a plain handler would repeat."""
     has_recorded_arguments: bool = False
     types_digest: bytes = b""
+    """The types for which the arguments were written. A worker with other types holds the task if it rejects them."""
     resumed_fence: FencingToken = 0
     """The fencing token of the attempt whose cached workflow this attempt may continue, or 0 if it must replay."""
 

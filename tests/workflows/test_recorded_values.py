@@ -14,6 +14,7 @@ import pytest
 
 import quorate
 from quorate import patterns
+from quorate.node.handlers import builtin_workflows
 from quorate.testing import Cluster
 
 HOUR = 3_600
@@ -629,3 +630,77 @@ def test_child_that_is_called_by_name_is_held_only_if_its_types_have_changed(clu
     assert "values.echo" in cluster.why(handle.id).explanation
     deploy(int)
     assert handle.result() is None
+
+
+def deploy_pack(cluster: Cluster, kind: Any) -> None:
+    """Deploy a task whose parameter has the given type."""
+
+    @quorate.task("values.pack")
+    def pack(item: kind) -> bool:
+        return True
+
+    cluster.deploy(pack)
+
+
+@quorate.task("values.delay")
+def delay(item: Any) -> Any:
+    quorate.current().sleep(60)
+    return item
+
+
+def make_item(library: str, **fields: Any) -> Any:
+    if library == "pydantic":
+        return pydantic.create_model("Item", **fields)
+    specs = [(name, kind) if default is ... else (name, kind, default) for name, (kind, default) in fields.items()]
+    return dataclasses.make_dataclass("Item", specs)
+
+
+@pytest.mark.parametrize("library", ["dataclass", "pydantic"])
+@pytest.mark.parametrize("is_split", [False, True], ids=["whole", "split"])
+def test_item_that_is_submitted_after_an_incompatible_deploy_is_held(
+    cluster: Cluster, library: str, is_split: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if is_split:  # The second batch is a workflow that is itself submitted after the deploy.
+        monkeypatch.setattr(builtin_workflows, "BATCH_TASKS", 2)
+    cluster.register(delay)
+    deploy_pack(cluster, make_item(library, count=(int | str, ...)))
+    items = [{"count": 1}, {"count": "two"}]
+    handle = patterns.pipelined(items, ["values.delay", "values.pack"], max_parallel=1).submit()
+    cluster.run(10)
+    deploy_pack(cluster, make_item(library, count=(int, ...)))
+    cluster.run(HOUR)
+    assert [info.reason for info in cluster.tasks(handler="values.pack", state="held")] == ["diverged"]
+    deploy_pack(cluster, make_item(library, count=(int | str, ...)))
+    cluster.ready(next(iter(cluster.tasks(handler="values.pack", state="held"))).id)
+    assert handle.result() == [True, True]
+
+
+@pytest.mark.parametrize(
+    ("library", "item", "deploys"),
+    [
+        ("dataclass", {"count": "two"}, ["note"]),
+        ("pydantic", {}, ["note"]),
+        ("pydantic", {"count": "two"}, []),
+        ("pydantic", {"count": "two"}, ["note", None]),
+    ],
+    ids=["wrong type", "missing field", "no deploy", "rollback"],
+)
+def test_item_that_was_invalid_all_along_fails(
+    cluster: Cluster, library: str, item: Any, deploys: list[str | None]
+) -> None:
+    cluster.register(delay)
+    deploy_pack(cluster, Any)  # These types were replaced before the submission.
+    deploy_pack(cluster, make_item(library, count=(int, ...)))
+    handle = patterns.pipelined([item], ["values.delay", "values.pack"]).submit()
+    for new_field in deploys:
+        cluster.run(10)
+        deploy_pack(cluster, make_item(library, count=(int, ...), **({new_field: (str, "")} if new_field else {})))
+    assert "BadArguments" in str(handle.exception(timeout=HOUR))
+
+
+def test_queued_item_that_was_invalid_all_along_fails_after_a_deploy(cluster: Cluster) -> None:
+    deploy_pack(cluster, int)
+    handle: Any = patterns.worker_pool(["two"], {"handler": "values.pack", "delay": 60}).submit()
+    cluster.run(10)
+    deploy_pack(cluster, float)
+    assert "BadArguments" in str(handle.exception(timeout=HOUR))

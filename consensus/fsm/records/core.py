@@ -12,7 +12,7 @@ import msgspec
 from quorate.consensus.protocol.commands import Applied, Done, PeerDescriptor, Slots
 from quorate.consensus.protocol.commands.cluster import ShardGroup
 from quorate.consensus.protocol.commands.entry import NO_ADJUSTMENTS, ClockAdjustments
-from quorate.scheduling.model.declaration import Declaration
+from quorate.scheduling.model.declaration import Declaration, Signature
 from quorate.scheduling.model.journal import Ended
 from quorate.scheduling.model.task import Count, HlcTimestamp, Instant, Ms, State, Task, TaskId, UniqueKey
 from quorate.scheduling.model.types import FencingToken, KvVersion
@@ -187,6 +187,15 @@ class PeerLoss(msgspec.Struct, array_like=True):
     """Sorted IDs of the other peers that have been silent since this failure and may therefore have failed too."""
 
 
+class ReplacedTypes(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The parameter types that a handler had until a deploy changed them."""
+
+    last_seq: Count
+    """The sequence number of the last task that was submitted before that deploy."""
+    digest: bytes
+    signature: Signature | None
+
+
 class HandlerRecord(msgspec.Struct, array_like=True, gc=False):
     """A task handler that some peer has registered, with its most recently published signature and defaults."""
 
@@ -194,6 +203,8 @@ class HandlerRecord(msgspec.Struct, array_like=True, gc=False):
     declared: Declaration | None = None
     differing: dict[str, Declaration] = {}
     """The declaration of each live peer that differs from `declared`, as during a rolling deploy."""
+    replaced_types: tuple[ReplacedTypes, ...] = ()
+    """The most recent ones, oldest first."""
 
     def declaration_on(self, peer: str) -> Declaration | None:
         """Return the declaration of a live peer that provides the handler."""

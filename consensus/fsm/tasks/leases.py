@@ -24,7 +24,7 @@ from msgspec.structs import replace
 
 from quorate.consensus.fsm.coordination.sessions import expire as expire_clients
 from quorate.consensus.fsm.coordination.sessions import release_attempt_locks
-from quorate.consensus.fsm.records.core import HandlerRecord, PeerLoss, PeerSession, StoppingAttempt
+from quorate.consensus.fsm.records.core import HandlerRecord, PeerLoss, PeerSession, ReplacedTypes, StoppingAttempt
 from quorate.consensus.fsm.resources import shards
 from quorate.consensus.fsm.resources.rollouts import record_outcome
 from quorate.consensus.fsm.store.retention import is_retained, mark_purged
@@ -156,6 +156,7 @@ def _uncount_loss(store: Store, task_id: TaskId) -> None:
 
 MAX_SESSIONS = 1_000
 MAX_HANDLERS = 10_000
+MAX_REPLACED_TYPES = 16
 
 
 def open_session(store: Store, command: OpenSession) -> None:
@@ -211,7 +212,10 @@ def _extract_declarations(store: Store, peer: str, info: PeerDescriptor) -> Peer
                 and (current := handler.declaration_on(other)) is not None
                 and current != declared
             }
-            handler.declared = declared
+            previous, handler.declared = handler.declared, declared
+            if previous is not None and previous.types_digest != declared.types_digest:
+                replaced = ReplacedTypes(store.now.seq, previous.types_digest, previous.signature)
+                handler.replaced_types = (*handler.replaced_types, replaced)[-MAX_REPLACED_TYPES:]
     return msgspec.structs.replace(info, declared=(), schedules=info.schedules if store.shard.records else ())
 
 

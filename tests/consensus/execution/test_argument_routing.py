@@ -8,6 +8,7 @@ import msgspec
 import pytest
 
 from quorate.consensus.fsm.queries import routing
+from quorate.consensus.fsm.tasks.leases import MAX_REPLACED_TYPES
 from quorate.consensus.protocol.commands import (
     Claim,
     CloseSession,
@@ -229,3 +230,15 @@ def test_one_planning_pass_checks_a_limited_amount_of_arguments(monkeypatch: pyt
         passes.append([task.id for task in make_planner("a", 0.0).choose(log.machine, (), 10, 0.0)])
         assert before < sum(map(len, checked)) < before + 2 * routing.CHECK_BUDGET_BYTES
     assert passes[-1] == [id_of(101)]
+
+
+def test_handler_remembers_a_limited_number_of_replaced_types() -> None:
+    log = cluster(a=original)
+    register(log, "b", original)
+    assert not log.machine.handlers["h"].replaced_types
+    for number in range(1, MAX_REPLACED_TYPES + 2):
+        submit(log, [1], number)
+        register(log, "a", retyped if number % 2 else original)
+    replaced = log.machine.handlers["h"].replaced_types
+    assert [types.last_seq for types in replaced] == list(range(2, MAX_REPLACED_TYPES + 2))
+    assert replaced[-1].signature == declare(Handler("h", original)).signature

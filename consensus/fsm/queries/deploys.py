@@ -1,0 +1,37 @@
+"""Find the types for which the arguments of a workflow, or of the child of one, were written.
+
+A workflow can submit a child long after it has received the child's arguments. The relevant types are therefore all
+those that the handler has had since the outermost workflow was submitted.
+
+Invariant: arguments are decoded only if a deploy has changed the handler's types in that time, and never while a log
+entry is applied.
+"""
+
+from quorate.consensus.fsm.store.store import Store
+from quorate.scheduling.model.declaration import Declaration, accepts_arguments
+from quorate.scheduling.model.task import Task
+
+
+def find_expected_types(store: Store, task: Task) -> bytes:
+    """Return the digest of the earliest relevant types that may accept a task's arguments."""
+    handler = store.handlers.records.get(task.handler)
+    if not task.types_digest or handler is None or handler.declared is None or not handler.replaced_types:
+        return task.types_digest
+    submitted_seq = _find_outermost_workflow(store, task).seq
+    earlier = [types for types in handler.replaced_types if types.last_seq >= submitted_seq]
+    for types in earlier:
+        if accepts_arguments(Declaration(task.handler, types.signature), task.args):
+            return types.digest
+    was_always_invalid = any(types.digest == task.types_digest for types in earlier)
+    return handler.declared.types_digest if was_always_invalid else task.types_digest
+
+
+def _find_outermost_workflow(store: Store, task: Task) -> Task:
+    """Return the first unfinished workflow in the chain of calls that ends with a task, or else the task itself."""
+    while task.lineage is not None:
+        parent = store.tasks.records.get(task.lineage.parent)
+        record = store.workflows.records.get(task.lineage.parent)
+        if parent is None or record is None or task.id not in record.children:
+            break
+        task = parent
+    return task
