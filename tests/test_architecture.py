@@ -31,6 +31,7 @@ DYNAMIC_CODE: dict[str, str] = {
     "tests/platforms/missing_names.py": "evaluates the platform conditions of typeshed",
     "tests/workflows/generated/program.py": "runs the programs that the generator writes",
     "tests/workflows/test_deploys.py": "deploys edited copies of a module",
+    "tests/workflows/test_errors.py": "deploys edited copies of a module",
     "tests/quorate/test_errors.py": "checks that exceptions survive pickling, which process pools require",
     "tests/quorate/test_task_errors.py": "checks that task errors survive pickling",
 }

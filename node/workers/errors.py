@@ -18,6 +18,7 @@ from quorate.conversion.exceptions.classes import (
     may_match,
     name_class,
 )
+from quorate.conversion.exceptions.declarations import list_unset
 from quorate.conversion.plain import encode_json
 from quorate.errors import find_origin
 from quorate.scheduling.model.task import TaskError
@@ -96,6 +97,7 @@ def _describe(exception: BaseException, message_chars: int, attributes_bytes: in
         omitted=tuple(omitted),
         importable=_select_names(map(name_class, importable)),
         namesakes=_select_names(list_namesakes(importable)),
+        unset=list_unset(type(exception), {*attributes, *omitted}),
     )
 
 
@@ -113,6 +115,7 @@ def _describe_original(exception: BaseException, message_chars: int, attributes_
         classes=_select_names(original.get("classes", ())),
         importable=_select_names(original.get("importable", ())),
         namesakes=_select_names(original.get("namesakes", ())),
+        unset=tuple(original.get("unset", ())),
     )
 
 

@@ -321,6 +321,7 @@ class GroupedErrorInfo(msgspec.Struct):
         omitted: As in `ErrorInfo`.
         importable: As in `ErrorInfo`.
         namesakes: As in `ErrorInfo`.
+        unset: As in `ErrorInfo`.
     """
 
     type: str = ""
@@ -331,6 +332,7 @@ class GroupedErrorInfo(msgspec.Struct):
     omitted: tuple[str, ...] = ()
     importable: tuple[str, ...] = ()
     namesakes: tuple[str, ...] = ()
+    unset: tuple[str, ...] = ()
 
 
 class ErrorInfo(msgspec.Struct):
@@ -348,6 +350,7 @@ class ErrorInfo(msgspec.Struct):
         omitted: The names of the attributes that were too large or had no such form.
         importable: The `classes` that were attributes of their modules. A caller finds them even if they have moved.
         namesakes: Unrelated classes that had the name of an importable one.
+        unset: The attributes that the exception's class declared, and that are in neither `attributes` nor `omitted`.
     """
 
     type: str = ""
@@ -360,6 +363,7 @@ class ErrorInfo(msgspec.Struct):
     omitted: tuple[str, ...] = ()
     importable: tuple[str, ...] = ()
     namesakes: tuple[str, ...] = ()
+    unset: tuple[str, ...] = ()
 
 
 class RetryInfo(msgspec.Struct, omit_defaults=True):

@@ -76,6 +76,8 @@ class RaisedError(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
     """The `classes` that were attributes of their modules, without the built-in ones."""
     namesakes: tuple[str, ...] = ()
     """Other classes that had the name of an importable one, which therefore has not moved there."""
+    unset: tuple[str, ...] = ()
+    """The other attributes that the class declared. They tell a later release which attributes are new."""
 
     def to_fields(self) -> dict[str, Any]:
         """Return the fields as an `ErrorInfo` has them."""

@@ -68,7 +68,7 @@ def release(order: Order) -> None:
     act("release", order=order.name)
 
 class Declined(Exception):
-    pass
+    is_final = True
 
 @quorate.step
 def use_voucher() -> None:
@@ -76,6 +76,9 @@ def use_voucher() -> None:
 
 @quorate.step
 def audit() -> None: ...
+
+@quorate.task("deploy.notify")
+def notify(address: str) -> None: ...
 
 @quorate.workflow("deploy.sale")
 def sale(order: Order, days: int = 3) -> list[float]:
@@ -90,14 +93,15 @@ def sale(order: Order, days: int = 3) -> list[float]:
         undo(release, order)
         try:
             use_voucher()
-        except Declined:
-            pass
+        except Declined as error:
+            declined = error
         reserved = reserve(order)
         send("offer")
         quorate.sleep(10)
         charged = charge.options(delay=10)(reserved)
         quorate.sleep(20)
         send("confirm")
+        quorate.current().submit("deploy.notify", order.name).result()
     return [each.lines[0].cents for each in (order, paid, reserved, charged)] + [days]
 """
 
@@ -136,6 +140,9 @@ NOTE = '    note: str = ""\n'
 RESERVE = "        reserved = reserve(order)\n"
 OFFER = '        send("offer")\n'
 REFERENCE = "    reference = quorate.current().uuid()\n"
+DECLINED = "    is_final = True\n"
+SETS_REASON = '    def __init__(self):\n        self.reason = "expired"\n'
+READS_REASON = {'        send("confirm")\n': '        declined.reason.upper()\n        send("confirm")\n'}
 CHANGES = [
     Change("Change the code inside a step or task", Verdict.SAFE, {"current().sleep(10)": "current().sleep(7)"}),
     Change("Change the options of a call", Verdict.SAFE, {"options(delay=10)": "options(delay=3, priority=5)"}),
@@ -168,6 +175,11 @@ CHANGES = [
         Verdict.SAFE,
         {REFERENCE: f"    quorate.current().random.random()\n{REFERENCE}"},
     ),
+    Change(
+        "Add an attribute with a default to an exception class",
+        Verdict.SAFE,
+        {DECLINED: f'{DECLINED}    reason = ""\n{SETS_REASON}', **READS_REASON},
+    ),
     change_record("Remove or rename a field", Verdict.HELD, {NOTE: ""}),
     change_record("Remove or rename a field", Verdict.HELD, {"note: str": "remark: str"}),
     change_record("Add a field or parameter without a default", Verdict.HELD, {NOTE: f"    tax: int\n{NOTE}"}),
@@ -189,6 +201,10 @@ CHANGES = [
         {"charge(order: Order) -> Order:\n": "charge(sold: Order) -> Order:\n    order = sold\n"},
     ),
     Change("Rename or remove an exception class", Verdict.HELD, {"Declined": "Rejected"}),
+    Change(
+        "Read a new attribute of an exception class", Verdict.HELD, {DECLINED: DECLINED + SETS_REASON, **READS_REASON}
+    ),
+    Change("Change the types of a task that is called by name", Verdict.HELD, {"address: str": "address: int"}),
     guard("Pass other arguments to a call", RESERVE, "        reserved = reserve(order, 2)\n"),
     guard("Add, remove or reorder calls or waits", RESERVE, f"        audit()\n{RESERVE}"),
     guard("Add, remove or reorder calls or waits", "        quorate.sleep(10)\n", "        pass\n"),
@@ -229,7 +245,7 @@ class Releases:
         self._monkeypatch.undo()  # Every class moves to another module, and the old module is gone.
         self._monkeypatch.setitem(sys.modules, module.__name__, module)
         exec(compile(source, "shop.py", "exec", dont_inherit=True), vars(module))  # noqa: S102
-        self._cluster.deploy(module.sale, module.charge)
+        self._cluster.deploy(module.sale, module.charge, module.notify)
         return module
 
 
@@ -245,11 +261,12 @@ def start_at_every_point(cluster: Cluster, shop: Any) -> list[str]:
 
 
 def settle(cluster: Cluster, tasks: list[str]) -> list[str]:
-    """Wait until no workflow can continue, and return those that are held."""
+    """Wait until no workflow can continue, and return the workflows and children that are held."""
     cluster.run(150)
-    infos = [cluster.info(task) for task in tasks]
-    assert {info.state for info in infos if info.reason != "diverged"} <= {"succeeded"}
-    return [info.id for info in infos if info.reason == "diverged"]
+    held = [info for info in cluster.tasks() if info.reason == "diverged"]
+    unable = {info.id for info in held} | {info.parent for info in held}
+    assert {cluster.info(task).state for task in tasks if task not in unable} <= {"succeeded"}
+    return [info.id for info in held]
 
 
 def check_outcomes(cluster: Cluster, tasks: list[str], *, is_exact: bool = True) -> None:

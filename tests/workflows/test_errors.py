@@ -6,6 +6,7 @@ import gc
 import importlib
 import shutil
 import sys
+import types
 import urllib.error
 from collections.abc import Callable, Iterator
 from email.message import Message
@@ -18,6 +19,7 @@ import pytest
 
 import quorate
 from quorate import patterns
+from quorate.conversion.exceptions.declarations import UNSET_MAX
 from quorate.testing import Cluster
 
 kinds = pytest.mark.parametrize("kind", ["step", "task"])
@@ -312,3 +314,131 @@ def test_class_that_the_worker_does_not_have_yet_holds_nothing(cluster: Cluster,
     deploy(**release)
     handle.signal("go", None)
     assert handle.result(timeout=60) == "unexpected"
+
+
+# --- Attributes that a deploy adds ---
+
+ATTRIBUTE_FLOW = """
+import contextlib, copy
+from dataclasses import dataclass, field
+import quorate
+
+{declined}
+
+@quorate.{kind}("errors.charge")
+def charge() -> None:
+    raise Declined()
+
+@quorate.workflow("errors.pay")
+def pay() -> None:
+    charge()
+
+@quorate.step
+def note(what: str) -> None:
+    notes.append(what)
+
+@quorate.workflow("errors.sale")
+{prefix}def sale() -> object:
+    try:
+        {call}
+    except Declined as caught:
+        error = caught
+    {wait}
+    {prefix}with quorate.saga() as undo:
+        undo(note, "compensation")
+        {reaction}
+"""
+PLAIN = "class Declined(Exception):\n  pass"
+ASSIGNED = "class Declined(Exception):\n  def __init__(self): self.wait_s = 5"
+CONDITIONAL = "class Declined(Exception):\n  def __init__(self):\n    if self.args: self.wait_s = 5"
+DECLARATIONS = {
+    "assigned": ASSIGNED,
+    "annotated": "class Declined(Exception):\n  wait_s: int",
+    "dataclass": "@dataclass\nclass Declined(Exception):\n  wait_s: int = field(default_factory=int)",
+    "slot": f"{ASSIGNED}\n  __slots__ = ('wait_s',)",
+    "mixin": "class Timed:\n  def delay(self): self.wait_s = 5\nclass Declined(Timed, Exception): pass",
+    "property": ASSIGNED.replace("wait_s", "_wait_s") + "\n  wait_s = property(lambda self: self._wait_s)",
+}
+READ = "return error.wait_s"
+CAUGHT_READ = f"with contextlib.suppress(Exception): {READ}\n        note('error branch')"
+
+
+class Shop:
+    """Deploys variants of `ATTRIBUTE_FLOW`, whose workflow catches an error and reacts to it after a sleep."""
+
+    def __init__(self, cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.notes: list[str] = []
+        self.kind, self.is_async = "step", False
+        self._cluster, self._monkeypatch = cluster, monkeypatch
+
+    def deploy(self, declined: str, reaction: str) -> None:
+        source = ATTRIBUTE_FLOW.format(
+            declined=declined,
+            reaction=reaction,
+            kind="task" if self.kind == "task" else "step",
+            call="pay()" if self.kind == "workflow" else "charge()",
+            prefix="async " * self.is_async,
+            wait="await asyncio.sleep(60)" if self.is_async else "quorate.sleep(60)",
+        )
+        module: Any = types.ModuleType("errors_release")
+        module.notes, module.asyncio = self.notes, asyncio
+        self._monkeypatch.setitem(sys.modules, module.__name__, module)
+        exec(compile(source, "shop.py", "exec"), vars(module))  # noqa: S102
+        self._cluster.deploy(module.sale, module.pay, *[module.charge] * (self.kind == "task"))
+
+
+@pytest.fixture
+def shop(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> Shop:
+    return Shop(cluster, monkeypatch)
+
+
+def check_held_until_the_class_has_a_default(cluster: Cluster, shop: Shop, declined: str, reaction: str) -> None:
+    shop.deploy(PLAIN, "pass")
+    handle = start_sale(cluster)
+    shop.deploy(declined, reaction)
+    cluster.run(60)
+    assert handle.info().reason == "diverged"
+    assert "wait_s` of the error of" in cluster.why(handle.id).explanation
+    shop.deploy(f"{ASSIGNED}\n  wait_s = 1", reaction)
+    assert handle.result() == 1
+    assert shop.notes == []
+
+
+@pytest.mark.parametrize("declined", DECLARATIONS.values(), ids=DECLARATIONS)
+def test_new_attribute_holds_the_workflow_however_it_is_declared(cluster: Cluster, shop: Shop, declined: str) -> None:
+    check_held_until_the_class_has_a_default(cluster, shop, declined, READ)
+
+
+@pytest.mark.parametrize("reaction", [READ, CAUGHT_READ], ids=["uncaught", "caught"])
+@pytest.mark.parametrize(("kind", "is_async"), [("step", True), ("task", False), ("workflow", False)])
+def test_new_attribute_leads_to_no_error_branch_or_compensation(
+    cluster: Cluster, shop: Shop, kind: str, is_async: bool, reaction: str
+) -> None:
+    shop.kind, shop.is_async = kind, is_async
+    check_held_until_the_class_has_a_default(cluster, shop, ASSIGNED, reaction)
+
+
+def test_hasattr_and_getattr_with_a_default_hold_nothing(cluster: Cluster, shop: Shop) -> None:
+    shop.deploy(PLAIN, "pass")
+    handle = start_sale(cluster)
+    shop.deploy(ASSIGNED, "return [hasattr(error, 'wait_s'), getattr(copy.deepcopy(error), 'wait_s', 2)]")
+    assert handle.result(timeout=60) == [False, 2]
+
+
+NOT_NEW = {
+    "undeclared": PLAIN,
+    "not assigned": CONDITIONAL,
+    "not kept": ASSIGNED.replace("5", "object()") + "\n  wait_s = 1",
+    "beyond the limit": CONDITIONAL + "".join(f"; self.a{number} = 0" for number in range(UNSET_MAX)),
+}
+
+
+@pytest.mark.parametrize("kind", ["step", "workflow"])
+@pytest.mark.parametrize("declined", NOT_NEW.values(), ids=NOT_NEW)
+def test_missing_attribute_that_is_not_new_raises(cluster: Cluster, shop: Shop, declined: str, kind: str) -> None:
+    shop.kind = kind
+    shop.deploy(declined, READ)
+    handle = start_sale(cluster)
+    shop.deploy(f"{declined}\n  other: int", READ)
+    assert isinstance(handle.exception(timeout=60), AttributeError)
+    assert shop.notes == ["compensation"]

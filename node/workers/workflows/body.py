@@ -197,6 +197,7 @@ class Body:
         self._discarded = ""
         self._polls = Counter[str]()
         self._streams: dict[str, RandomStream] = {}
+        self._new_attribute_reads: list[tuple[Call, AttributeError]] = []
         self._thread = threading.get_ident()
 
     def find_generator(self, kind: Literal["random", "uuid"]) -> Random:
@@ -207,10 +208,18 @@ class Body:
             self._streams[kind] = RandomStream(self.replay, kind)
         return self._streams[kind].generator
 
-    def check_generators(self) -> None:
-        """Raise `DivergenceError` if the code has used random values differently than in an earlier attempt."""
+    def check_reads(self) -> None:
+        """Raise `DivergenceError` if the code has shifted its random values, or missed a new attribute of an error."""
         for stream in self._streams.values():
             stream.check()
+        while self._new_attribute_reads:
+            call, missing = self._new_attribute_reads.pop(0)
+            # After `hasattr`, or `getattr` with a default, the traceback has only the frame that raised the error.
+            if missing.__traceback__ is not None and missing.__traceback__.tb_next is not None:
+                raise DivergenceError(
+                    f"the code reads the attribute `{missing.name}` of the error of {describe_call(call.record)}, "
+                    "which was recorded before its class had that attribute; give the attribute a default in the class"
+                )
 
     @property
     def is_active(self) -> bool:
@@ -253,7 +262,7 @@ class Body:
         self.check_active()
         self._polls.clear()
         with self.outside_body():
-            self.check_generators()
+            self.check_reads()
             while not self.replay.advance():
                 self.driver.work()
 
@@ -301,7 +310,11 @@ class Body:
             change = describe_change(fields, was_raised_here=call.record.kind == "step")
             if change:
                 self.diverge(DivergenceError(f"{describe_call(call.record)} failed with {error.type}, but {change}"))
-        return make_task_error(call.id, fields)
+        return make_task_error(call.id, fields, functools.partial(self._note_new_attribute, call))
+
+    def _note_new_attribute(self, call: Call, missing: AttributeError) -> None:
+        if self.is_in_body:
+            self._new_attribute_reads.append((call, missing))
 
     def block(self, *triggers: Trigger, is_shielded: bool = False) -> None:
         """Block until one of the triggers has fired. Unless the wait is shielded, raise `Cancelled` once."""

@@ -167,7 +167,7 @@ def _has_returned(main: asyncio.Task[Any]) -> bool:
 def _skip_rest(body: Body, how: str) -> None:
     body.driver.check_active()
     with body.outside_body():
-        body.check_generators()
+        body.check_reads()
         body.replay.finish(how)
 
 

@@ -85,12 +85,12 @@ def _read_attributes(exception: BaseException) -> dict[str, object]:
         values["obj"] = _UNREADABLE  # Python has put it there, so nobody has considered whether it is secret.
     if isinstance(exception, BaseExceptionGroup):  # The members are recorded on their own.
         values = {name: value for name, value in values.items() if name not in ("args", "exceptions")}
-    return {name: value for name, value in values.items() if _is_attribute_name(name)}
+    return {name: value for name, value in values.items() if is_attribute_name(name)}
 
 
 def _list_class_attributes(cls: type) -> Iterator[str]:
     """Name the attributes outside `__dict__` for which the caller cannot rely on its own copy of the class."""
-    members = [item for base in cls.__mro__ for item in vars(base).items() if _is_attribute_name(item[0])]
+    members = [item for base in cls.__mro__ for item in vars(base).items() if is_attribute_name(item[0])]
     definitions = Counter(name for name, _ in members)
     for name, member in members:
         # A caller that lacks the subclass would see the default that it overrides.
@@ -103,10 +103,10 @@ def _list_properties(cls: type) -> list[str]:
     """Name the public properties of a class. A `cached_property` is left out, because it is likely to be expensive."""
     members = {name: member for base in reversed(cls.__mro__) for name, member in vars(base).items()}
     names = [name for name, member in members.items() if type(member) is property]
-    return [name for name in names if _is_attribute_name(name) and not name.startswith("_")]
+    return [name for name in names if is_attribute_name(name) and not name.startswith("_")]
 
 
-def _is_attribute_name(name: object) -> bool:
+def is_attribute_name(name: object) -> bool:
     return type(name) is str and name.isidentifier() and len(name) <= NAME_MAX and not name.startswith("__")
 
 
@@ -163,7 +163,7 @@ def decode_attributes(attributes: Mapping[str, Any]) -> dict[str, Any]:
     """Return the values of the attributes, without those that this process cannot restore."""
     values = {}
     for name, data in attributes.items():
-        if _is_attribute_name(name) or name == VALIDATION_DETAILS:
+        if is_attribute_name(name) or name == VALIDATION_DETAILS:
             with contextlib.suppress(ConversionError, RecursionError):
                 values[name] = _decode_member(data) if get_tag(data) == "enum" else decode_untyped(data)
     return values

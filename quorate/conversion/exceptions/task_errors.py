@@ -14,7 +14,7 @@ import functools
 import inspect
 import sys
 import types
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -28,6 +28,7 @@ from quorate.conversion.exceptions.attributes import (
     describe_changed_attribute,
 )
 from quorate.conversion.exceptions.classes import ErrorFields, describe_changed_class, find_classes, name_class
+from quorate.conversion.exceptions.declarations import is_new_attribute
 from quorate.errors import ORIGIN, ErrorOrigin, TaskFailedError
 
 CACHED_CLASSES_MAX = 256
@@ -36,6 +37,10 @@ _BASE_TYPE = 1 << 10
 _MISSING = "__quorate_missing__"
 """The key in an error's `__dict__` of the names of the attributes that the original had and that were not restored."""
 _DETAILS = "__quorate_details__"
+_LISTENER = "__quorate_listener__"
+
+AttributeListener = Callable[[AttributeError], None]
+"""Receives the error that is about to be raised for an attribute which the class has gained since the task failed."""
 
 
 class _RemoteError(TaskFailedError):
@@ -56,16 +61,25 @@ class _RemoteError(TaskFailedError):
         # Formatting a traceback reads members of `SyntaxError` and `AttributeError`, and must not fail.
         if name in state.get(_MISSING, ()) and sys._getframe(1).f_globals.get("__name__") != "traceback":
             raise AttributeError(name)
-        return object.__getattribute__(self, name)
+        try:
+            return object.__getattribute__(self, name)
+        # Python 3.11 gives the error of a property its traceback, which the listener needs, only if it is caught.
+        except AttributeError:
+            raise
 
     def __getattr__(self, name: str) -> Any:
         origin = vars(self)[ORIGIN]
         if name in SHARED_NAMES and name not in vars(self)[_MISSING]:
             return origin.task if name == "task" else origin.error.get(name, "")
-        raise AttributeError(
+        missing = AttributeError(
             f"the task's {origin.error.get('type')} has no attribute {name!r} in the caller, which receives only "
-            "small attributes with plain values"
+            "small attributes with plain values",
+            name=name,
         )
+        listener = vars(self).get(_LISTENER)
+        if listener is not None and is_new_attribute(type(self), origin.error, name):
+            listener(missing)
+        raise missing
 
     def __setattr__(self, name: str, value: object) -> None:
         if name in vars(self) or name in vars(self)[_MISSING]:
@@ -89,7 +103,8 @@ class _RemoteError(TaskFailedError):
         """Do nothing, because the error holds none of the original's resources."""
 
     def __reduce_ex__(self, protocol: object) -> tuple[Any, ...]:
-        return make_task_error, tuple(vars(self)[ORIGIN]), self.__dict__
+        state = {name: value for name, value in vars(self).items() if name != _LISTENER}
+        return make_task_error, tuple(vars(self)[ORIGIN]), state
 
 
 class _RemoteValidationError(_RemoteError):
@@ -112,13 +127,13 @@ class _RemoteValidationError(_RemoteError):
         return text if indent is None else msgspec.json.format(text, indent=indent)
 
 
-def make_task_error(task: str, error: ErrorFields) -> TaskFailedError:
+def make_task_error(task: str, error: ErrorFields, listener: AttributeListener | None = None) -> TaskFailedError:
     """Create the exception for a failed task, given the fields of its `ErrorInfo`."""
     if not error.get("classes"):
         return TaskFailedError(task, error)
     classes: list[Any] = find_classes(error)
     attributes = decode_attributes(error.get("attributes", {}))
-    members = [make_task_error(task, member) for member in error.get("members", ())]
+    members = [make_task_error(task, member, listener) for member in error.get("members", ())]
     while True:
         try:
             is_final = bool(classes) and not classes[0].__flags__ & _BASE_TYPE
@@ -131,6 +146,8 @@ def make_task_error(task: str, error: ErrorFields) -> TaskFailedError:
                 return TaskFailedError(task, error)
             del classes[0]
         else:
+            if listener is not None and not is_final:
+                vars(instance)[_LISTENER] = listener
             return instance  # type: ignore[no-any-return]
 
 

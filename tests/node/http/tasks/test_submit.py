@@ -243,6 +243,7 @@ async def test_submit_with_prefer_wait_header_waits_for_whole_batch(site: Site) 
         "omitted": [],
         "importable": [],
         "namesakes": [],
+        "unset": [],
     }
 
 
