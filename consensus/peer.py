@@ -129,7 +129,6 @@ class Peer:
                 self.intake,
                 self.outbox,
                 self.handler_rpc,
-                self.journals,
                 replica.backfill,
                 replica.blobs,
                 self.client_keepalives,
@@ -157,7 +156,7 @@ class Peer:
         These callbacks cannot be constructor arguments, because their targets are built later.
         """
         self.replica.proposer.wait_for_level = self.upgrades.wait_for_level
-        self.replica.on_snapshot_installed = self.attempts.resync
+        self.replica.on_snapshot_installed = self._resync_work
         self.replica.on_snapshot_state = self.backups.record_needed_blobs
         self.proctor.on_lease_lost = self.attempts.on_lease_lost
         self.attempts.island = self.outbox.island = self.island
@@ -165,6 +164,10 @@ class Peer:
         self.raft.follower.is_waiting = self._sample_waiting
         self.raft.forks.on_contradicted = self._on_contradicted
         self.raft.rollback.on_reverted = self.proctor.restart
+
+    def _resync_work(self, machine: StateMachine) -> None:
+        self.attempts.resync(machine)
+        self.journals.resync()
 
     def _on_contradicted(self) -> None:
         self.replica.divergence.quarantined = self.raft.forks.contradiction
@@ -434,10 +437,10 @@ class Peer:
         self.ports.history.advance(index)
         replica.divergence.on_applied(before, index, machine)
         replica.compact_if_state_shrank()
-        if self.raft.leading and (machine.ready_count or machine.stopping or not machine.was_routine):
-            self.raft.replication.expedite(None)  # Any peer may have to claim, stop or enforce something.
-        if self.journals.polls:
-            self.journals.step(self.now())
+        is_urgent = machine.ready_count or machine.stopping or applied.journal_news or not machine.was_routine
+        if is_urgent and self.raft.leading:
+            self.raft.replication.expedite(None)  # Any peer may have to claim, deliver, stop or enforce something.
+        self.journals.on_applied(applied)
         if machine.pauses:
             self.drain.step(self.now())
 
@@ -446,7 +449,7 @@ class Peer:
         replica, now, pending = self.replica, self.now(), len(self.replica.proposer.pending)
         has_requests = (pending and pending > self.attempts.finishing) or replica.reads.open
         has_waiters = replica.reactor.waiters or replica.reactor.streams or replica.waiters
-        if has_requests or has_waiters or self.journals.polls:
+        if has_requests or has_waiters:
             self._waiting_until = now + WAITING_LINGER_S
         return now < self._waiting_until
 

@@ -65,7 +65,7 @@ from quorate.node.system.zones import load_zone
 from quorate.node.task_logs.store import TaskLogStore, TelemetryExchange, is_obsolete
 from quorate.node.transport.handshake import HandshakeRejection
 from quorate.node.transport.network import Transport
-from quorate.node.usage_metrics import UsageMetrics
+from quorate.node.usage_metrics import UsageMetrics, WorkflowCacheMetrics
 from quorate.node.workers.ipc import LogFailure, WorkerSettings
 from quorate.node.workers.pool import OnDone, WorkerPool
 from quorate.scheduling.model import ulid
@@ -231,6 +231,7 @@ class Node:
         self._advertise_handlers()
         self._update_slots()
         self.metrics.register(UsageMetrics(self.peer, self.history, self.pool.supervisor, self._tls))
+        self.metrics.register(WorkflowCacheMetrics(self.pool.workflows))
 
     async def _serve(self, recovery: StartupRecovery, worker_deadline: float) -> None:
         # The server's statistics and timeline need the events that the peer replays from its first step onward.
@@ -394,6 +395,7 @@ class Node:
         if now - self._usage_sampled_at >= usage_interval_s:
             self._usage_sampled_at, used = now, measure_usage(self.host)
             self.peer.meter.record_host_usage(used.cpu, used.memory)
+            self.pool.workflows.on_memory_sampled(used.memory)
         if now - self._inbox_cleared_at >= blobs.ABANDONED_S / 2:
             self._inbox_cleared_at = now
             running = [task.id for task in self.peer.machine.running_on(self.me.id)]
@@ -457,6 +459,7 @@ class Node:
             await self.pool.close(0.0)
         else:
             self.peer.replica.stopping = True
+            self.peer.journals.check_drain()
             await self.pool.drain(shutdown_s)
             hooks_s = max(STOP_HOOKS_S, ends_at - self._loop.time())
             await asyncio.gather(self.pool.close(hooks_s), self._close_session(min(CLOSE_SESSION_S, shutdown_s)))

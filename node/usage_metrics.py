@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric, SummaryMetricFamily
 from prometheus_client.registry import Collector
 
 from quorate.consensus.peer import Peer
@@ -14,6 +14,7 @@ from quorate.node.http.cluster.metrics import build_counter, build_gauge
 from quorate.node.system.host import process_memory_bytes
 from quorate.node.system.logs import embedded_log_queue
 from quorate.node.workers.supervisor import WorkerSupervisor
+from quorate.node.workers.workflow_cache import CachedWorkflows
 from quorate.platforms.streams import count_dropped_lines
 
 if TYPE_CHECKING:
@@ -79,3 +80,27 @@ class UsageMetrics(Collector):
             ("disk_free", "Free space on the data disk", peer.ports.disk.free_bytes()),
         ):
             yield GaugeMetricFamily(f"quorate_{name}_bytes", description, value=size)
+
+
+@dataclass(eq=False)
+class WorkflowCacheMetrics(Collector):
+    workflows: CachedWorkflows
+
+    def collect(self) -> Iterator[Metric]:
+        workflows, cache = self.workflows, self.workflows.cache
+        yield GaugeMetricFamily("quorate_workflows_cached", "Waiting workflows in this peer's memory", value=len(cache))
+        yield GaugeMetricFamily(
+            "quorate_workflow_cache_bytes", "Estimated memory of the cached workflows", value=cache.size_bytes
+        )
+        yield CounterMetricFamily(
+            "quorate_workflow_cache_hits", "Attempts that continued a cached workflow", value=workflows.hits
+        )
+        description = f"Workflows that left the cache without being continued, by reason: {', '.join(cache.evictions)}"
+        evictions = {str(reason): count for reason, count in cache.evictions.items()}
+        yield build_counter("quorate_workflow_cache_evictions", description, "reason", evictions)
+        yield SummaryMetricFamily(
+            "quorate_workflow_replay_seconds",
+            "Time that attempts spent on replaying a workflow that was not cached",
+            count_value=workflows.replays,
+            sum_value=workflows.replay_s,
+        )

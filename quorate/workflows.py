@@ -161,7 +161,7 @@ def patched(name: str) -> bool:
     if not 0 < len(name) <= TEXT_MAX:
         raise ValueError(f"name: got {name!r:.80}, expected a string of 1 to {TEXT_MAX} characters")
     (body := _require_workflow("quorate.patched")).check_active()
-    return body.replay.patched(name, body.replayed)
+    return body.replay.patched(name, body.execution.replayed)
 
 
 def restart(*args: Any, **kwargs: Any) -> NoReturn:

@@ -23,6 +23,7 @@ from quorate.consensus.execution.plugins import DEFAULT_OPTIONS, TaskAnnotator, 
 from quorate.consensus.execution.proctor import Proctor
 from quorate.consensus.fsm import PeerSession, StateMachine
 from quorate.consensus.fsm.records.sort_keys import sort_priority
+from quorate.consensus.fsm.records.workflows import WorkflowRecord
 from quorate.consensus.protocol.commands import (
     Claim,
     Command,
@@ -40,6 +41,7 @@ from quorate.consensus.protocol.commands import (
     Unknown,
 )
 from quorate.consensus.protocol.events import Event, TaskEvent
+from quorate.consensus.protocol.handler_rpc import PUSHED_PAGE_BYTES
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.replica.batch import ENTRY_WORK
 from quorate.consensus.replica.lookup import HISTORY_INCOMPLETE, READ_FAILED, SubmissionLookup, look_up_current
@@ -47,7 +49,7 @@ from quorate.consensus.replica.proposer import Reply, ignore
 from quorate.consensus.replica.replica import Replica
 from quorate.consensus.replica.ticker import Tickable
 from quorate.scheduling.model.hlc import clock_offset_ms
-from quorate.scheduling.model.journal import Restart, Suspend, WorkflowOutcome
+from quorate.scheduling.model.journal import JournalPage, Restart, Suspend, WorkflowOutcome
 from quorate.scheduling.model.options import OnPartition
 from quorate.scheduling.model.task import (
     NO_ROOM,
@@ -120,11 +122,17 @@ def build_attempt(machine: StateMachine, task: Task, fence: int, now: float) -> 
         event_count=task.event_count,
         lineage=task.lineage,
         needs_replay=workflow is not None and workflow.seen > 0,
+        journal=None if workflow is None else _read_first_page(machine, workflow),
         resumed_fence=0 if workflow is None else workflow.resumed_fence,
         has_recorded_arguments=task.has_recorded_arguments and not is_failing,
         types_digest=b"" if is_failing else machine.find_expected_types(task),
         producers=_find_producers(machine, task) if task.after and b'"$result' in task.current_args else {},
     )
+
+
+def _read_first_page(machine: StateMachine, workflow: WorkflowRecord) -> JournalPage:
+    """Return the entries that a cached workflow has yet to see, or else the beginning of the journal."""
+    return machine.workflows.read(workflow.task, workflow.seen if workflow.resumed_fence else 0, PUSHED_PAGE_BYTES)
 
 
 def _find_producers(machine: StateMachine, task: Task) -> dict[TaskId, tuple[str, str]]:

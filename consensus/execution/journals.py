@@ -1,18 +1,12 @@
-"""Serve the journal reads and appends of the workflows that run on this peer.
+"""Serve the journal reads and appends of the workflows that run on this peer, and push new entries to them.
 
-Invariants:
-
-- Reads come from the local replica. It has applied the attempt's claim and appends, and the state machine makes a
-  workflow ready again if it suspends without having seen a later entry.
-- A waiting workflow gives up its slot as soon as other work needs it. Only workflows with long journals, whose replay
-  is expensive, keep waiting, in about a quarter of the slots.
+Invariant: entries come from the local replica. It has applied the attempt's claim and appends, and the state machine
+makes a workflow ready again if it suspends without having seen a later entry.
 """
 
 import re
 from collections.abc import Callable, Sequence
 from functools import partial
-from math import inf
-from typing import NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -20,27 +14,18 @@ from msgspec.structs import replace
 from quorate.consensus.execution.attempts import AttemptManager
 from quorate.consensus.execution.drain import is_drained
 from quorate.consensus.execution.plugins import TaskAnnotator
+from quorate.consensus.fsm.store.store import ApplyResult
 from quorate.consensus.protocol.commands import AppendJournal, Done, FinishedDependency, Outcome, Refused, StageTasks
-from quorate.consensus.protocol.handler_rpc import JOURNAL_POLL_S, RPC_TIMEOUT_S, ReadJournal, RpcResponse
+from quorate.consensus.protocol.handler_rpc import PUSHED_PAGE_BYTES, RPC_TIMEOUT_S, ReadJournal, RpcResponse
 from quorate.consensus.replica.lookup import HISTORY_INCOMPLETE, SubmissionLookup, look_up_current
 from quorate.consensus.replica.replica import Replica
-from quorate.scheduling.model.journal import Called, Ended
+from quorate.scheduling.model.journal import Called, Ended, JournalPage
 from quorate.scheduling.model.task import NewTask, State, Task, TaskId
 
-LONG_JOURNAL = 32
-"""A journal with more entries than this is expensive enough to replay that its workflow may keep a needed slot."""
-PATIENT_SHARE = 4
-"""Such workflows keep one in this many slots. The share is rounded, so that a peer with two slots has one."""
 DELAYING_REASONS = re.compile("too_many_.*|quota|quota_rate|namespace_closed|wrong_shard")
 """The rejections that pass with time, so that they delay a call instead of failing it."""
 
 Respond = Callable[[RpcResponse], None]
-
-
-class JournalPoll(NamedTuple):
-    request: ReadJournal
-    until: float
-    respond: Respond
 
 
 class JournalService:
@@ -48,62 +33,42 @@ class JournalService:
         self._replica = replica
         self._attempts = attempts
         self._annotator = annotator
-        self.polls: list[JournalPoll] = []
-        """The reads that wait for an entry."""
+        self._is_draining = False
+        """What the running workflows were last told about a drain."""
 
     def read(self, request: ReadJournal, respond: Respond) -> None:
-        now = self._replica.now()
-        if not request.wait_ms:
-            respond(self._page(request.task, request.start))
-            return
-        self.polls.append(JournalPoll(request, now + min(request.wait_ms / 1000, JOURNAL_POLL_S), respond))
-        self._replica.ticker.request_tick()
+        respond(self._page(request.task, request.start))
 
-    def step(self, now: float) -> None:
-        """Answer the polls that have a new entry, have expired or must give up their slots."""
-        if not self.polls:
-            return
+    def on_applied(self, applied: ApplyResult) -> None:
+        """Push new entries to the running workflows, and evict the cached ones that cannot be continued here."""
+        for task_id, start in applied.journal_news.items():
+            if (task := self._running(task_id)) is not None:
+                self._push(task, start)
+        for task_id in applied.uncached:
+            if self._running(task_id) is None:
+                self._replica.ports.work.evict(task_id)
+        if self._is_draining or self._replica.machine.pauses:
+            self.check_drain()
+
+    def check_drain(self) -> None:
+        """Tell the running workflows if this peer has begun or ceased to drain."""
+        if self._is_draining != self._must_leave():
+            self._is_draining = not self._is_draining
+            self.resync()
+
+    def resync(self) -> None:
+        """Send the state of its journal to each running workflow, which then reads the entries that it lacks."""
         machine = self._replica.machine
-        polls, self.polls = self.polls, []
-        must_leave, needs_slot, patient = self._must_leave(), *self._slot_demand()
-        for poll in sorted(polls, key=lambda poll: -poll.request.start):
-            request = poll.request
-            task, record = self._running(request.task), machine.workflows.get(request.task)
-            if task is None or must_leave or (record is not None and record.length > request.start):
-                poll.respond(self._page(request.task, request.start))
-                continue
-            is_patient = request.start > LONG_JOURNAL and patient > 0
-            patient -= is_patient
-            should_suspend = (needs_slot and not is_patient) or self._blocks_others(task)
-            if should_suspend or poll.until <= now:
-                poll.respond(self._page(request.task, request.start, should_suspend=should_suspend))
-            else:
-                self.polls.append(poll)
+        for task in machine.running_on(self._replica.settings.me):
+            if (record := machine.workflows.get(task.id)) is not None:
+                self._push(task, record.length)
 
-    def wake_at(self) -> float:
-        return min([poll.until for poll in self.polls], default=inf)
+    def _push(self, task: Task, start: int) -> None:
+        page = self._replica.machine.workflows.read(task.id, start, PUSHED_PAGE_BYTES)
+        self._replica.ports.work.deliver(task.id, task.fence, self._add_drain(page))
 
-    def _slot_demand(self) -> tuple[bool, int]:
-        """Return whether other work waits for a thread of this peer, and how many workflows may keep theirs anyway."""
-        machine = self._replica.machine
-        session = machine.sessions.get(self._replica.settings.me)
-        if session is None:
-            return True, 0
-        slots = machine.slot_usage(session, for_async=False)
-        spare = slots.workers - slots.running
-        is_needed = spare < 0 or (spare == 0 and machine.ready_count > 0 and bool(machine.ready_for(session, 1)))
-        return is_needed, (slots.workers + PATIENT_SHARE // 2) // PATIENT_SHARE
-
-    def _blocks_others(self, task: Task) -> bool:
-        """Return whether ready tasks may be waiting for resources, a quota or a breaker's probe that a task holds."""
-        machine = self._replica.machine
-        if not machine.ready_count:
-            return False
-        namespace = machine.namespaces.get(task.namespace)
-        if namespace is not None and 0 < namespace.running <= machine.running_in(task.namespace):
-            return True
-        is_probe = any(task.fence in breaker.probe_fences for breaker in machine.breakers.values())
-        return is_probe or (task.options is not None and bool(task.options.requires))
+    def _add_drain(self, page: JournalPage) -> JournalPage:
+        return replace(page, is_draining=True) if self._must_leave() else page
 
     def _must_leave(self) -> bool:
         return self._replica.stopping or is_drained(self._replica.machine, self._replica.settings.me)
@@ -112,12 +77,10 @@ class JournalService:
         task = self._replica.machine.tasks.get(task_id)
         return task if task and task.state is State.RUNNING and task.peer == self._replica.settings.me else None
 
-    def _page(self, task: TaskId, start: int, *, should_suspend: bool = False) -> RpcResponse:
+    def _page(self, task: TaskId, start: int) -> RpcResponse:
         if self._running(task) is None:
             return Refused("stale_fence", f"workflow {task} is no longer running on this peer")
-        page = self._replica.machine.workflows.read(task, start)
-        must_leave = self._must_leave()
-        return replace(page, should_suspend=should_suspend or must_leave, is_draining=must_leave)
+        return self._add_drain(self._replica.machine.workflows.read(task, start))
 
     def append(self, request: AppendJournal, respond: Respond) -> None:
         tasks = () if request.tasks is None else self._annotator.annotate(request.tasks.tasks)

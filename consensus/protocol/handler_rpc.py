@@ -21,14 +21,14 @@ from quorate.scheduling.model.configs import TaskConfigRecord
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.journal import JournalPage
 from quorate.scheduling.model.task import Count, Retry
-from quorate.scheduling.model.types import KvVersion, Ms, TaskId
+from quorate.scheduling.model.types import KvVersion, TaskId
 
 RPC_TIMEOUT_S = 10.0
 """The time within which every request is answered, possibly with a timeout."""
 GRANT_POLL_S = 1.0
 """The duration of one long poll for a lock. The handler checks for cancellation between polls."""
-JOURNAL_POLL_S = 1.0
-"""The longest time that a read waits for a journal entry."""
+PUSHED_PAGE_BYTES = 32 * 1024
+"""The approximate limit on the journal entries that a worker receives unasked. It reads the others."""
 
 
 class GetValue(msgspec.Struct, frozen=True, array_like=True, tag="get"):
@@ -54,11 +54,10 @@ class AwaitGrant(msgspec.Struct, frozen=True, array_like=True, tag="await_grant"
 
 
 class ReadJournal(msgspec.Struct, frozen=True, array_like=True, tag="read_journal"):
-    """Read the entries of the attempt's journal from `start`. If there are none, wait up to `wait_ms` for one."""
+    """Read the entries of the attempt's journal from `start`."""
 
     task: TaskId
     start: Count
-    wait_ms: Ms = 0
 
 
 class FetchBlob(msgspec.Struct, frozen=True, array_like=True, tag="fetch_blob"):

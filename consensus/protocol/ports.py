@@ -13,6 +13,7 @@ import msgspec
 
 from quorate.consensus.protocol.failpoints import NO_FAILPOINTS, Failpoints
 from quorate.conversion.blobs import BlobId
+from quorate.scheduling.model.journal import JournalPage
 from quorate.scheduling.model.task import Attempt, Task, TaskId
 
 PeerId = str
@@ -189,6 +190,12 @@ class WorkerPort(Protocol):
 
     def cancel(self, task: TaskId, fence: int) -> None:
         """Stop a running handler. Its result will be rejected."""
+
+    def deliver(self, task: TaskId, fence: int, page: JournalPage) -> None:
+        """Pass new journal entries, or the news of a drain, to a workflow's attempt. Ignore an unknown attempt."""
+
+    def evict(self, task: TaskId) -> None:
+        """Free the memory of a cached workflow that can no longer be continued. Ignore any other task."""
 
     def slots_for(self, handler: str) -> int:
         """Return how many tasks this peer should have claimed at once, counting running and prefetched tasks.

@@ -18,7 +18,7 @@ from quorate.netsim.world.blobs import SimBlobFiles, attach_blob
 from quorate.netsim.world.clock import SeededEntropy
 from quorate.netsim.world.disk import CallLater
 from quorate.scheduling.model.effects import Checkpoint, CustomEvent, PutValue, checksum_of
-from quorate.scheduling.model.journal import Suspend, WorkflowStatus
+from quorate.scheduling.model.journal import JournalPage, Suspend, WorkflowStatus
 from quorate.scheduling.model.task import (
     Attempt,
     AttemptOutcome,
@@ -267,6 +267,12 @@ class SimWorkers:
             if fence % 2:
                 self.schedule(0.0, self.observer.on_stopping, attempt, Stopping(f"the stack of attempt {fence}"))
             self.schedule(fence % 2 * SLOW_STOP_S, self._report, attempt, "cancelled", Returned("cancelled"))
+
+    def deliver(self, task: TaskId, fence: int, page: JournalPage) -> None:
+        """Do nothing, because a scripted workflow reads its journal with every write."""
+
+    def evict(self, task: TaskId) -> None:
+        """Do nothing, because scripted workflows are not cached."""
 
     def slots_for(self, _handler: str) -> int:
         """Return how many attempts the peer may run at once. Simulated workers do not prefetch additional tasks."""

@@ -84,7 +84,6 @@ class ScriptedAttempt:
         self._code: Code | None = None
         self._is_cancelled = self._is_ending = False
         self.writes = self._signals_reported = 0
-        self._may_wait = attempt.fence % 3 == 0
         workers.schedule(LATENCY_S, self._send, ReadJournal(attempt.task, 0))
         timeout = Failed(TaskError(TIMEOUT_ERROR_TYPE, "injected by scenario"))
         workers.schedule(attempt.timeout_ms / 1000, workers.finish, attempt, "failed", timeout)
@@ -203,7 +202,7 @@ class ScriptedAttempt:
         except DivergenceError as error:
             self._finish(Suspend(self._status(), None, str(error)[:1_000], "diverged"))
         else:
-            self._proceed(reply.should_suspend)
+            self._proceed()
 
     def _advance(self) -> None:
         replay = self.replay
@@ -217,7 +216,7 @@ class ScriptedAttempt:
         if self.outcome is not None:
             replay.finish("ended")
 
-    def _proceed(self, should_suspend: bool) -> None:
+    def _proceed(self) -> None:
         replay = self.replay
         # A result has no status, so the signals that the code has read must be reported before it.
         has_unreported = isinstance(self.outcome, Succeeded) and len(self.signals) > self._signals_reported
@@ -231,9 +230,6 @@ class ScriptedAttempt:
         elif replay.next_due_ms is not None and not self.writes:
             replay.outbox.append(Tick())
             self._append()
-        elif self._may_wait and not should_suspend:
-            self._may_wait = False
-            self._send(ReadJournal(self.attempt.task, len(replay.entries), 300))
         else:
             self._finish(Suspend(self._status(), replay.next_due_ms, "a scripted wait"))
 

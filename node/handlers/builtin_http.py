@@ -13,6 +13,7 @@ import ssl
 import unicodedata
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import SplitResult, unquote_to_bytes, urlsplit
 
@@ -144,14 +145,12 @@ def _send_request(
     connection = open_connection(target.host, target.port, timeout=timeout_s, **tls)
     try:
         connection.connect()
-        sock = connection.sock
         # shutdown() wakes a blocked read. Unlike close(), it keeps the descriptor valid until the read returns.
-        context.notifier.set_listener(lambda: _shut_down(sock))
-        connection.request(method, path, payload, headers)
-        response = connection.getresponse()
-        body = _read_body(context, response)
+        with context.notifier.listening(partial(_shut_down, connection.sock)):
+            connection.request(method, path, payload, headers)
+            response = connection.getresponse()
+            body = _read_body(context, response)
     finally:
-        context.notifier.set_listener(None)
         connection.close()
     text = body.decode("utf-8", "replace")
     if response.status >= 400:

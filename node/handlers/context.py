@@ -171,18 +171,12 @@ class Context:
     _saved_at: float | None = None
 
     def __init__(self, attempt: Attempt, settings: StagingSettings, clock: Clock = THREAD_CLOCK) -> None:
-        self.assignment = attempt
-        """Internal description of the attempt, as the peer has sent it."""
         self.settings = settings
         """Internal limits and defaults from the cluster file."""
         self.staging_pid: int | None = os.getpid()
         """Internal ID of the process that may stage effects, or None once the handler has returned."""
         self.task = self.call_id = attempt.task
         self.handler = attempt.handler
-        self.attempt = attempt.attempt
-        self.fence: int | None = attempt.fence or None
-        self.raw_fence = attempt.fence
-        """The fencing token as it is stored in Raft log commands, where 0 means that the attempt has no token."""
         self.phase = "main" if attempt.failure is None else "failure"
         self.namespace = attempt.namespace
         self.queue = attempt.queue
@@ -192,11 +186,22 @@ class Context:
         self.root: str | None = None if attempt.lineage is None else attempt.lineage.root
         self.schedule = attempt.schedule
         self.args: Arguments = {}
+        self._clock = clock
+        self.begin_attempt(attempt)
+
+    def begin_attempt(self, attempt: Attempt) -> None:
+        """Set what differs between attempts. A cached workflow keeps its context for several. For internal use."""
+        self.assignment = attempt
+        """Internal description of the attempt, as the peer has sent it."""
+        self.attempt = attempt.attempt
+        self.fence: int | None = attempt.fence or None
+        self.raw_fence = attempt.fence
+        """The fencing token as it is stored in Raft log commands, where 0 means that the attempt has no token."""
         self.notifier = SignalNotifier()
         self.cancelled = CancellationSignal(self.notifier)
         self.lost = CancellationSignal(self.notifier)
-        self.started_at = clock.monotonic()
-        self._clock = clock
+        self.started_at = self._clock.monotonic()
+        self._deadline = self._log = None
 
     def for_step(self, call_id: TaskId, handler: str, args: bytes, number: int) -> "Context":
         """Create the context of an inline step, which shares this one's signals and log. For internal use."""
@@ -352,7 +357,7 @@ class Context:
         text = str(message) if self.recorder is None or self.recorder.is_attributable() else ""
         text = text[:MAX_PROGRESS_MESSAGE_CHARS].encode(errors="replace").decode()
         if self.workflow is not None and self.workflow.is_active:
-            self.workflow.driver.progress = (*amounts, text)
+            self.workflow.execution.report.progress = (*amounts, text)
         if self.recorder is not None and not self.is_replaying:
             self.recorder.record_progress(Progress(*amounts, text, self.cluster_time_ms()))
 

@@ -85,8 +85,8 @@ class HandlerManifest(msgspec.Struct, frozen=True):
 
     @property
     def has_async(self) -> bool:
-        """Whether any handler runs on the event loop of a shared worker."""
-        return any(HandlerTraits(is_async=True) in versions.values() for versions in self.traits.values())
+        """Whether any handler counts against `max_async`."""
+        return any(each.is_async and not each.isolated for named in self.traits.values() for each in named.values())
 
     def names(self) -> tuple[str, ...]:
         return tuple(sorted(self.traits))

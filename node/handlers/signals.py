@@ -6,8 +6,9 @@ Invariants:
   read it.
 """
 
+import contextlib
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
 
 from quorate.consensus.protocol.ports import Clock
@@ -48,7 +49,7 @@ class SignalNotifier:
     The condition variable is created on first use.
     """
 
-    __slots__ = ("_condition", "_listener", "is_interrupted", "is_watched", "lock")
+    __slots__ = ("_condition", "_listeners", "is_interrupted", "is_watched", "lock")
 
     def __init__(self) -> None:
         self.lock = threading.Lock()
@@ -57,14 +58,14 @@ class SignalNotifier:
         self.is_interrupted = False
         """Whether the handler was sent `Interrupted` or, if it is async, a cancellation."""
         self._condition: threading.Condition | None = None
-        self._listener: Callable[[], None] | None = None
+        self._listeners: tuple[Callable[[], None], ...] = ()
 
     def notify(self) -> None:
-        """Wake all waiters and call the listener. The caller must hold `lock`."""
+        """Wake all waiters and call the listeners. The caller must hold `lock`."""
         if self._condition is not None:
             self._condition.notify_all()
-        if self._listener is not None:
-            self._listener()
+        for listener in self._listeners:
+            listener()
 
     def wait_until(self, predicate: Callable[[], bool], timeout_s: float | None) -> bool:
         with self.lock:
@@ -72,10 +73,20 @@ class SignalNotifier:
                 self._condition = threading.Condition(self.lock)
             return self._condition.wait_for(predicate, timeout_s)
 
-    def set_listener(self, listener: Callable[[], None] | None) -> None:
-        """Replace the callback for signals. It runs under the lock, so it must not block or set a signal."""
+    def add_listener(self, listener: Callable[[], None]) -> None:
+        """Add a callback for signals. It runs under the lock, so it must not block or set a signal."""
         with self.lock:
-            self._listener = listener
+            self._listeners += (listener,)
+
+    @contextlib.contextmanager
+    def listening(self, listener: Callable[[], None]) -> Iterator[None]:
+        """Add a listener for the duration of a block."""
+        self.add_listener(listener)
+        try:
+            yield
+        finally:
+            with self.lock:
+                self._listeners = tuple([each for each in self._listeners if each is not listener])
 
 
 class CancellationSignal:

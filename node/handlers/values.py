@@ -65,8 +65,18 @@ class ValueStore:
     namespace: str
     call_peer: Callable[[RpcRequest], RpcResponse]
     find_stop_reason: Callable[[], str]
+    loaded_bytes = 0
+    """The total size of the blobs that have been read."""
     _latest = ("", b"")
     """The blob that was read last. The results of many dependencies can share it."""
+
+    def attach(self, files: ValueFiles, call_peer: Callable[[RpcRequest], RpcResponse]) -> None:
+        """Serve the next attempt of a cached workflow."""
+        self.files, self.call_peer = files, call_peer
+
+    def release(self) -> None:
+        """Free the memory of the blob that was read last."""
+        self._latest = ("", b"")
 
     def load(self, stored: bytes, decode: Callable[[bytes], Any] = msgspec.json.decode) -> Any:
         """Return the JSON data of a stored value, or raise `ValueLostError`."""
@@ -80,6 +90,7 @@ class ValueStore:
             with contextlib.suppress(OSError):
                 if blobs.is_intact(blob, [data := self.files.read(blob)]):
                     self._latest = blob, data
+                    self.loaded_bytes += len(data)
                     return data
             if not isinstance(response := self.call_peer(FetchBlob(blob)), Done):
                 error = to_error(response)

@@ -30,6 +30,7 @@ _get_cpu_clock: Final = getattr(ctypes.pythonapi, "clock_getcpuclockid", None)
 
 Threads = Annotated[int, Meta(ge=1, le=1_024, description="a whole number from 1 to 1,024")]
 AsyncAttempts = Annotated[int, Meta(ge=1, le=5_000, description="a whole number from 1 to 5,000")]
+CachedWorkflows = Annotated[int, Meta(ge=0, le=100_000, description="a whole number from 0 to 100,000")]
 
 
 class WorkersConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -43,7 +44,16 @@ class WorkersConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     Defaults to 8 per CPU and at least 16, limited by the available memory.
     """
     max_async: AsyncAttempts = 1_000
-    """Maximum number of attempts of `async def` handlers that the peer runs at once."""
+    """Maximum number of attempts of `async def` tasks and workflows that the peer runs at once."""
+    cached_workflows: CachedWorkflows = 2_000
+    """Maximum number of waiting workflows that the peer keeps in memory, to continue them without a replay.
+
+    With 0, every wait is followed by a replay.
+    """
+    cache_bytes: Bytes = 128 * MIB
+    """Maximum estimated memory of the cached workflows, over all workers."""
+    cache_idle_s: Annotated[float, Meta(ge=1, le=86_400, description="seconds from 1 to 86,400")] = 900.0
+    """A cached workflow is evicted when it has waited for this long."""
     processes: Threads | None = None
     """Maximum number of shared worker processes, which the peer adds under CPU load. Defaults to the number of CPUs."""
     recycle_after_tasks: Count | None = None

@@ -35,7 +35,7 @@ class AttemptExecutor(ThreadPoolExecutor):
         if (context := current_or_none()) is None:
             return super().submit(fn, *args, **kwargs)
         future = super().submit(call_interruptibly, context, fn, args, kwargs)
-        self._calls[future] = context
+        self._calls[future] = context.origin or context
         future.add_done_callback(self._calls.pop)
         return future
 

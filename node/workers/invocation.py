@@ -89,7 +89,9 @@ async def invoke_async_handler(handler: Handler, context: Context) -> AttemptOut
     try:
         if (problem := prepare_arguments(handler, context)) is not None:
             return _fail(problem, context) if isinstance(problem, TaskError) else problem
-        value = await _await_until_stopped(_call_async(handler, context), context)
+        call = _call_async(handler, context)
+        # The steps of a workflow share its signals, and the workflow cancels them.
+        value = await (await_interruptibly(context, call) if context.origin else _await_until_stopped(call, context))
         return _succeed(value, handler, context)
     except GeneratorExit:
         raise
@@ -189,13 +191,12 @@ async def _await_until_stopped(awaitable: Awaitable[Any], context: Context) -> A
         if context.find_stop_reason():
             loop.call_soon_threadsafe(cancel)
 
-    context.notifier.set_listener(cancel_if_stopped)
     try:
-        cancel_if_stopped()
-        return await await_interruptibly(context, awaitable)
+        with context.notifier.listening(cancel_if_stopped):
+            cancel_if_stopped()
+            return await await_interruptibly(context, awaitable)
     finally:
         task = None
-        context.notifier.set_listener(None)
 
 
 def _succeed(value: Any, handler: Handler, context: Context) -> AttemptOutcome:

@@ -28,6 +28,7 @@ from quorate.node.system.host import WorkersConfig
 from quorate.node.system.logs import DEFAULT_LOGGING, LogSettings
 from quorate.node.task_logs.files import LogId
 from quorate.scheduling.model.hooks import OutboxDelivery
+from quorate.scheduling.model.journal import JournalPage
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, TaskError, TaskId
 
 FRAME_MAX_BYTES = 1024 * 1024 * 1024
@@ -94,9 +95,24 @@ class RunAttempt(_Message):
 
 
 class SetThreadLimit(_Message):
-    """Set how many synchronous attempts the worker may run at once."""
+    """Set how many synchronous attempts the worker may run at once, and how many steps of async workflows."""
 
     limit: int
+    step_limit: int = 1
+
+
+class JournalNews(_Message):
+    """New entries for the workflow that runs in `slot`."""
+
+    slot: int
+    page: JournalPage
+
+
+class EvictWorkflow(_Message):
+    """Free the memory of the workflow that the attempt with this fencing token has left in the cache."""
+
+    task: TaskId
+    fence: int
 
 
 class SignalAttempt(_Message):
@@ -155,6 +171,16 @@ class RetireWorker(_Message):
     reason: str
 
 
+class WorkflowReport(msgspec.Struct, array_like=True):
+    """How an attempt of a workflow has used the cache."""
+
+    was_cached: bool
+    replay_ms: int | None
+    """The duration of the replay, or None if the attempt needed none or did not complete it."""
+    cached_bytes: int = 0
+    """The estimated size of the function that stays in memory, or 0."""
+
+
 class AttemptFinished(_Message):
     """The outcome of an attempt, and the elapsed and CPU time that a synchronous handler took.
 
@@ -166,6 +192,7 @@ class AttemptFinished(_Message):
     ran_ms: float = 0.0
     cpu_ms: float = 0.0
     signalled: bool = False
+    workflow: WorkflowReport | None = None
 
 
 class AttemptStack(_Message):
@@ -207,7 +234,8 @@ class ProgressUpdate(_Message):
 _WorkerReport = WorkerStarting | WorkerReady | WorkerFailed | RetireWorker
 _AttemptReport = AttemptStack | AttemptInterrupted | HandlerRequest | LogGrown | ProgressUpdate
 FromWorker = _WorkerReport | _AttemptReport | AttemptFinished
-ToWorker = RunAttempt | SetThreadLimit | SignalAttempt | HandlerResponse | LogFailure | OutboxDelivery | StopWorker
+_AttemptOrder = RunAttempt | SignalAttempt | HandlerResponse | JournalNews
+ToWorker = _AttemptOrder | SetThreadLimit | EvictWorkflow | LogFailure | OutboxDelivery | StopWorker
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -305,8 +333,12 @@ class SharedState:
     def begin(self, slot: int) -> bool:
         """Record that an attempt starts now. Return False if the peer has revoked it."""
         self._values[_FIRST_SLOT + 2 * slot] = time.monotonic()
-        self._values[_FIRST_THREAD + slot] = threading.get_ident()
+        self.note_thread(slot)
         return not self._values[_FIRST_SLOT + 2 * slot + 1]
+
+    def note_thread(self, slot: int) -> None:
+        """Record that the calling thread now runs an attempt's code."""
+        self._values[_FIRST_THREAD + slot] = threading.get_ident()
 
     def started_at(self, slot: int) -> float:
         """Return the monotonic time at which an attempt started, or 0 if it has not started."""

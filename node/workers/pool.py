@@ -45,6 +45,7 @@ from quorate.node.workers.ipc import (
     FromWorker,
     HandlerRequest,
     HandlerResponse,
+    JournalNews,
     LogFailure,
     LogGrown,
     ProgressUpdate,
@@ -53,7 +54,9 @@ from quorate.node.workers.ipc import (
 )
 from quorate.node.workers.supervisor import EXIT_WAIT_S, WorkerSupervisor, wait_until
 from quorate.node.workers.worker import SATURATED_CPU, STALL_S, RegistryLoader, Worker, WorkerJob
+from quorate.node.workers.workflow_cache import CachedWorkflows
 from quorate.scheduling.model.hooks import OutboxDelivery
+from quorate.scheduling.model.journal import JournalPage
 from quorate.scheduling.model.task import (
     Attempt,
     AttemptOutcome,
@@ -161,6 +164,7 @@ class WorkerPool:
         self.activity_listener: Callable[[], None] = lambda: None
         """Called when the pool stops being idle."""
         self.supervisor = WorkerSupervisor(self)
+        self.workflows = CachedWorkflows(self.settings)
         self._loop = asyncio.get_running_loop()
         self._jobs: dict[tuple[TaskId, int], WorkerJob] = {}
         """Attempts whose outcome has not been reported yet."""
@@ -194,7 +198,7 @@ class WorkerPool:
         isolated = traits.isolated or (attempt.isolated and self.load_local is None)
         shares_threads = not (isolated or traits.is_async)
         may_need_core = shares_threads and self._estimates.get(attempt.handler, NO_ESTIMATE).may_need_core
-        job = WorkerJob(attempt, is_async=traits.is_async, isolated=isolated, may_need_core=may_need_core)
+        job = WorkerJob(attempt, traits.is_async, isolated, may_need_core, traits.is_workflow)
         if self._thread_jobs < self.settings.max_threads:
             self._progress_at = job.queued_at
         self._jobs[job.key] = job
@@ -216,6 +220,19 @@ class WorkerPool:
     def cancel(self, task: TaskId, fence: int) -> None:
         if (job := self._jobs.get((task, fence))) is not None:
             self._signal(job, cancelled="cancelled")
+
+    def deliver(self, task: TaskId, fence: int, page: JournalPage) -> None:
+        if (job := self._jobs.get((task, fence))) is None:
+            return
+        if not job.started_at:  # The attempt may still move to another worker, which reads what this page omits.
+            job.attempt = msgspec.structs.replace(job.attempt, journal=page)
+        if job.worker is not None:
+            job.worker.send(JournalNews(job.slot, page))
+            self._schedule_dispatch()
+
+    def evict(self, task: TaskId) -> None:
+        self.workflows.cache.evict(task, "stale")
+        self._schedule_dispatch()
 
     def find_progress(self, task: TaskId, fence: int) -> Progress | None:
         job = self._jobs.get((task, fence))
@@ -269,7 +286,7 @@ class WorkerPool:
                 return 0
         estimate, traits = self._estimates.get(handler, NO_ESTIMATE), self.manifest.find(handler)
         # A workflow mostly waits for commits, which are fastest on the leader, where clients submit.
-        is_waiting = traits is not None and traits.is_workflow and not estimate.may_need_core
+        is_waiting = traits is not None and traits.is_workflow and (traits.is_async or not estimate.may_need_core)
         return min(max(estimate.short_count, is_waiting), self.slots_for(handler))
 
     @property
@@ -317,6 +334,9 @@ class WorkerPool:
                 receiver.send(self._deliveries.popleft())
         if self._failures:
             self._send_failures()
+        hosts = [worker for worker in workers if worker.async_workflows and not worker.isolated]
+        for worker in hosts:
+            worker.step_limit = max(1, self.settings.max_threads // len(hosts))
         for worker in workers:
             worker.flush()
 
@@ -331,14 +351,15 @@ class WorkerPool:
                 self._report(job, Returned(job.stop_reason))
                 continue
             worker = None
-            shared = self.supervisor.select_shared(job, serving)
+            holder = self.workflows.find_worker(job) if job.is_workflow else None
+            shared = self.supervisor.select_shared(job, serving) if holder is None else [holder]
             if serving and not shared and not job.isolated:
                 waiting_namespaces.add(job.attempt.namespace)
             elif not job.needs_thread:
                 worker = _choose_shared(shared) if free_async > 0 else None
                 free_async -= 1
             elif free_threads > 0:
-                wants_own_core = job.may_need_core and self.supervisor.can_grow(len(shared))
+                wants_own_core = job.may_need_core and holder is None and self.supervisor.can_grow(len(shared))
                 worker = self.supervisor.find_isolated(job) if job.isolated else _choose_shared(shared, wants_own_core)
                 # An attempt that waits for an isolated worker keeps its thread, so that others cannot starve it.
                 free_threads -= worker is not None or job.isolated
@@ -347,12 +368,14 @@ class WorkerPool:
                     worker.thread_limit += 1
             elif may_prefetch:
                 if not job.isolated and not job.may_need_core:
-                    worker = _choose_shared([each for each in shared if each.thread_limit])
+                    worker = _choose_shared([each for each in shared if each.thread_limit or each is holder])
                 # Later attempts must not overtake one that waits for a thread.
                 may_prefetch = worker is not None and not waiting_for_isolated
             if worker is None:
                 self._queue.append(job)
             else:
+                if job.is_workflow:
+                    self.workflows.on_assigned(job, worker)
                 worker.assign(job)
                 self.supervisor.recycle_if_used_up(worker)
         self.supervisor.request_isolated(waiting_for_isolated)
@@ -392,6 +415,8 @@ class WorkerPool:
         job = worker.release_slot(message.slot)
         if job is None:
             return
+        if message.workflow is not None:
+            self.workflows.on_finished(job, worker, message.workflow)
         outcome = self._time_out(job) if job.cancelled == "timeout" else message.outcome
         if message.ran_ms:
             self._record_timing(worker, job, message.ran_ms, message.cpu_ms)
@@ -465,6 +490,7 @@ class WorkerPool:
 
     def on_worker_lost(self, worker: Worker, description: str) -> None:
         reason = f"the worker process {description}"
+        self.workflows.on_worker_lost(worker)
         self._release_stopping(worker)
         for job in list(worker.jobs.values()):
             if self._take_back(job):
@@ -571,6 +597,7 @@ class WorkerPool:
         now = time.monotonic()
         # Time during which the peer itself was frozen or starved says nothing about its workers.
         elapsed_s, self._checked_at = min(now - self._checked_at, RECOVERY_CHECK_S), now
+        self.workflows.cache.evict_idle(now - self.settings.cache_idle_s)
         self.supervisor.check(now, elapsed_s, sum([job.may_need_core for job in self._queue]))
         for worker in self.supervisor.workers:
             self._check_jobs(worker, now)

@@ -19,6 +19,7 @@ import inspect
 import itertools
 import logging
 import math
+import operator
 import os
 import queue
 import sys
@@ -66,9 +67,11 @@ from quorate.node.workers.ipc import (
     AttemptFinished,
     AttemptInterrupted,
     AttemptStack,
+    EvictWorkflow,
     FromWorker,
     HandlerRequest,
     HandlerResponse,
+    JournalNews,
     LogFailure,
     LogGrown,
     ProgressUpdate,
@@ -83,7 +86,7 @@ from quorate.node.workers.ipc import (
     WorkerStarting,
 )
 from quorate.node.workers.thread_pool import ThreadPool
-from quorate.node.workers.workflows.run import invoke_workflow
+from quorate.node.workers.workflow_hosts import WorkflowHost, WorkflowHosts
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.hooks import Hook, OutboxDelivery
 from quorate.scheduling.model.task import Attempt, Failed, Returned, TaskError, TaskId
@@ -127,9 +130,10 @@ class AttemptChannel:
     """Connects one attempt with its peer: it sends the handler's requests, and keeps its log and progress."""
 
     thread: int | None = None
-    """The thread that runs the handler, if it is synchronous."""
+    """The thread that runs a synchronous handler or step."""
     task: "asyncio.Task[Any] | None" = None
     """The asyncio task that runs the handler, if it is async."""
+    workflow: WorkflowHost | None = None
     greenlet: Any = None
     """The greenlet that runs the handler, if gevent has replaced the threads."""
     stopped_at = 0.0
@@ -142,14 +146,24 @@ class AttemptChannel:
     def __init__(self, runner: "AttemptRunner", attempt: Attempt) -> None:
         self._runner = runner
         self._attempt = attempt
+        self.step_tasks: dict[asyncio.Task[Any], None] = {}
+        """The asyncio tasks of a workflow's running steps, oldest first."""
+
+    def send(self, request: RpcRequest, reply: Callable[[RpcResponse], None]) -> int:
+        """Send a request to the peer, and return its number. `reply` must not block."""
+        runner, number = self._runner, next(_request_numbers)
+        runner.exit_if_forked()
+        runner.requests[number] = reply
+        runner.send(HandlerRequest(number, self._attempt.task, self._attempt.fence, request), False)
+        return number
 
     def call(self, request: RpcRequest) -> RpcResponse:
         """Send a handler's request to the peer and wait for the response."""
-        runner, number, response = self._runner, next(_request_numbers), Future[RpcResponse]()
+        runner, response = self._runner, Future[RpcResponse]()
         if runner.is_forked:
             return Refused("forked", "the context cannot reach the cluster from a forked process; use it in the parent")
-        runner.requests[number] = response
-        runner.send(HandlerRequest(number, self._attempt.task, self._attempt.fence, request), False)
+        number = self.send(request, response.set_result)
+        runner.workflows.threads.hand_over()
         try:
             return response.result(RPC_TIMEOUT_S + RPC_GRACE_S)
         except TimeoutError:
@@ -166,10 +180,17 @@ class AttemptChannel:
         """Return whether the calling thread or asyncio task certainly works for the attempt's namespace."""
         if len(_namespaces) < 2 or threading.get_ident() == self.thread:
             return True
+        if self.workflow is not None and threading.get_ident() == self.workflow.execution.thread:
+            return True
         try:
-            return self.task is not None and asyncio.current_task() is self.task
+            task = asyncio.current_task()
         except RuntimeError:  # This thread has no event loop.
             return False
+        return task is not None and (task is self.task or task in self.step_tasks)
+
+    def adopt_step(self, task: "asyncio.Task[Any]") -> None:
+        self.step_tasks[task] = None
+        task.add_done_callback(self.step_tasks.pop)
 
     async def adopt(self, awaitable: Awaitable[Any]) -> Any:
         """Await the coroutine that a synchronous handler has returned, as a part of that handler."""
@@ -231,7 +252,7 @@ class AttemptRunner:
     def __post_init__(self) -> None:
         track_handler_threads()
         settings = self.settings
-        self._is_draining = False
+        self.is_draining = False
         self._stopping: dict[int, ActiveAttempt] = {}
         """The attempts that are still to be interrupted, by slot."""
         self._wake_monitor = threading.Event()
@@ -243,11 +264,12 @@ class AttemptRunner:
         monkey = sys.modules.get("gevent.monkey")
         self._gevent = sys.modules["gevent"] if monkey is not None and monkey.is_module_patched("threading") else None
         self._pid = os.getpid()
-        self._threads = ThreadPool(self._run, settings.min, start_threads=not self.isolated)
-        self._loop = HandlerLoop(settings.max_threads)
+        self.workflows = WorkflowHosts()
+        self.threads = ThreadPool[Callable[[], None]](operator.call, settings.min, start_threads=not self.isolated)
+        self.loop = HandlerLoop(settings.max_threads)
         self._active: dict[int, ActiveAttempt] = {}
         self._async_slots: set[int] = set()
-        self.requests: dict[int, Future[RpcResponse]] = {}
+        self.requests: dict[int, Callable[[RpcResponse], None]] = {}
         self.unsent_progress: dict[tuple[TaskId, int], Progress] = {}
         """The values for the next heartbeat, which limits the rate of messages however often a handler reports."""
         self._variables = contextvars.Context()
@@ -268,7 +290,7 @@ class AttemptRunner:
                 self._run_hook(hook)
             except BaseException as error:
                 log.exception("The start hook %s failed", hook.name)
-                self._loop.close()
+                self.loop.close()
                 problem = f"{type(error).__name__}: {error}"
                 raise HandlerModuleError(f"the start hook {hook.name} failed: {problem}") from error
         self._variables = copy_variables()
@@ -278,11 +300,11 @@ class AttemptRunner:
     def serve(self) -> None:
         """Run the outbox hooks until the peer sends `StopWorker`, then run the stop hooks."""
         if self.isolated:
-            self._threads.serve()
+            self.threads.serve()
         while (delivery := self._deliveries.get()) is not None:
             self._try_hooks("outbox", self.registry.hooks.on_outbox_delivery, delivery)
         self._try_hooks("stop", self.registry.hooks.on_worker_stop[::-1])
-        self._loop.close()
+        self.loop.close()
         TASK_FINDERS.remove(self._find_calling_task)
 
     def _try_hooks(self, kind: str, hooks: list[Hook], *args: object) -> None:
@@ -295,7 +317,7 @@ class AttemptRunner:
     def _run_hook(self, hook: Hook, *args: object) -> None:
         result = hook(*args)
         if inspect.isawaitable(result):
-            for variable, value in self._loop.run(capture_variables(result)).items():
+            for variable, value in self.loop.run(capture_variables(result)).items():
                 variable.set(value)
 
     def _find_calling_task(self) -> str:
@@ -313,15 +335,19 @@ class AttemptRunner:
         match message:
             case RunAttempt(slot, attempt):
                 self._accept(slot, attempt)
-            case SetThreadLimit(limit):
-                self._threads.set_limit(limit)
+            case SetThreadLimit(limit, step_limit):
+                self.threads.set_limit(limit, step_limit)
+            case JournalNews(slot, page) if (active := self._active.get(slot)) and active.channel.workflow:
+                active.channel.workflow.execution.post(page)
+            case EvictWorkflow(task, fence):
+                self.workflows.evict(task, fence)
             case SignalAttempt(slot, cancelled, lost) if active := self._active.get(slot):
                 if lost:
                     active.context.lost.set("lost")
                 if cancelled:
                     self._stop(active, cancelled)
-            case HandlerResponse(number, response) if future := self.requests.pop(number, None):
-                future.set_result(response)
+            case HandlerResponse(number, response) if reply := self.requests.pop(number, None):
+                reply(response)
             case LogFailure(task, handler, number, error, trace):
                 attempt = Attempt(task, handler, b"", number, 0, 0, 0, {}, "", "", "", {}, trace)
                 context = Context(attempt, self.settings.staging)
@@ -332,18 +358,23 @@ class AttemptRunner:
             case OutboxDelivery() if self._deliveries.qsize() < DELIVERIES_MAX:
                 self._deliveries.put(message)
             case StopWorker():
-                self._threads.close()
+                self.threads.close()
+                self.workflows.close()
                 self._stopped.set()
                 self._wake_monitor.set()
                 self._deliveries.put(None)
 
     def _accept(self, slot: int, attempt: Attempt) -> None:
         handler = self.registry.get(attempt.handler, attempt.version)
+        parked = self.workflows.take(attempt, handler) if self.workflows.parked else None
         if handler is None:
             # This worker imported other code than the worker whose handlers the peer advertises.
             self.send(AttemptFinished(slot, Returned(f"the worker has no handler {attempt.handler}")), True)
             return
-        context = Context(attempt, self.settings.staging)
+        if parked is None:
+            context = Context(attempt, self.settings.staging)
+        else:
+            (context := parked.execution.context).begin_attempt(attempt)
         if len(_namespaces) < 2:
             _namespaces.add(attempt.namespace)
         context.channel = context.recorder = channel = AttemptChannel(self, attempt)
@@ -358,25 +389,53 @@ class AttemptRunner:
             self._wake_monitor.set()
         if handler.is_async:
             self._async_slots.add(slot)
-            self._loop.spawn(partial(self._run_async, active), copy_variables(self._variables))
+        if handler.is_workflow:
+            self._start_workflow(active, parked)
+        elif handler.is_async:
+            self.loop.spawn(partial(self._run_async, active), self.copy_variables())
         else:
-            self._threads.put(active, attempt.priority)
+            self.threads.put(partial(self._run, active), attempt.priority)
 
     # --- Attempts ---
 
+    def _start_workflow(self, active: ActiveAttempt, parked: WorkflowHost | None) -> None:
+        if not self._begin(active):
+            if parked is not None:
+                parked.evict()
+            return
+        host = active.channel.workflow = parked or WorkflowHost(self, active)
+        active.context.notifier.add_listener(host.notify)
+        if parked is None:
+            host.notify()
+        else:
+            parked.resume(active)
+
     def _run(self, active: ActiveAttempt) -> None:
-        slot, handler, context, channel = active
+        slot, handler, context, _ = active
         if not self._begin(active):
             return
-        channel.thread = threading.get_ident()
+        self.note_thread(active, is_step=True)
+        cpu_s = time.thread_time()
+        outcome = self.copy_variables().run(invoke_handler, handler, context, partial(self.run_on_loop, active))
+        ran_ms, cpu_ms = (time.monotonic() - context.started_at) * 1000, (time.thread_time() - cpu_s) * 1000
+        self.finish(AttemptFinished(slot, outcome, ran_ms, cpu_ms), self.threads.has_queued)
+
+    def copy_variables(self) -> contextvars.Context:
+        return copy_variables(self._variables)
+
+    def run_on_loop(self, active: ActiveAttempt, awaitable: Awaitable[Any]) -> Any:
+        return self.loop.run(active.channel.adopt(awaitable))
+
+    def note_thread(self, active: ActiveAttempt, *, is_step: bool = False) -> None:
+        """Record which thread runs an attempt's code. A workflow's function yields to its synchronous step."""
+        channel = active.channel
+        if is_step:
+            channel.thread = threading.get_ident()
+        elif channel.thread is not None or self._active.get(active.slot) is not active:
+            return
+        self.state.note_thread(active.slot)
         if self._gevent is not None:
             channel.greenlet = self._gevent.getcurrent()
-        cpu_s = time.thread_time()
-        invoke = invoke_workflow if handler.is_workflow else invoke_handler
-        variables = copy_variables(self._variables)
-        outcome = variables.run(invoke, handler, context, lambda coroutine: self._loop.run(channel.adopt(coroutine)))
-        ran_ms, cpu_ms = (time.monotonic() - context.started_at) * 1000, (time.thread_time() - cpu_s) * 1000
-        self._finish(AttemptFinished(slot, outcome, ran_ms, cpu_ms, self._is_signalled()), self._threads.has_queued)
 
     async def _run_async(self, active: ActiveAttempt) -> None:
         slot, handler, context, channel = active
@@ -386,28 +445,32 @@ class AttemptRunner:
                 await _prefetch(context.assignment, context)
             outcome = await invoke_async_handler(handler, context)
             # Cancelling `asyncio.to_thread` does not stop its thread, which is still a part of the attempt.
-            while context.cancelled.reason and self._loop.executor.has_calls(context):
+            while context.cancelled.reason and self.loop.executor.has_calls(context):
                 context.notifier.is_interrupted &= channel.is_announced
                 with contextlib.suppress(asyncio.CancelledError):
                     await asyncio.sleep(STOP_POLL_S)
-            self._finish(AttemptFinished(slot, outcome, signalled=self._is_signalled()), len(self._async_slots) > 1)
+            self.finish(AttemptFinished(slot, outcome), len(self._async_slots) > 1)
 
     def _begin(self, active: ActiveAttempt) -> bool:
         """Start an attempt, or return it to the peer if it was revoked or stopped while it was queued."""
         reason = active.context.find_stop_reason() or (
-            "" if not self._is_draining and self.state.begin(active.slot) else "no_free_thread"
+            "" if not self.is_draining and self.state.begin(active.slot) else "no_free_thread"
         )
         if reason:
-            self._finish(AttemptFinished(active.slot, Returned(reason)), True)
+            self.finish(AttemptFinished(active.slot, Returned(reason)), True)
             return False
         active.context.started_at = time.monotonic()
         return True
 
-    def _finish(self, message: AttemptFinished, batch: bool) -> None:
-        if os.getpid() != self._pid:
+    def exit_if_forked(self) -> None:
+        if self.is_forked:
             os._exit(0)  # The handler called `os.fork()` and returned in the child as well.
+
+    def finish(self, message: AttemptFinished, batch: bool) -> None:
+        self.exit_if_forked()
+        message.signalled = self._is_signalled()
         active = self._active.pop(message.slot)
-        active.context.recorder = active.channel.task = None
+        active.context.recorder = active.channel.task = active.channel.workflow = None
         if isinstance(files := active.context.blob_files, AttemptFiles):
             files.close()
         self._async_slots.discard(message.slot)
@@ -425,10 +488,13 @@ class AttemptRunner:
         if channel.stopped_at:
             return
         channel.stopped_at = time.monotonic()
-        frames = next(iter(find_threads(context, channel.greenlet).values()), [])
-        frames = frames or find_child_frames(context, self._loop.thread)
+        threads = find_threads(context, channel.greenlet)
+        # The function of a workflow has frames too while it waits for its step.
+        frames = threads.get(channel.thread or self.loop.thread or 0) or next(iter(threads.values()), [])
+        frames = frames or find_child_frames(context, self.loop.thread)
         is_starved = handler.is_async and not frames and self._is_loop_blocked
-        if (task := channel.task) is not None:
+        main = None if context.workflow is None else context.workflow.main
+        if (task := channel.task or next(iter(channel.step_tasks.copy()), main)) is not None:
             awaiting = awaiting_frames(task.get_coro())
             frames = frames if set(frames) & set(awaiting) else awaiting + frames
         # An attempt that waits for a blocked loop is not at fault, so the peer waits for it or for the worker's end.
@@ -455,13 +521,13 @@ class AttemptRunner:
                     channel.interruption = Interruption(context, partial(self._announce, active), channel.greenlet)
                 channel.interruption.try_from_outside(signals_main_thread=self.isolated)
                 if self._is_loop_blocked:
-                    channel.interruption.try_child_task(self._loop.thread)
+                    channel.interruption.try_child_task(self.loop.thread)
 
     def _announce(self, active: ActiveAttempt) -> None:
         if not active.channel.is_announced and self._active.get(active.slot) is active:
             active.channel.is_announced = True
             self.send(AttemptInterrupted(active.slot), True)
-            self._is_draining = self.signals is not None
+            self.is_draining = self.signals is not None
 
     def on_interrupt_signal(self, frame: FrameType | None) -> None:
         """Raise `Interrupted` on the main thread of an isolated worker, if it is due."""
@@ -499,12 +565,13 @@ class AttemptRunner:
                         if is_overdue and active.context.assignment.on_partition == "stop":
                             self._stop(active, "lost")
             self._interrupt_overdue()
+            self.workflows.threads.ensure_standby()  # The host may have refused a thread earlier.
             self.state.beat_from_thread()
             if not self._async_slots:
                 self.state.beat()
             elif self._loop_beat_at == math.inf:
                 self._loop_beat_at = time.monotonic()
-                self._loop.call_soon(self._beat_on_loop)
+                self.loop.call_soon(self._beat_on_loop)
             wait_s = self._next_heartbeat_s()
             if not self._stopped.is_set():
                 self._wake_monitor.wait(remaining_s if 0 < remaining_s < wait_s else wait_s)
@@ -519,7 +586,9 @@ class AttemptRunner:
     def _find_retire_reason(self) -> str:
         if self._is_signalled():
             return "it received a signal to stop"
-        if self._loop.executor.has_leaked_threads(active.context for active in list(self._active.values())):
+        if self.workflows.has_stuck_function:
+            return "the function of an evicted workflow has not ended"
+        if self.loop.executor.has_leaked_threads(active.context for active in list(self._active.values())):
             return "many calls of asyncio.to_thread have outlived their attempts"
         return ""
 

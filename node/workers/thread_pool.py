@@ -1,7 +1,9 @@
-"""The threads of one worker, which run synchronous handlers in order of priority.
+"""The threads of one worker, which run synchronous handlers and steps in order of priority.
 
 Invariants:
-- At most `limit` jobs run at once.
+- At most `limit` ordinary jobs run at once. The peer has assigned threads to them.
+- At most `extra_limit` extra jobs, which are the steps of async workflows, run at once. Both kinds together stay
+  within the larger of the two limits. If both kinds wait, the one with fewer running jobs goes first.
 - A thread that takes a job wakes one more thread if jobs remain. Slow jobs therefore spread over the threads, while a
   burst of short jobs stays on the few threads that get the GIL.
 """
@@ -27,26 +29,29 @@ class ThreadPool(Generic[T]):
         self._lock = threading.Lock()
         self._queue: LocalQueue[T] = LocalQueue()
         """The waiting jobs. The peer limits their number."""
+        self._extra_queue: LocalQueue[T] = LocalQueue()
         self._idle: list[threading.Lock] = []
         """One held lock for each idle thread. The last thread is woken first, because its connections are warm."""
         self._waking = False
         self._threads = 0
-        self._running = 0
-        self._limit = 1
+        self._running = {self._queue: 0, self._extra_queue: 0}
+        self._limit = self._extra_limit = 1
+        self._latest = self._extra_queue
+        """The queue of the job that started last."""
         self._closed = False
 
     @property
     def has_queued(self) -> bool:
         return bool(self._queue)
 
-    def put(self, job: T, priority: int) -> None:
+    def put(self, job: T, priority: int, *, is_extra: bool = False) -> None:
         with self._lock:
-            self._queue.push(job, priority)
+            (self._extra_queue if is_extra else self._queue).push(job, priority)
             self._wake_one()
 
-    def set_limit(self, limit: int) -> None:
+    def set_limit(self, limit: int, extra_limit: int = 1) -> None:
         with self._lock:
-            self._limit = limit
+            self._limit, self._extra_limit = limit, extra_limit
             self._wake_one()
 
     def close(self) -> None:
@@ -54,6 +59,7 @@ class ThreadPool(Generic[T]):
         with self._lock:
             self._closed = True
             self._queue.clear()
+            self._extra_queue.clear()
             while self._idle:
                 self._idle.pop().release()
 
@@ -65,22 +71,33 @@ class ThreadPool(Generic[T]):
             self._threads += 1
             self._waking = False
             while not self._closed:
-                if self._queue and self._running < self._limit:
-                    self._run_next()
+                if (queue := self._select_queue()) is not None:
+                    self._run_next(queue)
                 elif not self._wait(wake):
                     break
             self._threads -= 1
 
-    def _run_next(self) -> None:
-        job = self._queue.pop()
-        self._running += 1
+    def _select_queue(self) -> LocalQueue[T] | None:
+        """Return the queue whose first job may start now, if any."""
+        running, extra = self._running.values()
+        if running + extra >= max(self._limit, self._extra_limit):
+            return None
+        ordinary = self._queue if self._queue and running < self._limit else None
+        if not self._extra_queue or extra >= self._extra_limit:
+            return ordinary
+        is_ordinary_turn = running < extra or (running == extra and self._latest is self._extra_queue)
+        return ordinary if ordinary is not None and is_ordinary_turn else self._extra_queue
+
+    def _run_next(self, queue: LocalQueue[T]) -> None:
+        job, self._latest = queue.pop(), queue
+        self._running[queue] += 1
         self._wake_one()
         self._lock.release()
         try:
             self._run(job)
         finally:
             self._lock.acquire()
-            self._running -= 1
+            self._running[queue] -= 1
 
     def _wait(self, wake: threading.Lock) -> bool:
         """Wait to be woken. Return False if the thread should exit instead."""
@@ -98,7 +115,7 @@ class ThreadPool(Generic[T]):
         return self._threads <= self._min_threads
 
     def _wake_one(self) -> None:
-        if self._waking or self._closed or not self._queue or self._running >= self._limit:
+        if self._waking or self._closed or self._select_queue() is None:
             return
         if self._idle:
             self._waking = True

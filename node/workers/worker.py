@@ -82,6 +82,7 @@ class WorkerJob:
     """Whether the attempt must have a worker process to itself."""
     may_need_core: bool
     """Whether the attempt is known or presumed to be CPU-bound."""
+    is_workflow: bool = False
     queued_at: float = field(default_factory=time.monotonic)
     worker: "Worker | None" = None
     slot: int = 0
@@ -153,6 +154,10 @@ class Worker(ABC):
         """The number of `jobs` that need a thread."""
         self.thread_limit = 0
         """This worker's share of `workers.max`. It never exceeds `thread_jobs`."""
+        self.async_workflows = 0
+        """The number of `jobs` that are async workflows."""
+        self.step_limit = 1
+        """This worker's share of `workers.max` for the synchronous steps of those workflows."""
         self.core_jobs = 0
         """The number of `jobs` that may need a core."""
         self.silent_s = 0.0
@@ -165,9 +170,8 @@ class Worker(ABC):
         self._used_slots = 0
         """The number of slots that the worker has not reported on. With the free ones, they form a range from 0."""
         self._outbox: list[ToWorker] = []
-        self._sent_limit = 1
-        self._heartbeats = 0.0
-        self._cpu_s = 0.0
+        self._sent_limit = self._sent_step_limit = 1
+        self._heartbeats = self._cpu_s = 0.0
 
     @property
     def serving(self) -> bool:
@@ -200,6 +204,7 @@ class Worker(ABC):
         self.assigned_count += 1
         self.thread_jobs += job.needs_thread
         self.core_jobs += job.may_need_core
+        self.async_workflows += job.is_workflow and job.is_async
         self.send(RunAttempt(job.slot, job.attempt))
 
     def detach(self, job: WorkerJob) -> None:
@@ -208,6 +213,7 @@ class Worker(ABC):
         job.worker = None
         self.thread_jobs -= job.needs_thread
         self.core_jobs -= job.may_need_core
+        self.async_workflows -= job.is_workflow and job.is_async
         self.thread_limit = min(self.thread_limit, self.thread_jobs)
         self.active_at = time.monotonic()
 
@@ -227,11 +233,13 @@ class Worker(ABC):
 
     def flush(self) -> None:
         # A stopping handler keeps its thread, so the worker needs another one in its place.
-        limit = self.thread_limit + sum([not job.is_async for job in self.stopping.values()])
+        stuck = sum([job.is_workflow or not job.is_async for job in self.stopping.values()])
+        limit, step_limit = self.thread_limit + stuck, self.step_limit + stuck
         # A limit that is too high has no effect while the worker has no more attempts than it may run.
-        if limit > self._sent_limit or (limit < self._sent_limit and self.thread_jobs > self.thread_limit):
-            self._sent_limit = limit
-            self._outbox.insert(0, SetThreadLimit(limit))
+        is_new = limit > self._sent_limit or (limit < self._sent_limit and self.thread_jobs > self.thread_limit)
+        if is_new or step_limit != self._sent_step_limit:
+            self._sent_limit, self._sent_step_limit = limit, step_limit
+            self._outbox.insert(0, SetThreadLimit(limit, step_limit))
         if self._outbox:
             messages, self._outbox = self._outbox, []
             self._transmit(messages)

@@ -142,10 +142,13 @@ class VirtualContext(Context):
     __slots__ = ("peer_clock", "run")
 
     def __init__(self, run: VirtualAttempt) -> None:
+        self.run = self.channel = run
         super().__init__(run.attempt, DEFAULT_STAGING, run.clock)
-        self.run, self.peer_clock = run, run.clock
-        self.notifier = VirtualWaker(run)
-        self.channel = run
+
+    def begin_attempt(self, attempt: Attempt) -> None:
+        self._clock = self.peer_clock = self.run.clock
+        super().begin_attempt(attempt)
+        self.notifier = VirtualWaker(self.run)
         self.cancelled = VirtualSignal(self.notifier)
         self.lost = VirtualSignal(self.notifier)
 

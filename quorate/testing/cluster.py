@@ -156,6 +156,7 @@ class Cluster(SimulatedClient):
         """
         for name in _add_handlers(HandlerRegistry(), handlers).names():
             self._registry.remove(name)
+        self._workflows.deploys += 1
         self.register(*handlers)
 
     def _advertise_handlers(self) -> None:
@@ -597,13 +598,22 @@ class Cluster(SimulatedClient):
     def force_replays(self) -> bool:
         """Whether workflows are suspended and replayed after their steps and waits. The default is True.
 
-        Forced replays make a body that is not deterministic diverge in an ordinary test.
+        Forced replays make a body that is not deterministic diverge in an ordinary test. Without them, a waiting
+        workflow stays in the cache of its peer, as in production.
         """
         return self._workflows.forces_replays
 
     @force_replays.setter
     def force_replays(self, value: bool) -> None:
         self._workflows.forces_replays = value
+
+    def evict_workflows(self) -> None:
+        """Empty the workflow cache of every peer, so that each waiting workflow is replayed when it wakes.
+
+        The cache is used only if `force_replays` is False.
+        """
+        for workers in self._workers.values():
+            workers.evict_workflows()
 
     def check(self, timeout: Duration = DEFAULT_TIMEOUT_S) -> None:
         """Heal all faults, wait for the replicas to converge, and verify the cluster's guarantees.

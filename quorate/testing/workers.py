@@ -7,25 +7,30 @@ Invariants:
 - The handlers of a frozen peer are suspended, and those of a killed peer are stopped with `PeerDied`.
 """
 
+import asyncio
+import contextlib
 import contextvars
 import dataclasses
+import math
+import sys
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 
-from msgspec.structs import replace
-
 from quorate.consensus.protocol.commands.workflows import AppendJournal
-from quorate.consensus.protocol.handler_rpc import AwaitGrant, ReadJournal, RpcRequest, RpcResponse
+from quorate.consensus.protocol.handler_rpc import AwaitGrant, RpcRequest, RpcResponse
 from quorate.netsim.world.clock import ContinuousClock
 from quorate.netsim.world.cluster import SimProcess
 from quorate.netsim.world.workers import SLOTS
 from quorate.node.handlers.registry import HandlerRegistry
+from quorate.node.system.host import WorkersConfig
 from quorate.node.workers.interruption import CLEANUP_S, find_threads, format_stack, grace_s, timeout_error
 from quorate.node.workers.invocation import copy_variables, invoke_handler
 from quorate.node.workers.output import capture_log_records, copy_printed_lines
 from quorate.node.workers.workflows.development import warn_of_changed_arguments
-from quorate.node.workers.workflows.run import invoke_workflow
+from quorate.node.workers.workflows.driver import HANDOVER
+from quorate.node.workers.workflows.run import create_execution
+from quorate.node.workers.workflows.steps import StepRun
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.journal import AcceptCancel, Ended, JournalPage, Restart, Suspend
 from quorate.scheduling.model.task import (
@@ -38,12 +43,16 @@ from quorate.scheduling.model.task import (
     TaskError,
     TaskId,
 )
+from quorate.scheduling.workflows.cache import WorkflowCache
 from quorate.testing.attempt import VirtualAttempt
 from quorate.testing.crashes import CrashPoints
+from quorate.testing.lockstep import PeerDied
 from quorate.testing.workflows import WorkflowMonitor, describe_wait
 
 START_S = (0.0001, 0.003)
 """Minimum and maximum virtual seconds between assigning an attempt to a worker and starting its handler."""
+CACHED_WORKFLOWS = 200
+"""The number of workflows that a simulated peer keeps in memory. Each has a thread."""
 
 
 @dataclass(eq=False)
@@ -53,6 +62,7 @@ class LockstepWorkers:
     Attributes:
         runs: Attempts whose threads may still be running, even if an outcome such as a timeout was already reported.
         pending_requests: The number of unanswered requests from handlers to the peer, other than long polls for a lock.
+        cache: The workflows that are parked, each on the thread of its latest attempt.
     """
 
     process: SimProcess
@@ -62,14 +72,48 @@ class LockstepWorkers:
     workflows: WorkflowMonitor
     runs: dict[tuple[TaskId, int], "_Run"] = field(default_factory=dict)
     pending_requests: int = 0
+    cache: WorkflowCache["_WorkflowRun"] = field(init=False)
+    _evicted: list["_WorkflowRun"] = field(default_factory=list)
+
+    def __post_init__(self) -> None:
+        self.cache = WorkflowCache(CACHED_WORKFLOWS, sys.maxsize, self._on_evicted)
 
     def start(self, attempt: Attempt) -> None:
-        if (handler := self.registry.get(attempt.handler, attempt.version)) is not None:
+        handler = self.registry.get(attempt.handler, attempt.version)
+        self.cache.evict_idle(self.process.world.now - WorkersConfig().cache_idle_s)
+        parked = self.cache.get(attempt.task)
+        if parked is not None and parked.may_continue(attempt, handler):
             self.process.on_start(attempt)
-            self.runs[attempt.task, attempt.fence] = _Run(self, attempt, handler)
-        else:
+            self.runs[attempt.task, attempt.fence] = self.cache.take(attempt.task)
+            parked.continue_with(attempt)
+            return
+        self.evict(attempt.task)
+        if handler is None:
             error = TaskError("UnknownHandler", f"the cluster fixture has no handler {attempt.handler!r}; register it")
             self.process.world.after(0.0, self.report, attempt, Failed(error))
+            return
+        self.process.on_start(attempt)
+        self.runs[attempt.task, attempt.fence] = (_WorkflowRun if handler.is_workflow else _Run)(self, attempt, handler)
+
+    def deliver(self, task: TaskId, fence: int, page: JournalPage) -> None:
+        if isinstance(run := self.runs.get((task, fence)), _WorkflowRun):
+            run.execution.post(page)
+
+    def evict(self, task: TaskId) -> None:
+        self.cache.evict(task, "stale")
+
+    def evict_workflows(self) -> None:
+        """Empty the cache, as memory pressure does."""
+        self.cache.evict_all("memory")
+
+    def _on_evicted(self, _task: TaskId, run: "_WorkflowRun") -> None:
+        """Unwind the function in a later simulation step, because the peer may be in the middle of one."""
+        self._evicted.append(run)
+        self.process.world.after(0.0, self._unwind_evicted)
+
+    def _unwind_evicted(self) -> None:
+        while self._evicted:
+            self._evicted.pop().unwind()
 
     def cancel(self, task: TaskId, fence: int) -> None:
         if run := self.runs.get((task, fence)):
@@ -87,6 +131,8 @@ class LockstepWorkers:
 
     def kill_all(self) -> None:
         """Stop every running handler with `PeerDied`. Raise `HandlerStuckError` if one does not stop."""
+        self.evict_workflows()
+        self._unwind_evicted()
         while self.runs:
             self.runs.popitem()[1].kill()
 
@@ -100,17 +146,19 @@ class _Run(VirtualAttempt):
     _outcome: AttemptOutcome | None = None
     _timeout: Failed | None = None
     """The failure of an attempt that has timed out, which replaces the handler's own outcome."""
-    _journal_length = 0
-    """The length of a workflow's journal when the attempt first read it."""
-    _has_run_step = False
 
     def __init__(self, pool: LockstepWorkers, attempt: Attempt, handler: Handler) -> None:
         self._pool, self._handler = pool, handler
         self._process, self._world, self._host = pool.process, pool.process.world, pool.process.host
         super().__init__(attempt, self._host.id, ContinuousClock(self._host.clock))
+        context, registry = self.context, pool.registry
+        context.blob_files, context.hooks, context.find_handler = self._host.blobs, registry.hooks, registry.get
+        self._schedule_start()
+
+    def _schedule_start(self) -> None:
         self.resume_after(0.0, START_S)
-        if attempt.timeout_ms:
-            self._after(attempt.timeout_ms / 1000, partial(self.stop, "timeout"))
+        if self.attempt.timeout_ms:
+            self._after(self.attempt.timeout_ms / 1000, partial(self.stop, "timeout"))
 
     def resume_after(self, delay_s: float, at_least_s: tuple[float, float] | None = None) -> None:
         minimum_s = 0.0 if at_least_s is None else self._process.work_rng.between(*at_least_s)
@@ -119,16 +167,14 @@ class _Run(VirtualAttempt):
     def _after(self, local_s: float, action: Callable[[], None]) -> None:
         """Act after a duration on this host's drifting clock, or after a freeze, unless the attempt has ended."""
         clock = self._host.clock
-        self._world.after(clock.world_time(clock.monotonic() + local_s) - self._world.now, self._when_awake, action)
+        delay_s = clock.world_time(clock.monotonic() + local_s) - self._world.now
+        self._world.after(delay_s, self._when_awake, self.attempt, action)
 
-    @property
-    def _is_running(self) -> bool:
-        return (self.attempt.task, self.attempt.fence) in self._pool.runs
-
-    def _when_awake(self, action: Callable[[], None]) -> None:
-        if self._is_running and self._host.frozen:
-            self._host.held_inputs.append(lambda _peer: self._when_awake(action))
-        elif self._is_running:
+    def _when_awake(self, attempt: Attempt, action: Callable[[], None]) -> None:
+        is_running = (attempt.task, attempt.fence) in self._pool.runs
+        if is_running and self._host.frozen:
+            self._host.held_inputs.append(lambda _peer: self._when_awake(attempt, action))
+        elif is_running:
             action()
 
     def _continue(self, pause: int) -> None:
@@ -143,20 +189,8 @@ class _Run(VirtualAttempt):
             self._finish(self._outcome)
 
     def run_body(self) -> None:
-        context, registry, handler = self.context, self._pool.registry, self._handler
-        context.started_at, context.blob_files = self.clock.monotonic(), self._host.blobs
-        context.hooks, context.find_handler = registry.hooks, registry.get
-        if handler.is_workflow:  # As in a real worker, a replay must not repeat any output.
-            capture_log_records()
-            copy_printed_lines()
-            middleware = [*registry.hooks.attempt_middleware, warn_of_changed_arguments]
-            context.hooks = dataclasses.replace(registry.hooks, attempt_middleware=middleware)
-        invoke = invoke_workflow if handler.is_workflow else invoke_handler
-        self._outcome = copy_variables(self._pool.variables).run(invoke, handler, context)
-        if isinstance(self._outcome, Succeeded) and self._has_run_step and self._pool.workflows.forces_replays:
-            # The result must not depend on what a step has left in memory since the last forced replay.
-            assert context.workflow is not None
-            self._outcome = Suspend(context.workflow.driver.status, 0, "continuing in a new attempt")
+        self.context.started_at = self.clock.monotonic()
+        self._outcome = copy_variables(self._pool.variables).run(invoke_handler, self._handler, self.context)
 
     def _finish(self, outcome: AttemptOutcome) -> None:
         self._pool.runs.pop((self.attempt.task, self.attempt.fence), None)
@@ -197,10 +231,6 @@ class _Run(VirtualAttempt):
         if not self.is_current:  # A thread of the handler cannot wait for a simulation step.
             self._process.call_peer(request, reply)
             return
-        if isinstance(request, ReadJournal) and pool.workflows.should_replay(self._journal_length, request.start):
-            request = replace(request, wait_ms=0)
-        if isinstance(request, AppendJournal):
-            self._has_run_step |= any(isinstance(each, Ended) and each.result is not None for each in request.records)
         is_counted = not isinstance(request, AwaitGrant)
         pool.pending_requests += is_counted
         write = pool.crashes.describe_write(request)
@@ -208,10 +238,6 @@ class _Run(VirtualAttempt):
 
         def on_response(response: RpcResponse) -> None:
             pool.pending_requests -= is_counted
-            if isinstance(response, JournalPage):
-                self._journal_length = self._journal_length or response.length
-                if pool.workflows.should_replay(self._journal_length, response.length):
-                    response = replace(response, should_suspend=True)
             reply(response)
             if where:  # This runs within a step of the peer, which cannot crash until that step ends.
                 self._world.after(0.0, self._crashes_at, f"after {where}")
@@ -222,6 +248,131 @@ class _Run(VirtualAttempt):
                 self._process.call_peer(request, on_response)
 
         self._world.after(0.0, send)
+
+
+class _WorkflowRun(_Run):
+    """Implements `Host` on one thread, which takes turns between the function, its steps and their event loop."""
+
+    def __init__(self, pool: LockstepWorkers, attempt: Attempt, handler: Handler) -> None:
+        super().__init__(pool, attempt, handler)
+        capture_log_records()  # As in a real worker, a replay must not repeat any output.
+        copy_printed_lines()
+        middleware = [*pool.registry.hooks.attempt_middleware, warn_of_changed_arguments]
+        self.context.hooks = dataclasses.replace(pool.registry.hooks, attempt_middleware=middleware)
+        self.execution = create_execution(handler, self.context, self, copy_variables(pool.variables))
+        self.context.notifier.add_listener(self.notify)
+        self._deploys = pool.workflows.deploys
+        self._start_length = self.execution.driver.journal.page.length
+        self._has_run_step = False
+        self._runner = asyncio.Runner(loop_factory=self.context.loop_factory)
+        self._blocking_step: StepRun | None = None
+        self._tasks: set[asyncio.Task[AttemptOutcome]] = set()
+        self._loop_calls: list[Callable[[], None]] = []
+        self._is_notified = False
+        self._notified: asyncio.Future[None] | None = None
+
+    # --- The cache ---
+
+    @property
+    def may_cache(self) -> bool:
+        return not self._pool.workflows.forces_replays
+
+    def may_continue(self, attempt: Attempt, handler: Handler | None) -> bool:
+        is_same_code = handler is self._handler and self._deploys == self._pool.workflows.deploys
+        return self.may_cache and is_same_code and attempt.resumed_fence == self.attempt.fence
+
+    def continue_with(self, attempt: Attempt) -> None:
+        self.attempt, self.clock, self._outcome = attempt, ContinuousClock(self._host.clock), None
+        self.context.begin_attempt(attempt)
+        self.context.notifier.add_listener(self.notify)
+        self.execution.resume()
+        self._schedule_start()
+
+    def unwind(self) -> None:
+        self.execution.evict()
+        self.resume()
+
+    def finish(self, outcome: AttemptOutcome) -> None:
+        if isinstance(outcome, Succeeded) and self._has_run_step and self._pool.workflows.forces_replays:
+            # The result must not depend on what a step has left in memory since the last forced replay.
+            outcome = Suspend(self.execution.driver.status, 0, HANDOVER)
+        self._outcome = outcome
+
+    def _finish(self, outcome: AttemptOutcome) -> None:
+        if self.has_started and not (self.ended or self.is_dead):
+            self._pool.cache.add(self.attempt.task, self, 0, self._world.now)
+        super()._finish(outcome)
+
+    # --- Running and waiting ---
+
+    def run_body(self) -> None:
+        self.context.started_at = self.clock.monotonic()
+        try:
+            while (wait := self.execution.run()) is not None:
+                self.block(wait.timeout_s)
+        finally:
+            self._runner.close()
+
+    def notify(self) -> None:
+        self._is_notified = True
+        if self._notified is not None and not self._notified.done():
+            self._notified.set_result(None)
+        if not self.is_current:
+            self.wake()
+
+    def block(self, timeout_s: float | None) -> None:
+        try:
+            self._wait(timeout_s)
+        except PeerDied:
+            self.execution.evict()
+            with contextlib.suppress(PeerDied):
+                self._runner.close()
+        self._is_notified = False
+        length = self.execution.driver.journal.page.length
+        self.execution.driver.forces_replay = self._pool.workflows.should_replay(self._start_length, length)
+
+    def _wait(self, timeout_s: float | None) -> None:
+        step, self._blocking_step = self._blocking_step, None
+        if step is not None and step.take():
+            step.report(step.invoke(self._runner.run))
+            self.check_may_act()
+        elif self._tasks or self._loop_calls:
+            self._runner.run(self._wait_on_loop(timeout_s))
+        else:
+            ends_at = math.inf if timeout_s is None else self.clock.monotonic() + timeout_s
+            while not self._is_notified and (left_s := ends_at - self.clock.monotonic()) > 0:
+                self.pause(None if timeout_s is None else left_s)
+
+    async def _wait_on_loop(self, timeout_s: float | None) -> None:
+        while self._loop_calls:
+            self._loop_calls.pop(0)()
+        if not self._is_notified:
+            self._notified = asyncio.get_running_loop().create_future()
+            try:
+                await asyncio.wait([self._notified], timeout=timeout_s)
+            finally:
+                self._notified = None
+
+    # --- Requests and steps ---
+
+    def send(self, request: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
+        if isinstance(request, AppendJournal):
+            self._has_run_step |= any(isinstance(each, Ended) and each.result is not None for each in request.records)
+        if not self.is_dead:
+            self.send_request(request, reply)
+
+    def start_step(self, step: StepRun) -> None:
+        if step.is_async:
+            self._loop_calls.append(partial(self._start_task, step))
+        else:
+            self._blocking_step = step
+
+    def _start_task(self, step: StepRun) -> None:
+        self._tasks.add(task := step.start_task())
+        task.add_done_callback(self._tasks.discard)
+
+    def cancel_step(self, step: StepRun) -> None:
+        self._loop_calls.append(step.cancel_task)
 
 
 def _describe_outcome(outcome: AttemptOutcome) -> str:

@@ -32,6 +32,8 @@ class WorkflowMonitor:
         find_held: Callable[[Task], list[Task]],
     ) -> None:
         self.forces_replays = True
+        self.deploys = 0
+        """How often the test has replaced code. A cached workflow is not continued across a deploy."""
         self.diverged: dict[TaskId, str] = {}
         """The divergences since the test last had the chance to change the code."""
         self._find = find

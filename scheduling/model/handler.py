@@ -107,10 +107,8 @@ class Handler:
             check_partition_rule(self.partition, may_run_twice=self.idempotent)
         except InvalidOptionError as error:
             raise ValueError(f"partition.{error.field} of handler {self.name!r}: {error}") from None
-        self.returns_coroutine = returns_coroutine(self.function)
+        self.is_async = returns_coroutine(self.function)
         """Whether a caller awaits the function, which may be an `async def` function under a regular decorator."""
-        self.is_async = self.returns_coroutine and not self.is_workflow
-        """Whether attempts run on the worker's event loop. An async workflow runs on a thread, with its own loop."""
         self.signature = signature_of(self.function)
         self.converter = Converter(
             self.name, self.function, self.signature, self.local_types, compare_arguments=self.compare_arguments

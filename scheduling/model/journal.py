@@ -169,10 +169,11 @@ class JournalPage(msgspec.Struct, frozen=True, array_like=True, tag="journal"):
     """How many more calls the journal accepts, or 0 if it has reached its limit in entries or bytes."""
     seen: Count = 0
     """How many entries the workflow has processed in any attempt. Code that runs up to this point is a replay."""
-    should_suspend: bool = False
-    """Whether the peer needs the worker slot of a waiting workflow."""
+    start: Count = 0
+    """The position of the first of `entries`."""
+    size_bytes: Count = 0
     is_draining: bool = False
-    """Whether the peer is draining or stopping, so that the workflow should start no more steps on it."""
+    """Whether the peer is draining or stopping, so that the workflow should start nothing more on it."""
 
 
 class WorkflowStatus(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):

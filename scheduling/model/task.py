@@ -17,7 +17,7 @@ from msgspec.structs import force_setattr
 
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.scheduling.model.effects import Effect, SavedCheckpoint
-from quorate.scheduling.model.journal import WorkflowOutcome
+from quorate.scheduling.model.journal import JournalPage, WorkflowOutcome
 from quorate.scheduling.model.options import HandlerCall, OnPartition, TaskOptions, TaskRuntime, Throttle
 from quorate.scheduling.model.types import (
     ERROR_PATTERN,
@@ -428,6 +428,8 @@ class Attempt(msgspec.Struct, frozen=True):
     """The types for which the arguments were written. A worker with other types holds the task if it rejects them."""
     resumed_fence: FencingToken = 0
     """The fencing token of the attempt whose cached workflow this attempt may continue, or 0 if it must replay."""
+    journal: JournalPage | None = None
+    """For a workflow, the first entries that the worker needs. The peer pushes those that are appended later."""
 
     @property
     def owner_id(self) -> str:

@@ -452,6 +452,11 @@ class Replay:
             heapq.heappop(self._timers)
         return self._timers[0][0] if self._timers else None
 
+    def list_retried_steps(self) -> list[Call]:
+        """List the steps that wait for their next try, in the order of their requests."""
+        waiting = [call for _, _, call in self._timers if call.record.kind == "step" and not call.is_cancelled]
+        return sorted(waiting, key=lambda call: call.number)
+
     def describe_failure(self, causes: Collection[str]) -> Raised:
         """Describe how to retry the code, which has raised an exception that resulted from the calls in `causes`.
 

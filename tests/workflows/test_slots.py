@@ -1,4 +1,4 @@
-"""A waiting workflow keeps its worker slot only while that saves a replay and delays no other work."""
+"""A waiting workflow gives up its worker slot and its quota, and continues without a replay."""
 
 import asyncio
 from collections.abc import Iterator
@@ -7,13 +7,13 @@ from typing import Any
 import pytest
 
 import quorate
-from quorate.consensus.execution.journals import LONG_JOURNAL
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.protocol.commands import Command, Pause, SetNamespace
 from quorate.scheduling.model.breaker import BreakerRule
 from quorate.testing import Cluster
 
 STAGED: list[int] = []
+STARTS: list[str] = []
 
 
 @quorate.task("slots.pause")
@@ -34,6 +34,7 @@ def nest(depth: int) -> int:
 
 @quorate.workflow("slots.chain")
 def chain(steps: int, calls: int, seconds: float = 0) -> int:
+    STARTS.append(quorate.current().task)
     for number in range(steps):
         tick(number)
     return sum(pause(seconds) for _ in range(calls))
@@ -71,6 +72,7 @@ def site(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Ite
         cluster.force_replays = False
         cluster.register(pause, nest, chain, fan_out, stager, broken)
         STAGED.clear()
+        STARTS.clear()
         cluster.run(pause)
         yield cluster
 
@@ -86,7 +88,7 @@ def propose(site: Cluster, command: Command) -> None:
 
 
 @pytest.mark.parametrize("site", [1], indirect=True)
-def test_nested_workflows_share_one_slot_without_waiting_for_polls(site: Cluster) -> None:
+def test_nested_workflows_share_one_slot_without_delay(site: Cluster) -> None:
     started = site.now
     assert site.run(nest, 3) == 4
     assert site.now - started < 0.9
@@ -95,15 +97,15 @@ def test_nested_workflows_share_one_slot_without_waiting_for_polls(site: Cluster
 def test_workflow_gives_up_the_running_quota_to_its_child(site: Cluster) -> None:
     propose(site, SetNamespace("default", running=1))
     started = site.now
-    assert site.run(chain, LONG_JOURNAL, 3) == 3
+    assert site.run(chain, 32, 3) == 3
     assert site.now - started < 0.9
 
 
-def test_call_takes_two_entries_and_no_replay_while_slots_are_free(site: Cluster) -> None:
+def test_call_takes_no_replay_and_an_entry_each_for_submission_suspension_and_result(site: Cluster) -> None:
     before, handle = machine_of(site).index, site.submit(chain, 0, 20)
     assert handle.result() == 20
-    assert site.info(handle.id).attempt == 1
-    assert machine_of(site).index - before <= 2 * 20 + 4
+    assert [handle.id] == STARTS
+    assert machine_of(site).index - before <= 3 * 20 + 4
 
 
 def test_woken_parent_is_claimed_in_the_entry_of_the_result(site: Cluster) -> None:
@@ -114,27 +116,12 @@ def test_woken_parent_is_claimed_in_the_entry_of_the_result(site: Cluster) -> No
     assert machine_of(site).index - before == 2
 
 
-@pytest.mark.parametrize(
-    ("site", "steps", "is_replayed"),
-    [(4, LONG_JOURNAL, False), (4, 0, True), (2, LONG_JOURNAL, False), (1, LONG_JOURNAL, True)],
-    indirect=["site"],
-)
-def test_only_long_journals_keep_a_quarter_of_the_slots_under_a_backlog(
-    site: Cluster, steps: int, is_replayed: bool
-) -> None:
-    handle = site.submit(chain, steps, 5, 0.02)
+@pytest.mark.parametrize("site", [1, 4], indirect=True)
+def test_workflow_needs_no_replay_under_a_backlog(site: Cluster) -> None:
+    handle = site.submit(chain, 3, 5, 0.02)
     site.submit_many([pause.request(0.05) for _ in range(20)])
     assert handle.result() == 5
-    assert (site.info(handle.id).attempt > 1) is is_replayed
-
-
-def test_draining_peer_suspends_a_waiting_workflow_at_once(site: Cluster) -> None:
-    handle = site.submit(chain, 0, 1, 60)
-    site.run_until(lambda: len(machine_of(site).running_on("a")) == 2)
-    started = site.now
-    propose(site, Pause("peer", "a", drain_ms=600_000))
-    site.run_until(lambda: site.info(handle.id).state == "blocked")
-    assert site.now - started < 0.5
+    assert [handle.id] == STARTS
 
 
 def test_draining_peer_finishes_parallel_steps_and_starts_no_more(site: Cluster) -> None:
@@ -166,12 +153,12 @@ def test_quota_delays_calls_instead_of_failing_them(site: Cluster) -> None:
     assert site.run(fan_out, 20) == 20
 
 
-@pytest.mark.parametrize("site", [1, 8], indirect=True)
-def test_quota_delays_the_side_effects_of_a_step(site: Cluster, request: pytest.FixtureRequest) -> None:
+@pytest.mark.parametrize(("site", "is_cached"), [(1, True), (8, True), (8, False)], indirect=["site"])
+def test_quota_delays_the_side_effects_of_a_step(site: Cluster, is_cached: bool) -> None:
     propose(site, SetNamespace("default", live=4))
+    site.force_replays = not is_cached
     site.run(stager, 3, 2)
-    keeps_slot = request.node.callspec.params["site"] > 1
-    assert (STAGED == [3, 2]) is keeps_slot
+    assert (STAGED == [3, 2]) is is_cached
     with pytest.raises(quorate.TaskFailedError, match="rejected"):
         site.run(stager, 5)
 

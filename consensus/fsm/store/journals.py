@@ -71,6 +71,21 @@ def append(store: Store, record: WorkflowRecord, event: JournalEvent, at_ms: int
         record.observation_bytes += len(data)
 
 
+def announce(store: Store, record: WorkflowRecord, event: JournalEvent) -> None:
+    """Append an event that the workflow has not written itself, so that its running attempt must be told."""
+    if record.waiting_for is None:
+        store.output.journal_news.setdefault(record.task, record.length)
+    append(store, record, event)
+
+
+def uncache(store: Store, record: WorkflowRecord) -> None:
+    """Prevent any later attempt from continuing the function that a peer has cached."""
+    if record.cached_fence:
+        store.workflows.touch(record.task)
+        record.cached_fence = 0
+        store.output.uncached.append(record.task)
+
+
 def read(store: Store, record: WorkflowRecord, start: int, limit_bytes: int) -> list[JournalEntry]:
     """Return the entries from position `start`, up to the chunk that reaches `limit_bytes`."""
     chunks, task = store.journal_chunks.records, record.task
@@ -113,6 +128,7 @@ def close(store: Store, task: Task, *, has_succeeded: bool) -> None:
     if record is None:
         return
     store.workflows.touch(task.id)
+    uncache(store, record)
     if record.obstacle is None and record.cancellation is not None:
         record.obstacle = "it was ended during its cleanup"
     if record.children and not has_succeeded:
@@ -123,7 +139,6 @@ def close(store: Store, task: Task, *, has_succeeded: bool) -> None:
         runtime_of(task).unread_signals = record.unread_signals
     with store.workflows.edit(record):
         record.children, record.waiting_for, record.hold, record.has_succeeded = [], None, "", has_succeeded
-        record.cached_fence = record.resumed_fence = 0
         record.until_elapsed = ((store.now.elapsed + store.bounds.history_ms) // EXPIRY_STEP_MS + 1) * EXPIRY_STEP_MS
 
 

@@ -130,6 +130,10 @@ class ApplyResult(msgspec.Struct):
     """The client sessions that were opened, opened again or ended."""
     changed_blobs: list[str] = []
     """The blobs whose records were changed or deleted."""
+    journal_news: dict[TaskId, int] = {}
+    """The running workflows that have received events from outside, each with the position of the first."""
+    uncached: list[TaskId] = []
+    """The workflows whose `cached_fence` was cleared."""
 
 
 class Store(Tables):

@@ -288,7 +288,7 @@ def end_attempt(store: Store, task: Task, kind: str, detail: str) -> None:
 
 def deliver(store: Store, record: WorkflowRecord, event: JournalEvent) -> None:
     """Append an event to an open journal, and wake the workflow if it is suspended and not held."""
-    journals.append(store, record, event)
+    journals.announce(store, record, event)
     if record.waiting_for is not None and (task := store.tasks.records[record.task]).state in (SCHEDULED, BLOCKED):
         make_ready(store, task)
 

@@ -68,7 +68,8 @@ def start(store: Store, task: Task) -> WorkflowRecord:
 def begin_attempt(store: Store, task: Task) -> None:
     record = start(store, task)
     record.next_number, record.waiting_for, record.is_cancellation_new = 0, None, False
-    record.resumed_fence, record.cached_fence = record.cached_fence, 0
+    record.resumed_fence = record.cached_fence
+    journals.uncache(store, record)
 
 
 def record_status(store: Store, task: Task, record: WorkflowRecord, status: WorkflowStatus, *, advanced: bool) -> None:
@@ -142,8 +143,7 @@ def _wake_parent(store: Store, child: Task) -> None:
         return
     parent = store.tasks.records[record.task]
     if parent.state in (State.BLOCKED, State.SCHEDULED):
-        store.workflows.touch(parent.id)
-        record.cached_fence = 0
+        journals.uncache(store, record)
         transitions.make_ready(store, parent)
 
 
@@ -244,7 +244,7 @@ def request_cancellation(store: Store, task: Task, reason: str, error: TaskError
     store.tasks.touch(task.id)
     with store.timers.edit_limits(task) as runtime:
         runtime.is_cancelling, runtime.total_due = True, 0
-    journals.append(store, record, CancelRequested(reason[:TEXT_MAX]))
+    journals.announce(store, record, CancelRequested(reason[:TEXT_MAX]))
     record.cancellation, record.cancellation_error, record.is_cancellation_new = reason[:TEXT_MAX], error, True
     transitions.record_event(store, task, "cancel_requested", reason)
     if task.state not in (State.READY, State.RUNNING) and not task.pending_dependencies:

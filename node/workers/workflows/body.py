@@ -2,7 +2,7 @@
 
 Invariants:
 - A synchronous body lets the replay advance whenever it waits. An async body does so when its event loop is idle.
-- Once the attempt has started to unwind, every durable operation raises `Unwind` and records nothing.
+- Once the function has started to unwind, every durable operation raises `Unwind` and records nothing.
 """
 
 import asyncio
@@ -32,10 +32,13 @@ from quorate.node.workers.arguments import stall
 from quorate.node.workers.errors import flatten_group, pass_on_error, to_task_error
 from quorate.node.workers.event_loops import switch_loop
 from quorate.node.workers.workflows.branches import Branch
+from quorate.node.workers.workflows.children import ChildPayload
 from quorate.node.workers.workflows.closures import find_variables
-from quorate.node.workers.workflows.driver import ChildPayload, Driver, StepPayload
+from quorate.node.workers.workflows.driver import Wait
+from quorate.node.workers.workflows.execution import Execution
 from quorate.node.workers.workflows.loop import SAGAS, WorkflowLoop, find_source_line, reject_step
 from quorate.node.workers.workflows.races import Race, listening
+from quorate.node.workers.workflows.steps import StepPayload
 from quorate.node.workers.workflows.values import RandomStream, RecordedValues
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.journal import CallKind, Released
@@ -43,7 +46,7 @@ from quorate.scheduling.model.outcomes import Cancelled, RestartRequested
 from quorate.scheduling.model.task import NO_ROOM, Failed
 from quorate.scheduling.model.types import TaskError, TaskId
 from quorate.scheduling.workflows.arguments import CallArguments
-from quorate.scheduling.workflows.replay import Call, DivergenceError, Replay, Trigger, describe_call
+from quorate.scheduling.workflows.replay import Call, DivergenceError, Trigger, describe_call
 
 if TYPE_CHECKING:
     from quorate.workflows import Signal
@@ -174,13 +177,13 @@ class AsyncChildHandle(_HandleInBody):
 
 
 class Body:
-    """The durable operations of one attempt of a workflow, available as `Context.workflow`."""
+    """The durable operations of a workflow's function, available as `Context.workflow`."""
 
-    def __init__(self, handler: Handler, replay: Replay, driver: Driver) -> None:
+    def __init__(self, handler: Handler, execution: Execution) -> None:
         self.handler = handler
-        self.replay = replay
-        self.driver = driver
-        self.values = RecordedValues(replay, driver.values)
+        self.execution = execution
+        self.replay = execution.replay
+        self.values = RecordedValues(execution.replay, execution.values)
         self.loop: WorkflowLoop | None = None
         """The event loop, once the function has returned a coroutine."""
         self.is_in_body = False
@@ -188,8 +191,6 @@ class Body:
         self.main: asyncio.Task[Any] | None = None
         self.has_ended = False
         self.has_seen_cancellation = False
-        self.replayed = 0
-        """The number of entries that earlier attempts have processed."""
         self.coroutines = weakref.WeakSet[Coroutine[Any, Any, Any]]()
         """The calls that may not have been awaited when the attempt unwinds."""
         self._last_coroutine: tuple[int, str] | None = None
@@ -198,7 +199,6 @@ class Body:
         self._polls = Counter[str]()
         self._streams: dict[str, RandomStream] = {}
         self._new_attribute_reads: list[tuple[Call, AttributeError]] = []
-        self._thread = threading.get_ident()
 
     def find_generator(self, kind: Literal["random", "uuid"]) -> Random:
         """Return the generator behind `Context.random` or `Context.uuid`."""
@@ -223,11 +223,12 @@ class Body:
 
     @property
     def is_active(self) -> bool:
-        return self.driver.outcome is None and not self.has_ended
+        return self.execution.outcome is None and not self.has_ended
 
     @property
     def is_replaying(self) -> bool:
-        return self.is_in_body and (self.driver.outcome is not None or self.replay.position <= self.replayed)
+        execution = self.execution
+        return self.is_in_body and (execution.outcome is not None or self.replay.position <= execution.replayed)
 
     @property
     def branch(self) -> Branch | None:
@@ -240,15 +241,15 @@ class Body:
 
     def check_active(self) -> None:
         reject_step()
-        if threading.get_ident() != self._thread:
+        if threading.get_ident() != self.execution.thread:
             raise RuntimeError(
                 "a workflow cannot make calls from another thread, because a replay could order them differently; "
                 "use `f.submit(...)` and `quorate.gather` to run tasks in parallel"
             )
         if self.has_ended:
             raise asyncio.CancelledError  # This is a background task that the function has left behind.
-        if self.driver.outcome is not None:
-            self.driver.unwind(self.driver.outcome)
+        if self.execution.outcome is not None:
+            self.execution.unwind(self.execution.outcome)
 
     def require_sync(self, operation: str, advice: str) -> None:
         self.check_active()
@@ -257,14 +258,21 @@ class Body:
 
     # --- Waiting ---
 
-    def advance(self) -> None:
-        """Deliver the next event, and do whatever it takes to get one."""
+    def advance(self) -> Wait | None:
+        """Deliver the next event and return None, or return how long to wait before the next try."""
         self.check_active()
         self._polls.clear()
         with self.outside_body():
             self.check_reads()
-            while not self.replay.advance():
-                self.driver.work()
+            if (wait := self.execution.work()) is None:
+                self.replay.advance()
+        return wait
+
+    def _advance_on_thread(self) -> None:
+        """Deliver the next event. The function is in a synchronous call, so it keeps its thread until then."""
+        while (wait := self.advance()) is not None:
+            with self.outside_body():
+                self.execution.host.block(wait.timeout_s)
 
     def count_poll(self, subject: str) -> None:
         """Raise an error in a busy wait, which would never end."""
@@ -278,7 +286,7 @@ class Body:
     def load(self, stored: bytes) -> Any:
         """Return the JSON data of a dependency's result."""
         with self.outside_body():
-            return self.driver.values.load(stored)
+            return self.execution.values.load(stored)
 
     @contextlib.contextmanager
     def outside_body(self) -> Iterator[None]:
@@ -290,18 +298,18 @@ class Body:
         except DivergenceError as error:
             self.diverge(error)
         except NoRoomError:
-            self.driver.unwind(NO_ROOM)
+            self.execution.unwind(NO_ROOM)
         except ValueLostError as error:
-            self.driver.check_active()
-            self.driver.unwind(stall("value_lost", f"a recorded value is unavailable: {error}"))
+            self.execution.check_active()
+            self.execution.unwind(stall("value_lost", f"a recorded value is unavailable: {error}"))
         # The function must not handle an error that its journal does not have.
         except Exception as error:  # noqa: BLE001
-            self.driver.unwind(Failed(to_task_error(error), retry_override="fail"))
+            self.execution.unwind(Failed(to_task_error(error), retry_override="fail"))
         finally:
             self.is_in_body = was_in_body
 
     def diverge(self, error: DivergenceError) -> NoReturn:
-        self.driver.unwind(stall("diverged", str(error)))
+        self.execution.unwind(stall("diverged", str(error)))
 
     def restore_error(self, call: Call, error: TaskError) -> TaskFailedError:
         """Return the exception of a failed call. Hold the workflow if an `except` clause could now miss it."""
@@ -322,7 +330,7 @@ class Body:
         while not any(trigger.has_fired for trigger in triggers):
             if not is_shielded:
                 self._check_cancellation()
-            self.advance()
+            self._advance_on_thread()
 
     def _check_cancellation(self) -> None:
         is_due = self.replay.cancellation.has_fired and not self.has_seen_cancellation
@@ -436,12 +444,12 @@ class Body:
     def call(self, handler: Handler, request: Mapping[str, Any], *, is_step: bool) -> Any:
         """Call a task or step. Return its result or, if both it and the body are async, a coroutine."""
         start = self.prepare(request, handler if is_step else None)
-        if self.loop is None and asyncio._get_running_loop() and handler.returns_coroutine:
+        if self.loop is None and asyncio._get_running_loop() and handler.is_async:
             raise TypeError(
                 f"the workflow {self.handler.name} cannot call {handler.name} inside `asyncio.run`; "
                 "declare the workflow with `async def`, or make the call without an event loop and without `await`"
             )
-        if self.loop is not None and handler.returns_coroutine:
+        if self.loop is not None and handler.is_async:
             coroutine: Any = self._start_and_await(start)
             self._last_coroutine = id(coroutine), f"{handler.name} at {find_source_line()}"
             coroutine.__qualname__ = handler.name  # Python names it if it is never awaited.
@@ -582,6 +590,7 @@ class Body:
             self.replay.cancel(call)
             self.replay.observe(call)  # A retry must not repeat it after its compensation.
         yield from calls
+        interventions = self.execution.report.interventions
         for start in reversed(starts):
             call = start()._call
             if not self.replay.is_recorded(call):
@@ -591,10 +600,10 @@ class Body:
             while call.outcome is not None and call.outcome.result is None:
                 error = call.outcome.error
                 cause = "was cancelled" if error is None else f"failed with {error.type}: {error.message}"
-                is_named = not self.driver.interventions  # An operator sees, and can skip, only the first.
-                self.driver.interventions.append(problem := f"the compensation {describe_call(call.record)} {cause}")
+                is_named = not interventions  # An operator sees, and can skip, only the first.
+                interventions.append(problem := f"the compensation {describe_call(call.record)} {cause}")
                 yield (release := self.replay.release)
-                self.driver.interventions.remove(problem)
+                interventions.remove(problem)
                 event = self.replay.entries[release.position - 1].event
                 if is_named and isinstance(event, Released) and event.skip:
                     break

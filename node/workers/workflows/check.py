@@ -21,9 +21,11 @@ from quorate.node.handlers.registry import HandlerRegistry
 from quorate.node.handlers.values import DetachedFiles, ValueLostError
 from quorate.node.workers.arguments import prepare_arguments
 from quorate.node.workers.event_loops import switch_loop
+from quorate.node.workers.invocation import copy_variables
 from quorate.node.workers.workflows.body import Body, ChildHandle
-from quorate.node.workers.workflows.driver import Driver
-from quorate.node.workers.workflows.run import run_attempt
+from quorate.node.workers.workflows.driver import Action, Driver, EndAttempt, Proceed
+from quorate.node.workers.workflows.execution import Execution
+from quorate.node.workers.workflows.run import run_function
 from quorate.node.workers.workflows.values import RecordedValues
 from quorate.scheduling.model.handler import BadArguments, Handler
 from quorate.scheduling.model.journal import CallCancelled, JournalEntry, Signalled, SignalSkipped, Suspend
@@ -68,25 +70,33 @@ class _MemoryFiles(DetachedFiles):
 
 
 class _DryDriver(Driver):
-    on_blocked: Callable[[], None] | None = None
+    """Delivers a journal that has been loaded, and ends the attempt at its end."""
 
-    def open(self) -> None:
-        self.page = msgspec.structs.replace(self.page, seen=len(self._replay.entries) + 1)
+    on_blocked: Callable[[], None] = staticmethod(lambda: None)
 
-    def work(self) -> None:
-        if self.on_blocked is not None and self.outcome is None:
-            self.on_blocked()
-        self.unwind(_BLOCKED)
+    def next_action(self) -> Action:
+        if self._final_records is not None or self._replay.cursor < len(self._replay.entries):
+            return Proceed()
+        self.on_blocked()
+        return EndAttempt(_BLOCKED)
 
-    def finish(self, _records: object = ()) -> None:
-        self.check_active()
+
+class _DryHost:
+    """The host of an execution whose driver never waits, sends a request or starts a step."""
+
+    may_cache = False
+
+    def _ignore(self, *_arguments: object) -> None:
+        pass
+
+    send = start_step = cancel_step = block = notify = finish = _ignore
 
 
 class _DryBody(Body):
     """Notes the types with which the function can read further signals and results."""
 
-    def __init__(self, handler: Handler, replay: Replay, driver: Driver, run: DryRun) -> None:
-        super().__init__(handler, replay, driver)
+    def __init__(self, handler: Handler, execution: Execution, run: DryRun) -> None:
+        super().__init__(handler, execution)
         self._run = run
         self._handles = weakref.WeakValueDictionary[str, ChildHandle]()
         """The function can never read the result of a handle that it has dropped."""
@@ -131,13 +141,17 @@ def create_context(attempt: Attempt, blobs: Mapping[BlobId, bytes], registry: Ha
 
 def dry_run(handler: Handler, context: Context, entries: Sequence[JournalEntry], *, reads_ahead: bool) -> DryRun:
     """Replay the journal of a started workflow. With `reads_ahead`, also look at the values that it has yet to read."""
-    run, replay = DryRun(), Replay(context.task)
+    host: Any = _DryHost()
+    run, execution = DryRun(), Execution(context, host, copy_variables(), run_function)
+    replay = execution.replay
     replay.load(entries)
-    driver = _DryDriver(replay, context, None)
-    body = _DryBody(handler, replay, driver, run)
-    driver.on_blocked = body.read_ahead if reads_ahead else None
+    execution.replayed = len(entries) + 1
+    execution.driver = driver = _DryDriver(replay, context, execution.report)
+    context.workflow = body = _DryBody(handler, execution, run)
+    if reads_ahead:
+        driver.on_blocked = body.read_ahead
     unconverted = context.args
-    run.outcome = _run_without_loop(body, context)
+    run.outcome = _run_without_loop(execution)
     run.has_accepted_arguments = context.args is not unconverted
     for record in replay.outbox:
         if isinstance(record, SignalSkipped):
@@ -151,10 +165,12 @@ def dry_run(handler: Handler, context: Context, entries: Sequence[JournalEntry],
     return run
 
 
-def _run_without_loop(body: Body, context: Context) -> AttemptOutcome:
+def _run_without_loop(execution: Execution) -> AttemptOutcome:
     """Run an attempt as a worker's thread does, even if the caller is a coroutine."""
     with switch_loop(None):
-        outcome = run_attempt(body, context)
+        execution.run()
+    outcome = execution.attempt_outcome
+    assert outcome is not None
     if isinstance(outcome, Failed) and outcome.error.type == "KeyboardInterrupt":
         raise KeyboardInterrupt  # An attempt turns every exception into its outcome.
     return outcome

@@ -11,9 +11,11 @@ import inspect
 import itertools
 import sys
 import traceback
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 from types import CellType, CodeType, FunctionType
 from typing import Any, NamedTuple
+
+from quorate.scheduling.workflows.replay import Call
 
 _UNBOUND = object()
 
@@ -73,3 +75,31 @@ def _find_assigned(code: CodeType) -> frozenset[str]:
         if isinstance(inner, CodeType):
             names |= _find_assigned(inner)
     return frozenset(names.intersection(code.co_freevars))
+
+
+class VariableWatch:
+    """Notices that a running step has assigned a variable of the body, at a time when the body was not running."""
+
+    def __init__(self) -> None:
+        self._values: dict[Call, list[tuple[Variable, object]]] = {}
+
+    def add(self, call: Call, variables: Sequence[Variable]) -> None:
+        if variables:
+            self._values[call] = [(variable, variable.read()) for variable in variables]
+
+    def discard(self, call: Call) -> None:
+        self._values.pop(call, None)
+
+    def accept_changes(self) -> None:
+        """Take the current values as those that the body has assigned."""
+        for call, values in self._values.items():
+            self.add(call, [variable for variable, _ in values])
+
+    def take_change(self) -> tuple[Call, str] | None:
+        """Return a step and the name of the variable that it has changed. Afterwards, no step is watched."""
+        for call, values in self._values.items():
+            for variable, value in values:
+                if variable.read() is not value:
+                    self._values = {}
+                    return call, variable.name
+        return None

@@ -72,6 +72,18 @@ class _Loop:
         self._generators = weakref.WeakKeyDictionary[AsyncGenerator[Any, Any], None]()
         """The async generators that have started, in that order."""
         self._is_closing = False
+        self._thread_hooks: Any = ()
+        """The hooks for async generators that the current thread had before it ran this loop."""
+
+    def enter_thread(self) -> None:
+        """Become the running loop of the calling thread. Between events, the loop has no thread."""
+        self._thread_hooks = sys.get_asyncgen_hooks()
+        sys.set_asyncgen_hooks(self.track_generator, self.finalize_generator)
+        asyncio._set_running_loop(self._loop)
+
+    def leave_thread(self) -> None:
+        asyncio._set_running_loop(None)
+        sys.set_asyncgen_hooks(*self._thread_hooks)
 
     def time(self) -> float:
         return self._replay.now_ms / 1000

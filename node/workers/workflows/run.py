@@ -1,87 +1,91 @@
-"""Run one attempt of a workflow: replay its journal, continue it, and turn its end into an outcome.
+"""Run the function of a workflow: replay its journal, continue it, and turn its end into an outcome.
 
-Invariant: once the attempt has started to unwind, its outcome is fixed, whatever the function returns or raises.
+These functions are generators, which yield wherever the function can wait without a thread.
 """
 
 import asyncio
-import contextlib
+import contextvars
 import functools
 import inspect
-import logging
-import sys
 import traceback
+from collections.abc import Generator
 from typing import Any
 
 from quorate.conversion.converter import split_arguments
 from quorate.conversion.plain import decode_exact
-from quorate.node.handlers.context import Context, reset_current, set_current
+from quorate.node.handlers.context import Context, set_current
 from quorate.node.handlers.values import NoRoomError
 from quorate.node.workers.arguments import encode_result, prepare_arguments, stall
 from quorate.node.workers.errors import flatten_group, pass_on_error, skip_own_frames, to_task_error
 from quorate.node.workers.interruption import call_interruptibly
-from quorate.node.workers.invocation import CoroutineRunner, log_failure
-from quorate.node.workers.output import finish_printed_lines
+from quorate.node.workers.invocation import log_failure
 from quorate.node.workers.workflows.body import Body, find_causes, find_restart
-from quorate.node.workers.workflows.driver import Driver, Unwind
+from quorate.node.workers.workflows.driver import Wait
+from quorate.node.workers.workflows.execution import Execution, Host, Main
 from quorate.node.workers.workflows.loop import install_guards
+from quorate.node.workers.workflows.unwinding import Unwind
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.journal import AcceptCancel, Restart, Suspend
 from quorate.scheduling.model.outcomes import Cancelled
 from quorate.scheduling.model.task import NO_ROOM, AttemptOutcome, Failed, Returned, Succeeded, TaskError
-from quorate.scheduling.workflows.replay import Replay, Trigger
-
-log = logging.getLogger("quorate.worker")
+from quorate.scheduling.workflows.replay import Trigger
 
 
-def invoke_workflow(handler: Handler, context: Context, run: CoroutineRunner | None = None) -> AttemptOutcome:
-    """Like `invoke_handler`. Middleware wraps each step. Only that with `wraps_workflows` wraps the body too."""
+def create_execution(handler: Handler, context: Context, host: Host, variables: contextvars.Context) -> Execution:
+    """Prepare a workflow's function for its first attempt in this worker. Middleware wraps each step, not the body."""
+    execution = Execution(context, host, variables, run_function)
+    context.workflow = Body(handler, execution)
+    return execution
+
+
+def run_function(execution: Execution) -> Main:
+    context, body = execution.context, execution.context.workflow
+    assert body is not None
     if context.phase == "failure" or not context.fence:
-        problem = f"the workflow {handler.name} cannot run as a failure handler or without a quorum"
+        problem = f"the workflow {body.handler.name} cannot run as a failure handler or without a quorum"
         return Failed(TaskError("BadArguments", problem), retry_override="fail")
-    replay = Replay(context.task)
-    body = context.workflow = Body(handler, replay, Driver(replay, context, run))
-    with contextlib.ExitStack() as stack:
-        for middleware in context.hooks.attempt_middleware:
-            if middleware.wraps_workflows:
-                stack.enter_context(middleware(context))
-        outcome = body.driver.outcome = run_attempt(body, context)
-    if isinstance(outcome, Suspend) and outcome.hold:  # Its reason may quote arguments, which are never logged.
-        advice = f"run `quorate task why {context.task}`"
-        log.error("Workflow %s cannot continue (%s); %s", handler.name, outcome.hold, advice)
+    install_guards()
+    set_current(context)
+    try:
+        outcome = yield from _run(body, context)
+    except Unwind:
+        assert execution.outcome is not None
+        outcome = execution.outcome
+    except GeneratorExit:
+        raise
+    # The worker must survive, also if the attempt is interrupted.
+    except BaseException as exception:  # noqa: BLE001
+        outcome = _describe_crash(context, exception)
+    body.has_ended = True
+    yield from execution.stop_steps()
     return outcome
 
 
-def run_attempt(body: Body, context: Context) -> AttemptOutcome:
-    install_guards()
-    driver, context.workflow = body.driver, body
-    token = set_current(context)
-    try:
-        with contextlib.closing(driver):
-            driver.open()
-            body.replayed = driver.page.seen
-            body.replay.start()
-            if (outcome := _read_arguments(body, context)) is not None:
-                return outcome
-            return _conclude(body, context, *_call(body, context))
-    except Unwind:
-        assert driver.outcome is not None
-        return driver.outcome
-    # The worker must survive, also if the attempt is interrupted or its simulated peer dies.
-    except BaseException as exception:  # noqa: BLE001
-        if reason := context.find_stop_reason():
-            return Returned(reason)
-        if isinstance(exception, NoRoomError):
-            return NO_ROOM
-        log_failure(context, error := to_task_error(exception), exception)
-        return Failed(error, context.elapsed_ms, "fail")
-    finally:
-        body.has_ended = True
-        finish_printed_lines(context)
-        reset_current(token)
+def _describe_crash(context: Context, exception: BaseException) -> AttemptOutcome:
+    if reason := context.find_stop_reason():
+        return Returned(reason)
+    if isinstance(exception, NoRoomError):
+        return NO_ROOM
+    log_failure(context, error := to_task_error(exception), exception)
+    return Failed(error, context.elapsed_ms, "fail")
 
 
-def _read_arguments(body: Body, context: Context) -> AttemptOutcome | None:
-    """Set the context's arguments, or return the outcome of the attempt."""
+def _run(body: Body, context: Context) -> Main:
+    while (wait := body.execution.work()) is not None:  # This loads the journal.
+        yield wait
+    body.replay.start()
+    problem = _read_arguments(body, context)
+    if isinstance(problem, TaskError):
+        _skip_rest(body, f"rejected its arguments: {problem.message}")
+        return (yield from _fail(body, context, problem))
+    if problem is not None:
+        return problem
+    value, exception = yield from _call(body, context)
+    return (yield from _conclude(body, context, value, exception))
+
+
+def _read_arguments(body: Body, context: Context) -> Suspend | TaskError | None:
+    """Set the context's arguments, or return why the workflow is held or fails."""
     handler = body.handler
     problem = prepare_arguments(handler, context, functools.partial(body.values.read_argument, handler.converter))
     if problem is None:
@@ -92,18 +96,17 @@ def _read_arguments(body: Body, context: Context) -> AttemptOutcome | None:
         return problem
     if body.replay.observations.has_progress:
         return stall("diverged", f"the code no longer accepts the workflow's arguments: {problem.message}")
-    _skip_rest(body, f"rejected its arguments: {problem.message}")
-    return _fail(body, context, problem)
+    return problem
 
 
-def _call(body: Body, context: Context) -> tuple[Any, BaseException | None]:
+def _call(body: Body, context: Context) -> Generator[Wait, None, tuple[Any, BaseException | None]]:
     """Run the function to its end. Return its value or its exception."""
     body.is_in_body = True
     try:
         value = call_interruptibly(context, body.handler.function, *split_arguments(context.args))
         if inspect.iscoroutine(value):
             body.create_loop()
-            return _run_loop(body, context, value), None
+            return (yield from _run_loop(body, context, value)), None
         body.check_awaited()
     except BaseException as exception:  # noqa: BLE001 - it becomes the outcome
         traceback.clear_frames(exception.__traceback__)  # Open generators must not clean up outside the workflow.
@@ -113,46 +116,51 @@ def _call(body: Body, context: Context) -> tuple[Any, BaseException | None]:
     return value, None
 
 
-def _run_loop(body: Body, context: Context, coroutine: Any) -> Any:
-    loop = body.loop
+def _run_loop(body: Body, context: Context, coroutine: Any) -> Generator[Wait, None, Any]:
+    loop, execution = body.loop, body.execution
     assert loop is not None
 
     def cancel() -> None:
         body.has_seen_cancellation = body.has_seen_cancellation or main.cancel()
 
-    def run_until(trigger: Trigger) -> None:
+    def deliver_event() -> Generator[Wait, None, None]:
+        while (wait := body.advance()) is not None:
+            loop.leave_thread()
+            body.is_in_body = False
+            yield wait
+            body.is_in_body = True
+            loop.enter_thread()
+
+    def run_until(trigger: Trigger) -> Generator[Wait, None, None]:
         while not trigger.has_fired:
-            body.driver.check_active()
+            execution.check_active()
             if loop.branches.advance(is_idle=not loop.ready):
                 continue
             if not loop.ready:
-                body.advance()
+                yield from deliver_event()
             elif not (handle := loop.ready.popleft()).cancelled():
                 call_interruptibly(context, handle._run, (), {})
                 body.on_callback_done()
 
-    hooks = sys.get_asyncgen_hooks()
-    sys.set_asyncgen_hooks(loop.track_generator, loop.finalize_generator)
-    asyncio._set_running_loop(loop)
+    loop.enter_thread()
     try:
         main = body.main = loop.create_task(coroutine)
         body.replay.cancellation.on_fire(lambda: loop.call_soon(cancel))
-        run_until(main.ended)
+        yield from run_until(main.ended)
         spares_children = _has_returned(main) and not body.has_seen_cancellation
         calls = () if spares_children else body.replay.calls.values()
-        run_until(loop.branches.end(loop.branches.unfinished, calls, spares_children=spares_children))
+        yield from run_until(loop.branches.end(loop.branches.unfinished, calls, spares_children=spares_children))
         if loop.close_generators():
-            run_until(loop.branches.end(loop.branches.unfinished, ()))
+            yield from run_until(loop.branches.end(loop.branches.unfinished, ()))
         value = main.result()
         body.check_awaited()
         return value
     finally:
-        body.has_ended = body.driver.outcome is None
+        body.has_ended = execution.outcome is None
         loop.close()
-        asyncio._set_running_loop(None)
-        sys.set_asyncgen_hooks(*hooks)
+        loop.leave_thread()
         body.main = None
-        for unused in list(body.coroutines) if body.driver.outcome is not None else ():
+        for unused in list(body.coroutines) if execution.outcome is not None else ():
             unused.close()
 
 
@@ -165,15 +173,15 @@ def _has_returned(main: asyncio.Task[Any]) -> bool:
 
 
 def _skip_rest(body: Body, how: str) -> None:
-    body.driver.check_active()
+    body.execution.check_active()
     with body.outside_body():
         body.check_reads()
         body.replay.finish(how)
 
 
-def _conclude(body: Body, context: Context, value: Any, exception: BaseException | None) -> AttemptOutcome:
-    driver = body.driver
-    driver.check_active()
+def _conclude(body: Body, context: Context, value: Any, exception: BaseException | None) -> Main:
+    execution = body.execution
+    execution.check_active()
     if exception is not None:
         trace = skip_own_frames(exception.__traceback__, __file__, call_interruptibly.__code__.co_filename)
         BaseException.with_traceback(exception, trace)
@@ -183,27 +191,27 @@ def _conclude(body: Body, context: Context, value: Any, exception: BaseException
     if body.has_seen_cancellation:
         if error is not None and not all(isinstance(leaf, Cancelled | asyncio.CancelledError) for leaf in leaves):
             log_failure(context, error, exception)
-        driver.finish([body.replay.describe_failure(())])
+        yield from execution.finish([body.replay.describe_failure(())])
         return AcceptCancel()
     if exception is not None and (restart := find_restart(exception)):
         limit = context.settings.limits.args_bytes
         args, size = context.open_values().dump(decode_exact(restart.arguments), limit, is_arguments=True)
         if size > limit:
             problem = f"the arguments of the restart have {size:,} bytes; the limit is {limit:,}"
-            return _fail(body, context, TaskError("BadArguments", problem))
-        driver.finish()
-        return Restart(driver.status, args)
+            return (yield from _fail(body, context, TaskError("BadArguments", problem)))
+        yield from execution.finish()
+        return Restart(execution.driver.status, args)
     if error is not None:
-        return _fail(body, context, error, exception)
+        return (yield from _fail(body, context, error, exception))
     if isinstance(result := encode_result(value, body.handler, context), TaskError):
-        return _fail(body, context, result)
-    driver.finish()
+        return (yield from _fail(body, context, result))
+    yield from execution.finish()
     return Succeeded(result, ran_ms=context.elapsed_ms)
 
 
-def _fail(body: Body, context: Context, error: TaskError, exception: BaseException | None = None) -> Failed:
+def _fail(body: Body, context: Context, error: TaskError, exception: BaseException | None = None) -> Main:
     causes = set() if exception is None else set(find_causes(exception, body.replay.last_expired))
-    body.driver.finish([body.replay.describe_failure(causes)])
+    yield from body.execution.finish([body.replay.describe_failure(causes)])
     log_failure(context, error, exception)
     # The cluster never retries a workflow that has raised. Breakers and rollouts count all errors except `Fail`.
     return Failed(error, context.elapsed_ms, "fail" if exception is None or "Fail" in error.kinds else "")

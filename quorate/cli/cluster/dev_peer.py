@@ -14,10 +14,13 @@ from quorate.cli.common.output import warn
 from quorate.node.admin.http_client import send_request
 from quorate.node.config import Address, ClusterConfig, PeerConfig, TimeoutsConfig
 from quorate.node.process import StartupError, run
+from quorate.node.system.host import WorkersConfig
 from quorate.node.system.logs import DEFAULT_LOGGING, configure_logging
 
 TIMEOUTS = TimeoutsConfig(heartbeat_ms=50, election_min_ms=200, election_max_ms=400, shutdown_s=2.0)
 """Short timeouts make reloads quick. A single peer cannot lose an election."""
+WORKERS = WorkersConfig(cached_workflows=0)
+"""A replay follows every wait, so that the cache cannot hide a workflow that is not deterministic."""
 POLL_INTERVAL_S = 0.05
 CHECKS_MODULE = "quorate.node.workers.workflows.development"
 """It is loaded last, so that its middleware runs inside that of the application."""
@@ -36,7 +39,7 @@ def main() -> int:
     # No other peer connects to the Raft port, so the kernel may choose it.
     peer = PeerConfig(PEER, raft=Address(HOST, 0), http=Address(HOST, arguments.port), data=arguments.data)
     modules = (*arguments.modules, CHECKS_MODULE)
-    config = ClusterConfig(cluster=PEER, peers=(peer,), modules=modules, timeouts=TIMEOUTS)
+    config = ClusterConfig(cluster=PEER, peers=(peer,), modules=modules, timeouts=TIMEOUTS, workers=WORKERS)
     configure_logging(DEFAULT_LOGGING)
     threading.Thread(target=_announce_when_ready, args=(arguments.port,), daemon=True).start()
     try:

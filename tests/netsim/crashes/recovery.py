@@ -163,6 +163,10 @@ class _NullPorts:
 
     def cancel(self, task: TaskId, fence: int) -> None: ...
 
+    def deliver(self, task: TaskId, fence: int, page: object) -> None: ...
+
+    def evict(self, task: TaskId) -> None: ...
+
     def slots_for(self, _handler: str) -> int:
         return 0
 

@@ -121,6 +121,10 @@ class RecordingWorkers:
     def cancel(self, task: TaskId, fence: int) -> None:
         raise AssertionError(f"unexpected cancellation of task {task} with fence {fence}")
 
+    def deliver(self, task: TaskId, fence: int, page: object) -> None: ...
+
+    def evict(self, task: TaskId) -> None: ...
+
     def slots_for(self, _handler: str) -> int:
         raise AssertionError("unexpected request for slots")
 

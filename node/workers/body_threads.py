@@ -1,0 +1,125 @@
+"""The threads on which the functions of workflows run between two waits.
+
+Such a turn is normally short, and the GIL makes it fastest to take the turns on one thread. A turn may also compute for
+long, or block for months in a synchronous function. One more thread therefore stands by while turns are queued.
+
+Invariant: a queued turn waits at most `PATIENCE_S` for each turn ahead of it, and not at all for one that blocks.
+"""
+
+import threading
+import time
+from collections import deque
+from collections.abc import Callable
+
+PATIENCE_S = 0.02
+IDLE_TIMEOUT_S = 10.0
+MAX_IDLE_THREADS = 16
+
+Turn = Callable[[], None]
+
+
+class BodyThreads:
+    """Runs turns in order. `on_exhausted` is called, on any thread, if the host refuses to start another thread."""
+
+    def __init__(self, on_exhausted: Callable[[], None]) -> None:
+        self._on_exhausted = on_exhausted
+        self._lock = threading.Lock()
+        self._idle = threading.Condition(self._lock)
+        self._standby = threading.Condition(self._lock)
+        self._queue: deque[Turn] = deque()
+        """At most one turn for each workflow in memory."""
+        self._idle_count = 0
+        self._has_standby = False
+        self._latest: tuple[int, float] | None = None
+        """The thread and the start time of the latest turn, until it ends or blocks."""
+        self._is_closed = False
+
+    @property
+    def has_queued(self) -> bool:
+        return bool(self._queue)
+
+    def put(self, turn: Turn) -> None:
+        with self._lock:
+            self._queue.append(turn)
+            if self._latest is None:  # A thread may still be standing by for a turn that has ended since.
+                self._standby.notify()
+        self.ensure_standby()
+
+    def hand_over(self) -> None:
+        """Let the next turn start, because the calling thread is about to block. Any thread may call this method."""
+        with self._lock:
+            if self._end_turn():
+                self._standby.notify()
+
+    def close(self) -> None:
+        """Let each thread exit as soon as no turn is queued."""
+        with self._lock:
+            self._is_closed = True
+            self._idle.notify_all()
+
+    def ensure_standby(self) -> None:
+        """Wake or start a thread for the queued turns, unless one is standing by."""
+        with self._lock:
+            if self._has_standby or not self._queue:
+                return
+            if self._idle_count:
+                self._idle.notify()
+                return
+            self._idle_count += 1
+        try:
+            # Daemon threads let the process exit even if a function never returns.
+            threading.Thread(target=self._serve, name="quorate-workflow", daemon=True).start()
+        except RuntimeError:
+            with self._lock:
+                self._idle_count -= 1
+            self._on_exhausted()
+
+    def _serve(self) -> None:
+        turn = self._await_turn()
+        while turn is not None:
+            self.ensure_standby()
+            turn()
+            del turn  # It refers to the workflow's memory.
+            turn = self._take_next() or self._await_turn()
+
+    def _take_next(self) -> Turn | None:
+        """Take the next turn if no other thread has taken over. Otherwise count the calling thread as idle."""
+        with self._lock:
+            self._end_turn()
+            if self._queue and self._latest is None:
+                return self._begin_turn()
+            self._idle_count += 1
+            return None
+
+    def _await_turn(self) -> Turn | None:
+        """Wait as an idle thread until there is a turn for it. Return None if the thread should exit."""
+        with self._lock:
+            try:
+                while True:
+                    if self._queue and not self._has_standby and self._stand_by():
+                        return self._begin_turn()
+                    if self._is_closed or self._idle_count > MAX_IDLE_THREADS:
+                        return None
+                    if not self._idle.wait(IDLE_TIMEOUT_S) and (self._has_standby or not self._queue):
+                        return None
+            finally:
+                self._idle_count -= 1
+
+    def _stand_by(self) -> bool:
+        """Wait until the latest turn has blocked or is overdue. Return False if the queue has been emptied instead."""
+        self._has_standby = True
+        while self._queue and self._latest and (left_s := self._latest[1] + PATIENCE_S - time.monotonic()) > 0:
+            self._standby.wait(left_s)
+        self._has_standby = False
+        return bool(self._queue)
+
+    def _begin_turn(self) -> Turn:
+        self._latest = threading.get_ident(), time.monotonic()
+        return self._queue.popleft()
+
+    def _end_turn(self) -> bool:
+        """Return whether the calling thread was running the latest turn."""
+        if self._latest is None or self._latest[0] != threading.get_ident():
+            return False
+        self._latest = None
+        return True

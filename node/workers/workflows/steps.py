@@ -1,0 +1,83 @@
+"""One try of an inline step, which a host runs on a thread or on its event loop.
+
+Invariant: a step that was given to a host reports its end exactly once.
+"""
+
+import asyncio
+import contextvars
+import threading
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+from quorate.node.handlers.context import Context
+from quorate.node.workers.invocation import CoroutineRunner, invoke_async_handler, invoke_handler
+from quorate.node.workers.workflows.closures import Variable
+from quorate.scheduling.model.handler import Handler
+from quorate.scheduling.model.task import AttemptOutcome, Returned, Succeeded
+from quorate.scheduling.workflows.replay import Call
+
+
+class StepPayload(NamedTuple):
+    handler: Handler
+    args: bytes
+    variables: contextvars.Context
+    closure: Sequence[Variable]
+    delayed_outcome: Succeeded | None = None
+    """The outcome of the previous try, if a quota has delayed its side effects. The next try only writes it."""
+
+
+class StepEnded(NamedTuple):
+    call: Call
+    outcome: AttemptOutcome | None
+    """None if the step was withdrawn before it started."""
+
+
+class StepRun:
+    def __init__(self, call: Call, workflow: Context, report: Callable[[StepEnded], None]) -> None:
+        payload: StepPayload = call.payload
+        self.is_async = payload.handler.is_async
+        self.context = workflow.for_step(call.id, payload.handler.name, payload.args, len(call.tries) + 1)
+        self._call = call
+        self._handler = payload.handler
+        self._variables = payload.variables.copy()
+        self._report = report
+        self._unstarted = threading.Lock()
+        """Acquired by whichever comes first: the thread that runs a synchronous step, or its withdrawal."""
+        self._task: asyncio.Task[AttemptOutcome] | None = None
+        self._is_cancelled = False
+
+    # --- A synchronous step ---
+
+    def take(self) -> bool:
+        """Reserve the step for the calling thread. Return False if it has been withdrawn."""
+        return self._unstarted.acquire(blocking=False)
+
+    def invoke(self, run: CoroutineRunner) -> AttemptOutcome:
+        return self._variables.run(invoke_handler, self._handler, self.context, run)
+
+    def report(self, outcome: AttemptOutcome | None) -> None:
+        self._report(StepEnded(self._call, outcome))
+
+    def withdraw(self) -> None:
+        """End the step if it still waits for a thread."""
+        if self.take():
+            self.report(None)
+
+    # --- An async step. These methods run on the event loop. ---
+
+    def start_task(self) -> asyncio.Task[AttemptOutcome]:
+        self._task = asyncio.create_task(invoke_async_handler(self._handler, self.context), context=self._variables)
+        self._task.add_done_callback(self._on_task_done)
+        return self._task
+
+    def cancel_task(self) -> None:
+        if self._task is None or self._is_cancelled:  # A second cancellation would disturb the step's cleanup.
+            return
+        self._is_cancelled = True
+        self._task.cancel()
+        if self.context.find_stop_reason():
+            self.context.notifier.is_interrupted = True
+
+    def _on_task_done(self, task: asyncio.Task[AttemptOutcome]) -> None:
+        self._task = None
+        self.report(Returned("cancelled") if task.cancelled() else task.result())

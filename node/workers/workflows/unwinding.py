@@ -1,0 +1,52 @@
+"""End the function of a workflow that is suspended without being cached, is evicted, or must stop."""
+
+import dis
+import functools
+import sys
+from types import FrameType
+from typing import Any
+
+UNWIND_PATIENCE = 100
+"""After this many `Unwind` exceptions, a function that keeps catching them is forced out of its loop."""
+
+
+class Unwind(BaseException):
+    """Removes a function from memory before it has finished. Do not catch it."""
+
+
+class Unwinder:
+    """Creates `Unwind` exceptions, and breaks a loop that catches them all, which would otherwise spin forever."""
+
+    def __init__(self) -> None:
+        self._count = 0
+        self._last: Unwind | None = None
+        self._catcher: FrameType | None = None
+        self._trace: Any = None
+
+    def create(self) -> Unwind:
+        error, self._count = Unwind(), self._count + 1
+        if self._count < UNWIND_PATIENCE:
+            return error
+        if self._count == UNWIND_PATIENCE:
+            self._trace = sys.gettrace()
+        # A traceback starts at the frame that has caught the exception.
+        catcher = self._last.__traceback__.tb_frame if self._last and self._last.__traceback__ else None
+        if catcher is not None and catcher is self._catcher:
+            catcher.f_trace = functools.partial(_raise_at_loop_start, catcher.f_lasti, catcher.f_lineno)
+            sys.settrace(lambda *_: None)  # Python calls `f_trace` only in a thread that has a trace function.
+        self._last, self._catcher = error, catcher
+        return error
+
+    def close(self) -> None:
+        """Restore the trace function of the thread on which the function has ended."""
+        if self._count >= UNWIND_PATIENCE:
+            sys.settrace(self._trace)
+        self._count, self._last, self._catcher = 0, None, None
+
+
+def _raise_at_loop_start(call_offset: int, call_line: int, frame: FrameType, event: str, _argument: object) -> Any:
+    # The body of a `while True` loop ends with a jump, which may lead straight into the `try` block.
+    is_repeating = frame.f_lineno < call_line and dis.opname[frame.f_code.co_code[frame.f_lasti]] == "JUMP_BACKWARD"
+    if event == "line" and (is_repeating or frame.f_lasti < call_offset):
+        raise Unwind
+    return frame.f_trace
