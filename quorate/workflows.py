@@ -55,8 +55,13 @@ def workflow(
 ) -> TaskFunction[..., Any] | TaskDecorator:
     """Declare a function as a workflow: a task whose calls of tasks and steps are durable.
 
-    A workflow gives up its worker while it waits. To continue, any peer runs the function again from the start and
-    answers its calls from the journal. The function must therefore be deterministic, and leave I/O to what it calls.
+    A workflow gives up its worker slot while it waits, and usually continues from its peer's cache. Otherwise any peer
+    runs the function again from the start and answers its calls from the journal. The function must therefore be
+    deterministic, and leave I/O to what it calls. Its `finally` blocks also run when it is evicted from the cache, but
+    cannot call tasks or steps then.
+
+    While its body or its steps run, an `async def` workflow counts against `workers.max_async`, and any other against
+    `workers.max`. An async workflow holds no thread while it awaits.
 
     Args:
         name: Handler name, as for `quorate.task`.
@@ -138,7 +143,7 @@ def _require_workflow(operation: str) -> "Body":
 
 
 def sleep(duration: Duration) -> None:
-    """Sleep in a synchronous workflow, without holding a thread or worker slot. Async workflows use `asyncio.sleep`.
+    """Sleep in a synchronous workflow, without holding a worker slot. Async workflows use `asyncio.sleep`.
 
     Args:
         duration: Seconds or a `timedelta`, counted from `quorate.current().now()`.

@@ -13,7 +13,6 @@ OUTAGE_S = 4
 FROZEN_S = 7
 """Longer than a session lasts without renewal, so that the other peers take over the frozen peer's tasks."""
 BATCH, MAX_IN_PROGRESS = 50, 80
-"""The peers have threads for all orders in progress, so a short wait rarely costs a workflow a replay."""
 
 
 class Scenario:

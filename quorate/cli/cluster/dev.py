@@ -192,7 +192,8 @@ def dev(modules: tuple[str, ...], port: int) -> None:
 
     MODULE is the name or the file of a Python module that defines handlers. The cluster has one peer and needs no
     cluster file. It restarts when a file that the handlers import changes. Tasks and results survive these restarts,
-    and are deleted when the command exits.
+    and are deleted when the command exits. A workflow is replayed after every wait, which reveals one that is not
+    deterministic.
     """
     require_posix()
     names, roots = zip(*map(resolve_module, modules), strict=True)
