@@ -9,6 +9,8 @@ Invariants:
 - The `spread` strategy ranks the least loaded peers first. Sync and async handlers have separate slots and loads.
 - The peer that has cached a workflow ranks first for it. It keeps that rank while its slots are full, because a slot
   is usually free sooner than another peer could replay the journal.
+- Workflows that their timers have woken are claimed in small batches, and leave a tenth of each peer's workers.
+  Thousands of them would otherwise fill all async slots at once, and a new task would wait until the first had ended.
 - A task that fits nowhere is skipped at first. One peer later reserves capacity for it, so it does not starve.
 """
 
@@ -97,6 +99,9 @@ NO_RESOURCES: Mapping[str, int] = {}
 AVOID_S = 30.0
 LOOK_AHEAD = 64
 """How many more ready tasks a peer inspects than it has free slots, since some will be left to other peers."""
+MAX_WOKEN_PER_CLAIM = 32
+SPARED_SHARE = 10
+"""Workflows that their timers have woken leave one in this many workers to other tasks."""
 
 
 class ObservedTask(msgspec.Struct, frozen=True, gc=False):
@@ -131,6 +136,8 @@ class SlotLedger:
         self._distant = {peer for peer, load in loads.items() if is_distant(load)}
         self.bound = inf
         """A peer whose load exceeds this value gets a task only if no other peer can take it."""
+        self.woken_room = 0
+        """How many more workflows that their timers have woken the planning peer may choose."""
 
     def assign(self, peer: PeerId, count: int = 1) -> None:
         self.free[peer] -= count
@@ -299,7 +306,7 @@ class Planner:
         self._refresh_peers(machine)
         me, handlers = self._me, self._handlers
         capacity = CapacityLedger(machine, me, self._pending_resources.values())
-        candidates, ledgers = self._find_candidates(machine, session, free)
+        candidates, ledgers = self._find_candidates(machine, session, held, free)
         async_handlers = self._kinds.get(True, ())
         slots_for = cache(self._slots_for)
         taken = {kind: len(held) + self._claim_counts[PendingClaim(me, kind)] for kind in ledgers}
@@ -311,9 +318,10 @@ class Planner:
             slots = ledgers.get(kind)
             if slots is None or task.id in self._claiming or task.id in held or self._is_avoided(task.id, now):
                 continue
-            observed = self._seen.get(task.id)
-            if observed is None or observed.fence != task.fence:
-                observed = self._observe(task, machine, capacity, slots, now)
+            observed = self._observe(task, machine, capacity, slots, now)
+            if task.is_woken_by_timer and slots.woken_room <= 0:
+                seen[task.id] = observed
+                continue
             sticky = observed.sticky
             eligible = [
                 peer
@@ -345,6 +353,7 @@ class Planner:
                 chosen.append(task)
                 taken[kind] += 1
                 slots.assign(me)
+                slots.woken_room -= task.is_woken_by_timer
                 if requires:
                     capacity.hold(me, requires)
                     self._pending_resources[task.id] = requires
@@ -356,7 +365,7 @@ class Planner:
         return chosen
 
     def _find_candidates(
-        self, machine: StateMachine, session: PeerSession, free: int
+        self, machine: StateMachine, session: PeerSession, held: Collection[TaskId], free: int
     ) -> tuple[Iterable[Task], dict[bool, SlotLedger]]:
         """Return the ready tasks to consider, and a ledger for each kind of handler that this peer has slots for.
 
@@ -370,18 +379,31 @@ class Planner:
             if own_free <= 0:
                 continue
             limit = own_free * len(handlers) + len(self._claiming) + LOOK_AHEAD
-            tasks = machine.assignment_candidates(session, names, limit)
+            woken_room = (
+                min(own_free, self._find_woken_room(machine, session, held, kind)) if machine.woken_count else 0
+            )
+            woken_limit = woken_room * len(handlers) + LOOK_AHEAD if woken_room > 0 else 0
+            tasks = machine.assignment_candidates(session, names, limit, woken_limit)
             if not tasks:
                 continue
             found.append(tasks)
             slots = ledgers[kind] = self._slot_ledger(machine, kind)
-            slots.free[me] = own_free
+            slots.free[me], slots.woken_room = own_free, woken_room
             if len(tasks) < limit:
                 wanted = {task.current_handler for task in tasks}
                 peers = [peer for peer, served in handlers.items() if not served.isdisjoint(wanted)]
                 unclaimed = sum([task.id not in self._claiming for task in tasks])
                 slots.balance(peers, unclaimed)
         return (found[0] if len(found) == 1 else merge(*found, key=order_key)), ledgers
+
+    def _find_woken_room(
+        self, machine: StateMachine, session: PeerSession, held: Collection[TaskId], kind: bool
+    ) -> int:
+        """Return how many workflows of one kind that their timers have woken this peer may add to the `held` tasks."""
+        usage, names = machine.slot_usage(session, kind), self._kinds[kind]
+        running = filter(None, map(machine.tasks.get, held))
+        woken = sum([task.is_woken_by_timer and task.handler in names for task in running])
+        return min(MAX_WOKEN_PER_CLAIM, usage.total - usage.workers // SPARED_SHARE - woken)
 
     def free_slots_for(self, machine: StateMachine, free: int, handler: str) -> int:
         """Return how many of this peer's `free` slots a task of `handler` can use."""
@@ -410,6 +432,10 @@ class Planner:
     def _observe(
         self, task: Task, machine: StateMachine, capacity: CapacityLedger, slots: SlotLedger, now: float
     ) -> ObservedTask:
+        """Rank the peers for a task, unless this peer has done so since the task became ready."""
+        known = self._seen.get(task.id)
+        if known is not None and known.fence == task.fence:
+            return known
         is_plain = (
             task.options is None and task.runtime is None and not machine.rollouts and self._policy.default == SPREAD
         )

@@ -150,6 +150,7 @@ class StateMachine:
         self.last_seq, self.end_seq, self.lookup_floor = now.seq, now.end_seq, now.lookup_floor
         self.id_key, self.limits = now.id_key, store.bounds
         self.ready_count, self.was_routine = store.ready.count, store.is_routine
+        self.woken_count = store.ready.woken_count
         self.live_bytes, self.tombstone_bytes = store.live_bytes, store.tombstone_bytes
         self.kv_bytes, self.checkpoint_bytes = store.value_index.size, store.checkpoint_index.size
         self.history_bytes = now.history.total_bytes

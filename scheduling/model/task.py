@@ -282,6 +282,10 @@ class Task(msgspec.Struct, array_like=True, gc=False):
         return self.runtime is not None and self.runtime.expires_at_ms > 0
 
     @property
+    def is_woken_by_timer(self) -> bool:
+        return self.runtime is not None and self.runtime.is_woken_by_timer
+
+    @property
     def throttle(self) -> Throttle | None:
         """The throttle of the current or next attempt."""
         if self.options is None:

@@ -8,6 +8,7 @@ choose tasks, but the state machine does not reject a claim that ignores one.
 """
 
 from collections.abc import Collection, Iterable
+from itertools import islice
 
 from quorate.consensus.fsm.queries.routing import ArgumentRouter
 from quorate.consensus.fsm.records.core import PeerSession
@@ -29,13 +30,18 @@ one task at a time.
 
 
 def assignment_candidates(
-    store: Store, router: ArgumentRouter, session: PeerSession, handlers: Collection[str], limit: int
+    store: Store,
+    router: ArgumentRouter,
+    session: PeerSession,
+    handlers: Collection[str],
+    limit: int,
+    woken_limit: int | None = None,
 ) -> list[Task]:
     """Return the first `limit` ready tasks for `handlers` that a peer may claim, in queue order.
 
     The list also includes tasks that have waited too long for resources, so that the peer can keep resources free for
     them. They do not count towards `limit`. Of several such tasks with identical requirements, only the first is
-    listed.
+    listed. `woken_limit` limits the interchangeable workflows that their timers have woken.
     """
     by_seq = store.by_seq
     starved: set[int] = set()
@@ -45,7 +51,8 @@ def assignment_candidates(
         task = by_seq[first & SEQ_MASK]
         reason = class_blocking_reason(store, task, session)
         if not reason:
-            return router.runnable_keys(session, keys)
+            runnable = router.runnable_keys(session, keys)
+            return islice(runnable, woken_limit) if task.is_woken_by_timer else runnable
         if reason != NO_FREE_PEER or not _is_starved(task, store.now.elapsed):
             return None
         starved.add(task.seq)

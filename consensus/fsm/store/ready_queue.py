@@ -109,6 +109,8 @@ class ReadyQueue:
 
     def __init__(self, shares: Shares, weight_of: WeightLookup, last_fence: Callable[[], int]) -> None:
         self.count = 0
+        self.woken_count = 0
+        """Number of ready workflows that their timers have woken."""
         self.active = 0
         """Number of queues, across all namespaces, that have ready tasks."""
         self._shares = shares
@@ -138,6 +140,8 @@ class ReadyQueue:
         queue.count += change
         parent.count += change
         self.count += change
+        if task_class.is_woken_by_timer:
+            self.woken_count += change
         if not queue.count:
             self.active -= 1
             parent.scheduler.remove(queue)
@@ -149,7 +153,7 @@ class ReadyQueue:
     def _open(self, key: ClassKey, task: Task) -> SchedulingClass:
         parent = self._namespace_node(task.namespace)
         queue = parent.queues.setdefault(task.queue, QueueNode(task.queue, parent))
-        task_class = self._classes[key] = SchedulingClass(task.current_handler, queue, _is_woken_by_timer(task))
+        task_class = self._classes[key] = SchedulingClass(task.current_handler, queue, task.is_woken_by_timer)
         queue.by_handler.setdefault(task_class.handler, []).append(task_class)
         return task_class
 
@@ -241,8 +245,4 @@ def _class_key(task: Task) -> ClassKey:
     key: ClassKey = (task.namespace, task.queue, task.current_handler)
     if options is not None:
         key += (tuple(sorted(options.requires.items())), options.where)
-    return (*key, "woken") if _is_woken_by_timer(task) else key
-
-
-def _is_woken_by_timer(task: Task) -> bool:
-    return task.runtime is not None and task.runtime.is_woken_by_timer
+    return (*key, "woken") if task.is_woken_by_timer else key

@@ -193,9 +193,9 @@ def test_planner_does_not_plan_again_when_its_inputs_are_unchanged(monkeypatch: 
     scans: list[int] = []
     ready = log.machine.assignment_candidates
 
-    def watched(session: PeerSession, handlers: Collection[str], limit: int) -> list[Task]:
+    def watched(session: PeerSession, handlers: Collection[str], limit: int, woken_limit: int) -> list[Task]:
         scans.append(limit)
-        return ready(session, handlers, limit)
+        return ready(session, handlers, limit, woken_limit)
 
     monkeypatch.setattr(log.machine, "assignment_candidates", watched)
     planner = make_planner("a", PATIENCE_S)

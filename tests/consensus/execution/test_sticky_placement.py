@@ -5,7 +5,8 @@ from collections.abc import Callable
 import pytest
 
 from quorate.consensus.execution.placement import explain_placement
-from quorate.consensus.protocol.commands import CloseSession, Pause, UpdateSession
+from quorate.consensus.protocol.commands import Claim, CloseSession, Pause, UpdateSession
+from quorate.scheduling.model.task import Task
 from tests.consensus.execution.support import BUILT_IN, make_planner
 from tests.consensus.fsm.harness import id_of, new
 from tests.consensus.fsm.tasks.workflow_harness import WorkflowHarness
@@ -93,3 +94,37 @@ def test_slot_stays_reserved_until_the_last_claim_for_a_task_is_resolved() -> No
     for expected in (1, 0):
         planner.on_claim_resolved(id_of(1))
         assert planner.claiming == expected
+
+
+def storm_of_timers() -> WorkflowHarness:
+    """Return a log in which 120 workflows are due for a peer with 100 slots."""
+    log = WorkflowHarness()
+    log.open(slots=100)
+    wake_at_ms = log.wall_ms + 1_000
+    for number in range(1, 121):
+        log.start(number)
+        log.suspend(number, wake_at_ms, is_cached=True)
+    log.wait(1_000)
+    return log
+
+
+def claim_next(log: WorkflowHarness) -> list[Task]:
+    held = [task.id for task in log.machine.running_on("a")]
+    chosen = make_planner("a", STEAL_DELAY_S).choose(log.machine, held, 100 - len(held), 0.0)
+    log.done(Claim("a", 1, tuple([(task.id, task.attempt) for task in chosen])), "a")
+    return chosen
+
+
+def test_storm_of_timers_is_claimed_in_batches_and_leaves_slots_for_new_tasks() -> None:
+    log = storm_of_timers()
+    assert [len(claim_next(log)) for _ in range(4)] == [32, 32, 26, 0]
+    log.submit(*map(new, range(201, 221)))
+    assert [task.id for task in claim_next(log)] == list(map(id_of, range(201, 211)))
+
+
+def test_woken_workflows_get_slots_of_a_peer_that_other_tasks_keep_full() -> None:
+    log = storm_of_timers()
+    log.submit(*map(new, range(201, 321)))
+    for number in range(201, 299):
+        log.claim(number)
+    assert sorted(task.handler for task in claim_next(log)) == ["flow", "h"]

@@ -11,7 +11,7 @@ from quorate.consensus.fsm import dispatch, housekeeping
 from quorate.consensus.fsm.records import sort_keys
 from quorate.consensus.fsm.records.resources import Breaker
 from quorate.consensus.fsm.resources import breakers, namespaces, pauses, rollouts
-from quorate.consensus.fsm.store import capacity, fair_share, ready_queue, throttles, versions
+from quorate.consensus.fsm.store import capacity, fair_share, throttles, versions
 from quorate.consensus.fsm.store.indexes import ResourceUsage, TaskTimers
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.throttles import ThrottleIndex
@@ -71,7 +71,7 @@ def ignore_priorities(patch: Patcher) -> None:
 
 def queue_woken_workflows_by_age(patch: Patcher) -> None:
     """Start all workflows whose timers were due before any task that became ready later."""
-    patch.setattr(ready_queue, "_is_woken_by_timer", always(False))
+    patch.setattr(Task, "is_woken_by_timer", property(always(False)))
 
 
 def never_promote(patch: Patcher) -> None:
