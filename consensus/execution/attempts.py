@@ -323,12 +323,14 @@ class AttemptManager(Tickable):
     def _are_short(self, tasks: Sequence[NewTask], session: PeerSession, free: int, *, is_awaited: bool) -> bool:
         """Return whether this peer can finish `tasks` so soon that moving them to other peers would not pay."""
         held = len(self._held) + self.planner.claiming + len(tasks)
-        if held > MAX_UNAWAITED_SHORT and not is_awaited:
+        handlers, machine = {task.handler for task in tasks}, self._replica.machine
+        # A workflow with short steps gains from every commit that it shares with the leader, whoever waits for it.
+        if held > MAX_UNAWAITED_SHORT and not is_awaited and not all(map(machine.workflows.is_declared, handlers)):
             return False
-        for handler in {task.handler for task in tasks}:
+        for handler in handlers:
             if handler not in session.info.handlers or held > self._ports.work.short_slots_for(handler):
                 return False
-        return len(tasks) <= free and self._replica.machine.takes_tasks(session.peer)
+        return len(tasks) <= free and machine.takes_tasks(session.peer)
 
     def _claim_successors(self, task: TaskId, children: Sequence[NewTask] = ()) -> None:
         """Claim the tasks that become ready when the result of `task`, which has just finished, is committed."""

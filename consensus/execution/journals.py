@@ -145,4 +145,5 @@ class JournalService:
         command = replace(request, tasks=stage, history=history)
         replica.propose_reserved(command, replica.now() + RPC_TIMEOUT_S, on_outcome)
         if lookup.new_tasks:
-            self._attempts.claim_with_submission(lookup.new_tasks)
+            has_child = any(isinstance(event, Called) and event.kind == "task" for event in request.records)
+            self._attempts.claim_with_submission(lookup.new_tasks, is_awaited=has_child)

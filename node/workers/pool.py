@@ -12,15 +12,17 @@ Invariants:
 """
 
 import asyncio
+import math
 import time
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from functools import partial
 
 import msgspec
 import structlog
 
-from quorate.consensus.protocol.commands import Acquire, Refused, Release, Unknown, Withdraw
+from quorate.consensus.protocol.commands import Acquire, AppendJournal, Refused, Release, Unknown, Withdraw
 from quorate.consensus.protocol.handler_rpc import (
     AwaitGrant,
     FetchBlob,
@@ -167,7 +169,7 @@ class WorkerPool:
         self.workflows = CachedWorkflows(self.settings)
         self._loop = asyncio.get_running_loop()
         self._jobs: dict[tuple[TaskId, int], WorkerJob] = {}
-        """Attempts whose outcome has not been reported yet."""
+        """Attempts whose outcome has not been reported yet, in the order in which `progress_at` was set."""
         self._queue: list[WorkerJob] = []
         """Attempts that have no worker yet."""
         self._deliveries: deque[OutboxDelivery] = deque(maxlen=DELIVERIES_MAX)
@@ -282,11 +284,11 @@ class WorkerPool:
         """Return how many attempts of a handler count as short. None does once an attempt here has proved long."""
         if (oldest := next(iter(self._jobs.values()), None)) is not None:
             expected_ms = self._estimates.get(oldest.attempt.handler, NO_ESTIMATE).ran_ms or 0.0
-            if (time.monotonic() - oldest.queued_at) * 1000 > min(SHORT_WORK_MS, expected_ms + OVERDUE_MS):
+            if (time.monotonic() - oldest.progress_at) * 1000 > min(SHORT_WORK_MS, expected_ms + OVERDUE_MS):
                 return 0
         estimate, traits = self._estimates.get(handler, NO_ESTIMATE), self.manifest.find(handler)
         # A workflow mostly waits for commits, which are fastest on the leader, where clients submit.
-        is_waiting = traits is not None and traits.is_workflow and (traits.is_async or not estimate.may_need_core)
+        is_waiting = traits is not None and traits.is_workflow and not estimate.may_need_core
         return min(max(estimate.short_count, is_waiting), self.slots_for(handler))
 
     @property
@@ -446,8 +448,9 @@ class WorkerPool:
             cpu_ms = 0.0
             if job.may_need_core:
                 self._stop_waiting_for_core(handler)
-        self._progress_at = time.monotonic()
-        self._overall.add(ran_ms, cpu_ms)
+        if job.needs_thread:
+            self._progress_at = time.monotonic()
+            self._overall.add(ran_ms, cpu_ms)
         self._estimates[handler].add(ran_ms, cpu_ms)
 
     def _stop_waiting_for_core(self, handler: str) -> None:
@@ -459,6 +462,10 @@ class WorkerPool:
             worker.send(HandlerResponse(message.number, response))
             self._schedule_dispatch()
 
+        def reply_to_write(job: WorkerJob, response: RpcResponse) -> None:
+            self._note_progress(job, time.monotonic())
+            reply(response)
+
         job = self._jobs.get((message.task, message.fence))
         if job is None and message.fence:
             # A stopping attempt may still release its locks. The cluster rejects its other writes.
@@ -467,8 +474,16 @@ class WorkerPool:
             reply(Refused("stale_fence", "the handler's context can no longer be used, because this attempt has ended"))
         elif denial := verify_child_request(job.attempt, self.settings.staging, message.request):
             reply(Refused("forbidden", denial, "namespace"))
+        elif isinstance(message.request, AppendJournal):
+            self._note_progress(job, math.inf)
+            self.request_listener(_bind_to_attempt(job.attempt, message.request), partial(reply_to_write, job))
         else:
             self.request_listener(_bind_to_attempt(job.attempt, message.request), reply)
+
+    def _note_progress(self, job: WorkerJob, at: float) -> None:
+        if self._jobs.get(key := job.key) is job:
+            job.progress_at = at
+            self._jobs[key] = self._jobs.pop(key)
 
     def on_attempt_message(self, worker: Worker, message: FromWorker) -> None:
         match message:

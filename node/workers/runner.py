@@ -149,12 +149,12 @@ class AttemptChannel:
         self.step_tasks: dict[asyncio.Task[Any], None] = {}
         """The asyncio tasks of a workflow's running steps, oldest first."""
 
-    def send(self, request: RpcRequest, reply: Callable[[RpcResponse], None]) -> int:
+    def send(self, request: RpcRequest, reply: Callable[[RpcResponse], None], *, batch: bool = False) -> int:
         """Send a request to the peer, and return its number. `reply` must not block."""
         runner, number = self._runner, next(_request_numbers)
         runner.exit_if_forked()
         runner.requests[number] = reply
-        runner.send(HandlerRequest(number, self._attempt.task, self._attempt.fence, request), False)
+        runner.send(HandlerRequest(number, self._attempt.task, self._attempt.fence, request), batch)
         return number
 
     def call(self, request: RpcRequest) -> RpcResponse:
@@ -187,10 +187,6 @@ class AttemptChannel:
         except RuntimeError:  # This thread has no event loop.
             return False
         return task is not None and (task is self.task or task in self.step_tasks)
-
-    def adopt_step(self, task: "asyncio.Task[Any]") -> None:
-        self.step_tasks[task] = None
-        task.add_done_callback(self.step_tasks.pop)
 
     async def adopt(self, awaitable: Awaitable[Any]) -> Any:
         """Await the coroutine that a synchronous handler has returned, as a part of that handler."""
@@ -461,6 +457,10 @@ class AttemptRunner:
             return False
         active.context.started_at = time.monotonic()
         return True
+
+    @property
+    def attempt_count(self) -> int:
+        return len(self._active)
 
     def exit_if_forked(self) -> None:
         if self.is_forked:

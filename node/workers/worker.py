@@ -84,6 +84,8 @@ class WorkerJob:
     """Whether the attempt is known or presumed to be CPU-bound."""
     is_workflow: bool = False
     queued_at: float = field(default_factory=time.monotonic)
+    progress_at: float = field(default_factory=time.monotonic)
+    """When the attempt was queued or its latest journal write was answered. It is infinite during a write."""
     worker: "Worker | None" = None
     slot: int = 0
     cancelled: str = ""

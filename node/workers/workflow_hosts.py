@@ -29,6 +29,8 @@ if TYPE_CHECKING:
 
 THREAD_BYTES = 256 * 1024
 """What the thread of a parked synchronous function counts for in the size of the cache."""
+MIN_RAN_MS = 0.5
+"""About what the runtime itself needs for each write."""
 UNWIND_S = 30.0
 """A worker is replaced if an evicted function has not ended after this long."""
 
@@ -92,12 +94,13 @@ class WorkflowHost:
         """Whether the execution has a thread, is queued for one, or has ended."""
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = math.inf
-        self._cpu_s = self._thread_time = 0.0
-        """The CPU time of this attempt, and that of the function's thread when it was last added."""
+        self._busy_s = self._cpu_s = 0.0
+        """The time that the steps of this attempt have taken, and the CPU time of the synchronous ones."""
         self.execution = create_execution(self.handler, active.context, self, runner.copy_variables())
 
     def resume(self, active: "ActiveAttempt") -> None:
-        self._active, self.fence, self._was_cached, self._cpu_s = active, active.context.raw_fence, True, 0.0
+        self._active, self.fence, self._was_cached = active, active.context.raw_fence, True
+        self._busy_s = self._cpu_s = 0.0
         self.execution.resume()
 
     def evict(self) -> None:
@@ -115,13 +118,12 @@ class WorkflowHost:
             self._hosts.threads.put(self._take_turn)
 
     def _take_turn(self) -> None:
-        self._is_woken, self._thread_time = False, time.thread_time()
+        self._is_woken = False
         self._runner.note_thread(self._active)
         wait = self.execution.run()
         if wait is None:
             self._hosts.unwinding.pop(self, None)
             return
-        self._add_cpu_time()
         if wait.timeout_s is not None and (at := time.monotonic() + wait.timeout_s) < self._timer_at:
             self._timer_at = at  # An earlier timer is left alone, because a needless turn is harmless.
             self._runner.loop.call_soon(partial(self._set_timer, wait.timeout_s))
@@ -131,17 +133,12 @@ class WorkflowHost:
             self._hosts.threads.put(self._take_turn)
 
     def block(self, timeout_s: float | None) -> None:
-        self._add_cpu_time()
         self._hosts.threads.hand_over()
         with self._woken:
             self.is_blocked = True
             self._woken.wait_for(lambda: self._is_woken, timeout_s)
             self._is_woken = self.is_blocked = False
         self._runner.note_thread(self._active)
-
-    def _add_cpu_time(self) -> None:
-        before, self._thread_time = self._thread_time, time.thread_time()
-        self._cpu_s += self._thread_time - before
 
     def _set_timer(self, delay_s: float | None) -> None:
         if self._timer is not None:
@@ -155,16 +152,26 @@ class WorkflowHost:
     # --- Requests and steps ---
 
     def send(self, request: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
-        self._active.channel.send(request, reply)
+        self._active.channel.send(request, reply, batch=self._runner.attempt_count > 1)
 
     def start_step(self, step: StepRun) -> None:
         active = self._active
         if step.is_async:
-            self._runner.loop.call_soon(lambda: active.channel.adopt_step(step.start_task()))
+            self._runner.loop.call_soon(partial(self._start_task, active, step))
         else:
             # A synchronous workflow has a share of the threads for its whole attempt.
             job, priority = partial(self._run_step, active, step), active.context.assignment.priority
             self._runner.threads.put(job, priority, is_extra=self.handler.is_async)
+
+    def _start_task(self, active: "ActiveAttempt", step: StepRun) -> None:
+        task, started_at = step.start_task(), time.monotonic()
+        active.channel.step_tasks[task] = None
+
+        def on_done(_task: object) -> None:
+            del active.channel.step_tasks[task]
+            self._busy_s += time.monotonic() - started_at
+
+        task.add_done_callback(on_done)
 
     def cancel_step(self, step: StepRun) -> None:
         self._runner.loop.call_soon(step.cancel_task)
@@ -172,12 +179,13 @@ class WorkflowHost:
     def _run_step(self, active: "ActiveAttempt", step: StepRun) -> None:
         if not step.take():
             return
-        started = time.thread_time()
+        started_at, cpu_s = time.monotonic(), time.thread_time()
         self._runner.note_thread(active, is_step=True)
         outcome = step.invoke(partial(self._runner.run_on_loop, active))
         self._runner.exit_if_forked()
         active.channel.thread = None
-        self._cpu_s += time.thread_time() - started
+        self._busy_s += time.monotonic() - started_at
+        self._cpu_s += time.thread_time() - cpu_s
         step.report(outcome)
 
     # --- The end of an attempt ---
@@ -193,11 +201,11 @@ class WorkflowHost:
         if self._timer_at < math.inf:  # The timer would keep the workflow in memory.
             self._timer_at = math.inf
             self._runner.loop.call_soon(partial(self._set_timer, None))
-        self._add_cpu_time()
         report = WorkflowReport(self._was_cached, None if self._was_cached else execution.replay_ms)
-        message = AttemptFinished(self._active.slot, outcome, workflow=report)
-        if not self.handler.is_async:
-            message.ran_ms, message.cpu_ms = (time.monotonic() - context.started_at) * 1000, self._cpu_s * 1000
+        # The peer estimates how long a handler occupies a thread at a stretch. A workflow has none during its writes.
+        stretches = execution.driver.journal.writes + 1
+        ran_ms, cpu_ms = max(MIN_RAN_MS, self._busy_s * 1000 / stretches), self._cpu_s * 1000 / stretches
+        message = AttemptFinished(self._active.slot, outcome, ran_ms, cpu_ms, workflow=report)
         if isinstance(outcome, Suspend) and outcome.is_cached:
             report.cached_bytes = execution.size_bytes + (0 if self.handler.is_async else THREAD_BYTES)
             self._hosts.parked[context.task] = self

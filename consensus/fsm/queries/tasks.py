@@ -255,6 +255,9 @@ class WorkflowQueries:
         has_journal = task.runtime is not None and task.runtime.has_journal
         return has_journal or task.id in self._store.workflows.records or self._store.is_workflow(task.handler)
 
+    def is_declared(self, handler: str) -> bool:
+        return self._store.is_workflow(handler)
+
     def failed_dependencies(self, task: TaskId) -> tuple[TaskId, ...]:
         record = journals.find_open(self._store, task)
         return () if record is None else record.failed_dependencies

@@ -293,7 +293,7 @@ async def test_no_attempt_counts_as_short_once_one_is_overdue() -> None:
         estimate.add(0.1, 0.1)
         assert harness.pool.short_slots_for("t.gate")
         attempt = harness.start_gated()
-        harness.pool._jobs[attempt.task, attempt.fence].queued_at -= SHORT_WORK_MS / 2 / 1000
+        harness.pool._jobs[attempt.task, attempt.fence].progress_at -= SHORT_WORK_MS / 2 / 1000
         assert harness.pool.short_slots_for("t.gate") == 0
 
 
