@@ -65,6 +65,8 @@ class StateMachine:
         self._snapshot: IncrementalSnapshot | None = None
         self._next_due: tuple[int | None, int | None] | None = None
         """Cached result of `next_due`, cleared by every log entry."""
+        self.defaults_index = store.now.index
+        """The task defaults have not changed since this log index. It differs between peers, and is not replicated."""
         self.tasks: Mapping[TaskId, Task] = store.tasks.records
         """The unfinished tasks. Read a task again after each entry, because the object may be a copy."""
         self.stopping, self.tombstones = store.stopping.records, store.tombstones.records
@@ -139,6 +141,8 @@ class StateMachine:
         if store.conflict_index.disputed:
             record_ended_tasks(store)
         store.end_entry()
+        if not store.is_routine:
+            self.defaults_index = index
         self._publish()
         return store.output
 

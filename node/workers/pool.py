@@ -286,10 +286,7 @@ class WorkerPool:
             expected_ms = self._estimates.get(oldest.attempt.handler, NO_ESTIMATE).ran_ms or 0.0
             if (time.monotonic() - oldest.progress_at) * 1000 > min(SHORT_WORK_MS, expected_ms + OVERDUE_MS):
                 return 0
-        estimate, traits = self._estimates.get(handler, NO_ESTIMATE), self.manifest.find(handler)
-        # A workflow mostly waits for commits, which are fastest on the leader, where clients submit.
-        is_waiting = traits is not None and traits.is_workflow and not estimate.may_need_core
-        return min(max(estimate.short_count, is_waiting), self.slots_for(handler))
+        return min(self._estimates.get(handler, NO_ESTIMATE).short_count, self.slots_for(handler))
 
     @property
     def _thread_jobs(self) -> int:

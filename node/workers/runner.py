@@ -37,7 +37,7 @@ import msgspec
 
 from quorate.connections.callers import RETURN_HOOKS, TASK_FINDERS
 from quorate.consensus.protocol.commands import Refused, Unknown
-from quorate.consensus.protocol.handler_rpc import RPC_TIMEOUT_S, RpcRequest, RpcResponse
+from quorate.consensus.protocol.handler_rpc import RPC_TIMEOUT_S, DefaultsReply, GetDefaults, RpcRequest, RpcResponse
 from quorate.consensus.protocol.telemetry import LineLevel, Progress
 from quorate.conversion.blobs import REFERENCE_MARKER, find_blobs
 from quorate.node.disk.blobs import AttemptFiles, BlobDirectory
@@ -102,6 +102,7 @@ STOP_POLL_S = 0.02
 LOST_GRACE_S = 3.0
 """A handler in a shared worker is stopped when the lease has been lost for this long. An election takes less."""
 BLOCKED_LOOP_S = 0.5
+DEFAULTS_MAX = 256
 RPC_GRACE_S = 2.0
 """Seconds that a handler keeps waiting after its request's timeout, so that the peer can report the timeout itself."""
 WITHHELD_NOTICE = (
@@ -159,6 +160,18 @@ class AttemptChannel:
 
     def call(self, request: RpcRequest) -> RpcResponse:
         """Send a handler's request to the peer and wait for the response."""
+        if self.workflow is None or not isinstance(request, GetDefaults):
+            return self._call(request)
+        # A workflow has an attempt for each child in a sequence, and would ask for the same defaults every time.
+        known, key = self._runner.defaults, (self._attempt.defaults_index, request)
+        response = known.get(key) or self._call(request)
+        if isinstance(response, DefaultsReply):
+            if len(known) >= DEFAULTS_MAX:
+                known.clear()
+            known[key] = response
+        return response
+
+    def _call(self, request: RpcRequest) -> RpcResponse:
         runner, response = self._runner, Future[RpcResponse]()
         if runner.is_forked:
             return Refused("forked", "the context cannot reach the cluster from a forked process; use it in the parent")
@@ -266,6 +279,8 @@ class AttemptRunner:
         self._active: dict[int, ActiveAttempt] = {}
         self._async_slots: set[int] = set()
         self.requests: dict[int, Callable[[RpcResponse], None]] = {}
+        self.defaults: dict[tuple[int, GetDefaults], RpcResponse] = {}
+        """The task defaults that workflows have read, by `Attempt.defaults_index`."""
         self.unsent_progress: dict[tuple[TaskId, int], Progress] = {}
         """The values for the next heartbeat, which limits the rate of messages however often a handler reports."""
         self._variables = contextvars.Context()

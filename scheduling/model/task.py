@@ -434,6 +434,8 @@ class Attempt(msgspec.Struct, frozen=True):
     """The fencing token of the attempt whose cached workflow this attempt may continue, or 0 if it must replay."""
     journal: JournalPage | None = None
     """For a workflow, the first entries that the worker needs. The peer pushes those that are appended later."""
+    defaults_index: Count = 0
+    """Task defaults that a worker has read during an attempt with the same value are still current."""
 
     @property
     def owner_id(self) -> str:

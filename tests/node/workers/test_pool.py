@@ -284,7 +284,8 @@ async def test_workflow_that_waits_for_its_journal_counts_as_short_and_a_slow_ta
         assert harness.pool.short_slots_for("t.flow") == 0
         await harness.run("t.flow")
         await harness.run("t.nap", {"seconds": slow_s})
-        assert (harness.pool.short_slots_for("t.flow"), harness.pool.short_slots_for("t.nap")) == (1, 0)
+        assert harness.pool.short_slots_for("t.flow") > 1
+        assert harness.pool.short_slots_for("t.nap") == 0
 
 
 async def test_no_attempt_counts_as_short_once_one_is_overdue() -> None:
