@@ -57,6 +57,7 @@ class JournalEntryInfo(msgspec.Struct, omit_defaults=True):
         accept: The step or task whose other arguments the operator accepted.
         repeated: The calls that a retry of the failed workflow makes again.
         obstacle: Why the failed workflow cannot be retried.
+        error_type: The type of the error with which the function ended, or "" after a cancellation.
         seed: The bytes that determine the IDs of the calls and the random values.
         limits: The journal's limits in entries and bytes when it started.
     """
@@ -89,6 +90,7 @@ class JournalEntryInfo(msgspec.Struct, omit_defaults=True):
     accept: str = ""
     repeated: tuple[str, ...] = ()
     obstacle: str = ""
+    error_type: str = ""
     seed: bytes | None = None
     limits: tuple[int, int] | None = None
 

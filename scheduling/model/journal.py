@@ -143,6 +143,8 @@ class Raised(_Event, frozen=True, tag="raised"):
     """The calls that a retry makes again."""
     obstacle: Text = ""
     """Why the workflow cannot be retried, or "" if it can."""
+    error_type: Text = ""
+    """The type of the error, or "" after a cancellation. An attempt that fails with another was interrupted."""
 
 
 class Retried(_Event, frozen=True, tag="retried"):

@@ -59,6 +59,8 @@ class WorkflowRecord(msgspec.Struct, array_like=True, gc=False):
     """Until the next attempt starts, the fencing token of the attempt whose function is cached, or 0."""
     resumed_fence: FencingToken = 0
     """The value of `cached_fence` when the latest attempt started. No other attempt's function may be continued."""
+    raised_type: str = ""
+    """`Raised.error_type`, if `obstacle` is set."""
     cached_on: tuple[str, Count] | None = None
     """The ID and incarnation of the peer that ran the attempt `cached_fence`. It means nothing while that is 0."""
 

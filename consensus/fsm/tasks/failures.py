@@ -52,7 +52,8 @@ def fail_attempt(
         may_retry = is_in_failure_handler(task) or (task.retry is not None and task.failures < task.retry.max)
         planned = _built_in_plan(task, "handler_error", retry_ms if may_retry else None)
     if (workflow := journals.find_open(store, task.id)) is not None and workflow.version:
-        if workflow.obstacle is None and workflows.survive(store, task, workflow, error):
+        is_interrupted = workflow.obstacle is None or error.type != workflow.raised_type
+        if is_interrupted and workflows.survive(store, task, workflow, error):
             return
         if workflow.obstacle is not None and planned.action == "retry":
             planned = replace(planned, action=_final_action(task), delay_ms=0)  # A replay would raise the same error.

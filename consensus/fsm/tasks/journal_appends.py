@@ -55,6 +55,7 @@ def append(store: Store, command: AppendJournal) -> Done:
         raise Rejection("journal_full", task=task.id)
     if children:
         _check_children(store, record, children)
+    _check_stopped(store, task, [call.call for call in calls.values() if call.round])
     repeated = _find_repeated(
         store, command, [new.id for new in stage.tasks if new.id in calls and calls[new.id].round]
     )
@@ -91,14 +92,19 @@ def _check_children(store: Store, record: WorkflowRecord, children: list[NewTask
         raise Rejection("too_deep", limit=MAX_DEPTH)
 
 
+def _check_stopped(store: Store, task: Task, repeated: list[TaskId]) -> None:
+    """Delay a repeated call until its earlier task has stopped, also if the call is cancelled and submits nothing."""
+    abandoned = store.abandoned.records.get(task.id)
+    stopping = () if abandoned is None else {*abandoned.children, *abandoned.to_cancel}
+    for call in repeated:
+        if call in store.tasks.records or call in store.stopping.records or call in stopping:
+            raise Rejection("delayed.unfinished", task=call)
+
+
 def _find_repeated(store: Store, command: AppendJournal, calls: list[TaskId]) -> dict[TaskId, Task]:
     """Return the ended tasks of the calls that a retried workflow makes again. Omit those that no longer exist."""
     found: dict[TaskId, Task] = {}
-    abandoned = store.abandoned.records.get(command.task)
-    stopping = () if abandoned is None else {*abandoned.children, *abandoned.to_cancel}
     for call in calls:
-        if call in store.tasks.records or call in store.stopping.records or call in stopping:
-            raise Rejection("delayed.unfinished", task=call)
         lookup_index = (command.tasks or NO_TASKS).lookup_index
         try:
             task = submit.find_ended(store, RetryTask(call, command.history.get(call, b""), lookup_index))
@@ -142,10 +148,13 @@ def _plan_tasks(
 def _append_records(store: Store, task: Task, record: WorkflowRecord, command: AppendJournal) -> None:
     for event in command.records:
         journals.append(store, record, replace(event, peer=task.peer[:TEXT_MAX]) if type(event) is Ended else event)
-        if isinstance(event, Raised | Called):
-            record.obstacle = event.obstacle if isinstance(event, Raised) else None
+        if isinstance(event, Raised):
+            record.obstacle, record.raised_type = event.obstacle, event.error_type
+        elif isinstance(event, Called):
+            record.obstacle = None
         if isinstance(event, Called) and event.kind == "signal":
             record.awaited = (*[name for name in record.awaited if name != event.name][-MAX_AWAITED:], event.name)
     record.next_number = min(command.number + 1, 1 << 48)
-    advanced = any(not isinstance(event, Tick) for event in command.records)
+    # Every replay can write these again, so they must not excuse the next timeout.
+    advanced = any(not isinstance(event, Tick | Raised) for event in command.records)
     workflows.record_status(store, task, record, command.status, advanced=advanced)

@@ -186,7 +186,7 @@ def restart(store: Store, task: Task, outcome: Restart) -> None:
 
 
 def survive(store: Store, task: Task, record: WorkflowRecord, error: TaskError) -> bool:
-    """Continue a workflow whose attempt failed although its function raised nothing. Return False if it must fail."""
+    """Continue a workflow whose attempt failed with an error that its function did not raise, or return False."""
     store.workflows.touch(task.id)
     store.tasks.touch(task.id)
     if error.type == TIMEOUT_ERROR_TYPE and not record.timed_out:

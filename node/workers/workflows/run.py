@@ -11,6 +11,8 @@ import traceback
 from collections.abc import Generator
 from typing import Any
 
+from msgspec.structs import replace
+
 from quorate.conversion.converter import split_arguments
 from quorate.conversion.plain import decode_exact
 from quorate.node.handlers.context import Context, set_current
@@ -25,7 +27,7 @@ from quorate.node.workers.workflows.execution import Execution, Host, Main
 from quorate.node.workers.workflows.loop import install_guards
 from quorate.node.workers.workflows.unwinding import Unwind
 from quorate.scheduling.model.handler import Handler
-from quorate.scheduling.model.journal import AcceptCancel, Restart, Suspend
+from quorate.scheduling.model.journal import TEXT_MAX, AcceptCancel, Restart, Suspend
 from quorate.scheduling.model.outcomes import Cancelled
 from quorate.scheduling.model.task import NO_ROOM, AttemptOutcome, Failed, Returned, Succeeded, TaskError
 from quorate.scheduling.workflows.replay import Trigger
@@ -211,7 +213,8 @@ def _conclude(body: Body, context: Context, value: Any, exception: BaseException
 
 def _fail(body: Body, context: Context, error: TaskError, exception: BaseException | None = None) -> Main:
     causes = set() if exception is None else set(find_causes(exception, body.replay.last_expired))
-    yield from body.execution.finish([body.replay.describe_failure(causes)])
+    raised = replace(body.replay.describe_failure(causes), error_type=error.type[:TEXT_MAX])
+    yield from body.execution.finish([raised])
     log_failure(context, error, exception)
     # The cluster never retries a workflow that has raised. Breakers and rollouts count all errors except `Fail`.
     return Failed(error, context.elapsed_ms, "fail" if exception is None or "Fail" in error.kinds else "")

@@ -35,6 +35,7 @@ from quorate.scheduling.model.journal import (
     CancelRequested,
     Ended,
     Hold,
+    Raised,
     Released,
     Restart,
     Retried,
@@ -258,6 +259,27 @@ def test_timeout_fails_a_workflow_only_if_it_has_not_advanced_since_the_last_one
     time_out(log)
     log.claim(1)
     log.done(log.writing(1, Tick()))
+    time_out(log)
+    assert log.state(1) == "failed"
+
+
+def test_timeout_after_the_end_of_the_function_does_not_replace_its_outcome(log: WorkflowHarness) -> None:
+    log.start(timeout_ms=1_000)
+    log.done(Cancel(ONE))
+    log.done(log.writing(1, Raised()))
+    log.end(1, SetError(TaskError("TimeoutError", "the attempt timed out"), None))
+    log.claim(1)
+    log.done(log.writing(1, Raised()))
+    log.end(1, AcceptCancel())
+    assert log.state(1) == "cancelled"
+
+
+def test_workflow_that_times_out_after_the_end_of_every_replay_fails(log: WorkflowHarness) -> None:
+    log.start(timeout_ms=1_000)
+    log.done(log.writing(1, Raised()))
+    time_out(log)
+    log.claim(1)
+    log.done(log.writing(1, Raised()))
     time_out(log)
     assert log.state(1) == "failed"
 
@@ -503,6 +525,19 @@ def test_failure_handler_runs_as_an_ordinary_task_and_leaves_the_journal_for_a_r
 
 
 # --- Retry and retention
+
+
+def test_repeated_call_cannot_end_as_cancelled_while_its_earlier_handler_runs(log: WorkflowHarness) -> None:
+    log.start()
+    log.call(1, new(2))
+    fence = log.claim(2)
+    log.raise_error()
+    log.done(RetryTask(ONE))
+    log.claim(1)
+    cancelled_at_once = (Called(id_of(2), "task", "work", round=1), Ended(id_of(2)))
+    log.rejected(log.writing(1, *cancelled_at_once), "delayed")
+    log.done(ReportStop(id_of(2), fence, "", True))
+    log.done(log.writing(1, *cancelled_at_once))
 
 
 def test_retry_runs_failed_and_cancelled_children_again_with_their_ids(log: WorkflowHarness) -> None:

@@ -62,7 +62,7 @@ class WorkflowHarness(LogHarness):
         self.end(number, Suspend(self.status(number), wake_at_ms, "something", hold, is_cached))
 
     def raise_error(self, number: int = 1, obstacle: str = "", kind: str = "Broken") -> None:
-        self.done(self.writing(number, Raised(obstacle=obstacle)))
+        self.done(self.writing(number, Raised(obstacle=obstacle, error_type=kind)))
         self.end(number, SetError(TaskError(kind, "it broke"), 0))
 
     def signal(self, number: int = 1, value: bytes = b"1", name: str = "go") -> None:
