@@ -311,6 +311,7 @@ class _WorkflowRun(_Run):
             while (wait := self.execution.run()) is not None:
                 self.block(wait.timeout_s)
         finally:
+            self.is_dead = True  # Nothing would resume the thread if closing the loop paused it.
             self._runner.close()
 
     def notify(self) -> None:
