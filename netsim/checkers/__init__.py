@@ -46,6 +46,13 @@ from quorate.netsim.checkers.islands import (
     OutboxDelivered,
     PartitionDetected,
 )
+from quorate.netsim.checkers.journals import (
+    CancellationsDelivered,
+    IndexesRestored,
+    JournalsConsistent,
+    JournalsFenced,
+    OutcomesWaitForCleanup,
+)
 from quorate.netsim.checkers.leases import LeaseSafety, LeasesHonored, RecoveryTracked, SessionsSettle
 from quorate.netsim.checkers.limits import (
     BreakersEnforced,
@@ -102,11 +109,13 @@ from quorate.netsim.checkers.submissions import (
 )
 from quorate.netsim.checkers.timestamps import BoundedTimestamps, ClusterTimeFollows
 from quorate.netsim.checkers.workflows import (
+    CacheIsCurrent,
     ChildrenSurviveDeploys,
     DescendantsEnd,
     DivergenceHeld,
-    JournalsFenced,
     ReplaysAgree,
+    SagasCompensate,
+    ScriptsFollowed,
     SignalsDeliveredOnce,
     StepsCommittedOnce,
     WorkflowsContinue,
@@ -132,6 +141,23 @@ _CORE_CHECKERS: tuple[type[Checker], ...] = (
     OneResult,
 )
 """The checkers for Raft, fencing tokens and results."""
+_SCRIPT_CHECKERS: tuple[type[Checker], ...] = (
+    JournalsFenced,
+    CacheIsCurrent,
+    DivergenceHeld,
+    ChildrenSurviveDeploys,
+    StepsCommittedOnce,
+    SignalsDeliveredOnce,
+    ReplaysAgree,
+    JournalsConsistent,
+    CancellationsDelivered,
+    OutcomesWaitForCleanup,
+    SagasCompensate,
+    ScriptsFollowed,
+    DescendantsEnd,
+    WorkflowsContinue,
+)
+"""The checkers for scripted workflows and their journals."""
 ALL_CHECKERS: tuple[type[Checker], ...] = (
     *_CORE_CHECKERS,
     BlobsDurable,
@@ -159,14 +185,7 @@ ALL_CHECKERS: tuple[type[Checker], ...] = (
     ClonesRejected,
     NamespaceOwnership,
     ReplicasConverge,
-    JournalsFenced,
-    DivergenceHeld,
-    ChildrenSurviveDeploys,
-    StepsCommittedOnce,
-    SignalsDeliveredOnce,
-    ReplaysAgree,
-    DescendantsEnd,
-    WorkflowsContinue,
+    *_SCRIPT_CHECKERS,
     TasksFinish,
     HistoriesEqual,
     RetentionBounded,
@@ -219,6 +238,25 @@ ALL_CHECKERS: tuple[type[Checker], ...] = (
     BlobsSettle,
 )
 """The checkers for the simulator's own workloads. If several would fail, the first one reports the violation."""
+WORKFLOW_CHECKERS: tuple[type[Checker], ...] = (
+    *_CORE_CHECKERS,
+    IndexesRestored,
+    BlobsDurable,
+    RetriesEnforced,
+    ValidStart,
+    HandlersStopped,
+    NoOverlap,
+    OneResponse,
+    ClaimedInTime,
+    NoFalseAlarm,
+    ReplicasConverge,
+    *_SCRIPT_CHECKERS,
+    TasksFinish,
+    HistoriesEqual,
+    DeadlinesEnforced,
+    LineageRecorded,
+)
+"""The checkers for a scenario that has only workflows (`Conditions.workflows_only`)."""
 RAFT_CHECKERS: tuple[type[Checker], ...] = (
     *_LOG_CHECKERS,
     DurableClaims,

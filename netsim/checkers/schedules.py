@@ -17,7 +17,7 @@ from quorate.consensus.protocol.commands.schedules import ScheduleCommand
 from quorate.consensus.protocol.events import OccurrenceEvent, SessionEvent, TaskEvent
 from quorate.netsim.checkers.core.checker import LedgerChecker
 from quorate.netsim.checkers.core.ledger import LedgerEntry
-from quorate.netsim.world.workers import WORKFLOW
+from quorate.netsim.world.workflows import WORKFLOWS
 from quorate.scheduling.cron.calendar import Interval, parse_rule
 from quorate.scheduling.cron.schedule import MAX_CLOCK_ERROR_MS, MAX_MISSED_COUNT, MISFIRE_GRACE_MS, ScheduleSpec
 from quorate.scheduling.model.task import TERMINAL_STATES, TaskId
@@ -216,7 +216,7 @@ class RunsDoNotOverlap(LedgerChecker):
             self._schedule_of[task.id] = self._schedule_of[task.lineage.parent]
         else:
             return
-        if task.handler == WORKFLOW:
+        if task.handler in WORKFLOWS:
             self._workflows.add(task.id)
         if event.state in TERMINAL_STATES:
             self._unfinished.discard(task.id)

@@ -1,68 +1,104 @@
 """Check the guarantee of durable workflows, from what the scripted workflows saw and did.
 
 Invariants:
-- A step or child whose success any attempt has seen does not run again.
-- All attempts see the same values in the same order and at the same times, until a restart or a manual retry.
+- A step or child whose success any execution has seen does not run again, and the tasks of such a step exist.
+- All executions see the same values in the same order and at the same times, until a restart or a manual retry.
 - A workflow reads its signals once and in order, and counts the other acknowledged signals as unread.
 - An attempt whose code no longer matches the journal runs no step, writes nothing and does not end the workflow.
 - A child whose handler a deploy has changed or removed does not fail.
-- No journal has a record that only a revoked attempt wrote.
+- A function runs only during an attempt, and continues only after an attempt that has left it in the cache.
+- A compensation runs only after a failure or a cancellation. A saga that ends has run all of them, in reverse order.
+- A workflow ends only as its script allows, and no timer fires early.
+- A suspended workflow has seen its whole journal.
 - After all faults, the children of a failed or cancelled workflow end, and so does every workflow.
 """
 
 from collections import defaultdict
 
-from quorate.consensus.protocol.commands import AppendJournal
-from quorate.netsim.checkers.core.checker import Checker, LedgerChecker
-from quorate.netsim.checkers.core.ledger import LedgerEntry
-from quorate.netsim.world.workers import REMOVED, WORKFLOW, fences_in
-from quorate.scheduling.model.journal import Called, Ended, JournalEvent, Retried, Suspend
-from quorate.scheduling.model.task import TERMINAL_STATES, State, TaskId
+from quorate.consensus.protocol.events import TaskEvent
+from quorate.netsim.checkers.core.checker import Checker, TaskEventChecker
+from quorate.netsim.checkers.core.invariant import CheckTrigger
+from quorate.netsim.checkers.deadlines import TOTAL_TIMEOUT
+from quorate.netsim.world.host import SimHost
+from quorate.netsim.world.workers import ERROR, REMOVED
+from quorate.netsim.world.workflows import WORKFLOWS, Observation, ObservedAttempt, ObservedExecution, since_last
+from quorate.scheduling.model.journal import (
+    AcceptCancel,
+    Called,
+    CancelRequested,
+    Ended,
+    JournalEvent,
+    Retried,
+    Suspend,
+    TimedOut,
+)
+from quorate.scheduling.model.task import TERMINAL_STATES, Failed, Returned, State, Task, TaskId
+from quorate.scheduling.policy.recovery import TIMEOUT_ERROR_TYPE
 
 
-class StepsCommittedOnce(Checker):
+class StepsCommittedOnce(TaskEventChecker):
     name = "steps_committed_once"
 
+    _submitted: set[TaskId] = set()
+
+    def on_task_event(self, event: TaskEvent) -> None:
+        self._submitted.add(event.task)
+
     def end(self) -> None:
-        runs: defaultdict[str, list[int]] = defaultdict(list)
+        runs = self._list_runs()
+        for execution in self.world.workflows.executions:
+            for label, _, run, _ in execution.seen:
+                if run is not None and run != max(runs[label], default=None):
+                    raise self.violation(f"call {label} committed the run {run}, but its runs were {runs[label]}")
+            for task in set(execution.staged) - self._submitted:
+                raise self.violation(f"a step of workflow {execution.task} was committed without its task {task}")
+
+    def _list_runs(self) -> defaultdict[str, list[tuple[int, int]]]:
+        """List the runs of each call, in the form of `Observation.run`."""
+        log = self.world.workflows
+        labels = {child: label for execution in log.executions for label, child in execution.children.items()}
+        runs: defaultdict[str, list[tuple[int, int]]] = defaultdict(list)
         for start in self.world.started_attempts:
-            runs[start.attempt.labels.get("call", "")].append(start.attempt.fence)
-        for scripted in self.world.workflow_attempts:
-            for label in scripted.steps:
-                runs[label].append(scripted.attempt.fence)
-        for scripted in self.world.workflow_attempts:
-            for label, result, _ in scripted.seen:
-                if label in runs and result is not None and [max(runs[label])] != fences_in(result):
-                    raise self.violation(f"call {label} committed {result!r}, but ran with fences {runs[label]}")
+            if start.attempt.task in labels:
+                runs[labels[start.attempt.task]].append((start.attempt.fence, 0))
+        for number, step in enumerate(log.steps, 1):
+            if step.attempt is not None:
+                runs[step.label].append((step.attempt.attempt.fence, number))
+        return runs
 
 
 class ReplaysAgree(Checker):
     name = "replays_agree"
 
     def end(self) -> None:
-        longest: dict[tuple[TaskId, int, int], list[tuple[str, bytes | None, int]]] = {}
-        for scripted in sorted(self.world.workflow_attempts, key=lambda scripted: -len(scripted.seen)):
-            task, seen = scripted.attempt.task, scripted.seen
-            retries = sum(isinstance(entry.event, Retried) for entry in scripted.replay.entries)
-            if not scripted.is_changed:
-                other = longest.setdefault((task, scripted.script.restarts, retries), seen)
-                if other[: len(seen)] != seen:
-                    raise self.violation(f"one attempt of workflow {task} saw {seen}, and another saw {other}")
-                if isinstance(scripted.outcome, Suspend) and scripted.outcome.hold:
-                    raise self.violation(f"workflow {task} diverged with its own code: {scripted.outcome.reason}")
+        longest: dict[tuple[TaskId, int, int], list[Observation]] = {}
+        for execution in sorted(self.world.workflows.executions, key=lambda execution: -len(execution.seen)):
+            if execution.is_changed:
+                continue
+            task, seen, outcome = execution.task, execution.seen, execution.first.outcome
+            retries = sum(isinstance(event, Retried) for event in execution.first.journal)
+            other = longest.setdefault((task, execution.script.restarts, retries), seen)
+            if other[: len(seen)] != seen:
+                raise self.violation(f"one execution of workflow {task} saw {seen}, and another saw {other}")
+        changed = {execution.first for execution in self.world.workflows.executions if execution.is_changed}
+        for observed in self.world.workflows.attempts.values():
+            outcome = observed.outcome
+            if isinstance(outcome, Suspend) and outcome.hold == "diverged" and observed not in changed:
+                raise self.violation(f"workflow {observed.attempt.task} diverged with its own code: {outcome.reason}")
 
 
 class SignalsDeliveredOnce(Checker):
     name = "signals_delivered_once"
 
     def end(self) -> None:
-        read: dict[tuple[TaskId, int], int] = {}
-        for scripted in self.world.workflow_attempts:
-            task, before = scripted.attempt.task, scripted.script.signals_read
-            read[task, scripted.attempt.fence] = count = before + len(scripted.signals)
-            read[task, -1] = max(read.get((task, -1), 0), count)
-            if scripted.signals != list(range(before + 1, count + 1)):
-                raise self.violation(f"workflow {task} read the signals {scripted.signals} after {before}")
+        most: defaultdict[TaskId, int] = defaultdict(int)
+        read_by_fence: dict[int, int] = {}
+        for execution in self.world.workflows.executions:
+            task, before = execution.task, execution.script.signals_read
+            read_by_fence[max(execution.fences)] = count = before + len(execution.signals)
+            most[task] = max(most[task], count)
+            if execution.signals != list(range(before + 1, count + 1)):
+                raise self.violation(f"workflow {task} read the signals {execution.signals} after {before}")
         leader = self.world.leader()
         for task, (acknowledged, sent) in self.record.signals.items():
             found = None if leader is None else leader.find(task)
@@ -70,12 +106,11 @@ class SignalsDeliveredOnce(Checker):
                 continue
             # An attempt that was stopped may have read signals without reporting it.
             unread = found.runtime.unread_signals if found.runtime else 0
-            if read.get((task, -1), 0) + unread < acknowledged or (
-                found.state is State.SUCCEEDED and read[task, found.fence] + unread > sent
-            ):
+            has_excess = found.state is State.SUCCEEDED and read_by_fence.get(found.fence, 0) + unread > sent
+            if most[task] + unread < acknowledged or has_excess:
                 raise self.violation(
-                    f"workflow {task} read {read.get((task, -1), 0)} signals and reports {unread} as unread, but "
-                    f"{sent} were sent and {acknowledged} acknowledged"
+                    f"workflow {task} read {most[task]} signals and reports {unread} as unread, but {sent} were sent "
+                    f"and {acknowledged} acknowledged"
                 )
 
 
@@ -83,52 +118,151 @@ class DivergenceHeld(Checker):
     name = "divergence_held"
 
     def end(self) -> None:
-        for scripted in self.world.workflow_attempts:
-            outcome = scripted.outcome
+        log = self.world.workflows
+        for observed in [execution.first for execution in log.executions if execution.is_changed]:
+            outcome, steps = observed.outcome, [step.label for step in log.steps if step.attempt is observed]
             is_held = isinstance(outcome, Suspend) and outcome.hold == "diverged"
-            if scripted.is_changed and (scripted.steps or scripted.writes or not is_held):
+            if steps or observed.writes or not (is_held or _was_interrupted(observed)):
                 raise self.violation(
-                    f"workflow {scripted.attempt.task} diverged, but wrote {scripted.writes} times, ran the steps "
-                    f"{scripted.steps} and ended with {outcome}"
+                    f"workflow {observed.attempt.task} diverged, but wrote {len(observed.writes)} times, ran the steps "
+                    f"{steps} and ended with {outcome}"
                 )
+
+
+def _was_interrupted(observed: ObservedAttempt) -> bool:
+    outcome = observed.outcome
+    has_timed_out = isinstance(outcome, Failed) and outcome.error.type == TIMEOUT_ERROR_TYPE
+    return outcome is None or isinstance(outcome, Returned) or has_timed_out
 
 
 class ChildrenSurviveDeploys(Checker):
     name = "children_survive_deploys"
 
     def end(self) -> None:
-        for scripted in self.world.workflow_attempts:
-            for entry in scripted.replay.entries:
-                if isinstance(entry.event, Ended) and entry.event.error == REMOVED:
-                    raise self.violation(f"a deploy failed the child {entry.event.call} of {scripted.attempt.task}")
+        for task, _, event in self.world.workflows.appended:
+            if isinstance(event, Ended) and event.error == REMOVED:
+                raise self.violation(f"a deploy failed the child {event.call} of {task}")
 
 
-class JournalsFenced(LedgerChecker):
-    name = "journals_fenced"
+class CacheIsCurrent(TaskEventChecker):
+    name = "cache_is_current"
 
-    _running: dict[TaskId, int] = {}
-    _is_current: dict[tuple[TaskId, str], bool] = {}
-    """For each record that names its attempt, whether that attempt wrote it before it was revoked."""
+    _previous: dict[int, int] = {}
+    """For the fencing token of each claim, that of the claim of the same workflow before it, or 0."""
+    _latest: dict[TaskId, int] = {}
+    _suspended: set[int] = set()
+    """The attempts whose suspension was committed, unless an operator or a retry has intervened since."""
 
-    def read(self, entry: LedgerEntry) -> None:
-        for command in entry.commands:
-            if isinstance(command, AppendJournal):
-                for key in filter(None, map(_identify, command.records)):
-                    self._is_current.setdefault(key, self._running.get(command.task) == command.fence)
-        for event in entry.tasks:
-            self._running[event.task] = event.fence if event.state is State.RUNNING else 0
+    def on_task_event(self, event: TaskEvent) -> None:
+        if event.handler not in WORKFLOWS:
+            return
+        if event.kind == "running":
+            self._previous[event.fence] = self._latest.get(event.task, 0)
+            self._latest[event.task] = event.fence
+        elif event.kind == "suspended":
+            self._suspended.add(event.fence)
+        elif event.state is State.HELD or event.state in TERMINAL_STATES:
+            self._suspended.discard(self._latest.get(event.task, 0))
 
     def end(self) -> None:
-        for scripted in self.world.workflow_attempts:
-            for entry in scripted.replay.entries:
-                if (key := _identify(entry.event)) and not self._is_current.get(key, True):
-                    raise self.violation(f"a revoked attempt of {scripted.attempt.task} appended {entry.event}")
+        log = self.world.workflows
+        for step in log.steps:
+            if step.attempt is None:
+                raise self.violation(f"the step {step.label} started while its workflow had no attempt")
+        for execution in log.executions:
+            if 0 in execution.fences:
+                raise self.violation(f"the function of workflow {execution.task} continued without an attempt")
+            fence = max(execution.fences)
+            while fence > execution.first.attempt.fence:
+                self._check_continuation(execution, fence)
+                fence = self._previous[fence]
+        replayed = {execution.first for execution in log.executions}
+        for fence, observed in log.attempts.items():
+            resumed, task = observed.attempt.resumed_fence, observed.attempt.task
+            is_cached = isinstance(observed.outcome, Suspend) and observed.outcome.is_cached
+            if is_cached and not resumed and observed not in replayed:
+                raise self.violation(f"attempt {fence} of workflow {task} had to replay, but continued a function")
+            if resumed and (resumed != self._previous[fence] or not self._has_cached(resumed)):
+                raise self.violation(
+                    f"attempt {fence} of workflow {task} may continue the function of attempt "
+                    f"{resumed}, which is not a cached attempt directly before it"
+                )
+
+    def _check_continuation(self, execution: ObservedExecution, fence: int) -> None:
+        previous, attempts = self._previous[fence], self.world.workflows.attempts
+        if not self._has_cached(previous) or attempts[previous].process != execution.first.process:
+            raise self.violation(
+                f"attempt {fence} of workflow {execution.task} continued the function of attempt "
+                f"{execution.first.attempt.fence}, although attempt {previous} had not left it in the cache"
+            )
+
+    def _has_cached(self, fence: int) -> bool:
+        observed = self.world.workflows.attempts.get(fence)
+        outcome = None if observed is None else observed.outcome
+        return fence in self._suspended and isinstance(outcome, Suspend) and outcome.is_cached and not outcome.hold
 
 
-def _identify(event: JournalEvent) -> tuple[TaskId, str] | None:
-    if isinstance(event, Called):
-        return event.call, event.line
-    return (event.call, event.result.decode()) if isinstance(event, Ended) and event.result else None
+class SagasCompensate(Checker):
+    name = "sagas_compensate"
+
+    def end(self) -> None:
+        log = self.world.workflows
+        for step in log.steps:
+            if step.is_compensation and step.attempt and not any(map(_is_abort, log.journal_of(step.attempt))):
+                raise self.violation(f"the compensation {step.label} ran without a failure or a cancellation")
+        for observed in log.attempts.values():
+            execution = observed.execution
+            has_raised = isinstance(observed.outcome, Failed | AcceptCancel) and not _was_interrupted(observed)
+            if execution is None or not has_raised:
+                continue
+            labels = [step.label for step in log.steps if step.label in execution.compensations]
+            if list(dict.fromkeys(labels)) != execution.compensations[::-1]:
+                raise self.violation(f"a saga registered {execution.compensations}, but ended after running {labels}")
+
+
+def _is_abort(event: JournalEvent) -> bool:
+    has_failed = isinstance(event, Ended) and event.error is not None and event.retry_ms is None
+    return has_failed or isinstance(event, CancelRequested)
+
+
+class ScriptsFollowed(TaskEventChecker):
+    name = "scripts_followed"
+
+    _ended: list[Task] = []
+
+    def on_task_event(self, event: TaskEvent) -> None:
+        if event.handler in WORKFLOWS and event.kind in ("succeeded", "failed"):
+            self._ended.append(event.record)
+
+    def end(self) -> None:
+        log, injected = self.world.workflows, self.world.injected
+        has_steady_clocks = not (injected["clock_jump"] or injected["clock_jump_all"])
+        for execution in log.executions:
+            task, script = execution.task, execution.script
+            if script.restarts != execution.first.restarts:
+                raise self.violation(f"workflow {task} ran {script} after {execution.first.restarts} restarts")
+            # Both the duration and the clock are rounded to milliseconds.
+            if has_steady_clocks and any(slept_ms < script.run_s * 1000 - 1 for slept_ms in execution.sleeps_ms):
+                raise self.violation(f"workflow {task} slept for {execution.sleeps_ms} ms instead of {script.run_s} s")
+        returned = {max(execution.fences) for execution in log.executions if execution.has_returned}
+        for ended in self._ended:
+            if ended.state is State.SUCCEEDED and ended.fence not in returned:
+                raise self.violation(f"workflow {ended.id} succeeded, although its function had not returned")
+            if ended.state is State.FAILED and not self._may_fail(ended):
+                raise self.violation(f"workflow {ended.id} failed unexpectedly with {ended.error}")
+
+    def _may_fail(self, task: Task) -> bool:
+        """A script fails with the error of a child, at its total timeout, or after two timeouts without progress."""
+        assert task.error is not None
+        if task.error.type in (ERROR.type, TOTAL_TIMEOUT):
+            return True
+        if task.error.type != TIMEOUT_ERROR_TYPE:
+            return False
+        observed = self.world.workflows.attempts.get(task.fence)
+        if observed is None or not _was_interrupted(observed):
+            return True  # It never started, or has passed on the error of a child.
+        has_progress = any(isinstance(event, Called) for event in since_last(TimedOut, observed.journal))
+        return TimedOut() in observed.journal and not has_progress
 
 
 class DescendantsEnd(Checker):
@@ -138,7 +272,7 @@ class DescendantsEnd(Checker):
         leader = self.world.leader()
         for task in () if leader is None else leader.machine.tasks.values():
             parent = leader.find(task.lineage.parent) if leader and task.lineage else None
-            has_stopped = parent and parent.handler == WORKFLOW and parent.state in (State.FAILED, State.CANCELLED)
+            has_stopped = parent and parent.handler in WORKFLOWS and parent.state in (State.FAILED, State.CANCELLED)
             if parent and has_stopped and task.state not in TERMINAL_STATES:
                 return f"task {task.id} is {task.state}, although its workflow {parent.id} is {parent.state}"
         return ""
@@ -146,10 +280,24 @@ class DescendantsEnd(Checker):
 
 class WorkflowsContinue(Checker):
     name = "workflows_continue"
+    trigger = CheckTrigger.EVENTS
+
+    def step(self, host: SimHost) -> None:
+        machine, log = host.live_peer.machine, self.world.workflows
+        for task in filter(None, map(machine.tasks.get, log.journals)):
+            record, observed = machine.workflows.get(task.id), log.attempts.get(task.fence)
+            if record is None or record.waiting_for is None or task.state not in (State.BLOCKED, State.SCHEDULED):
+                continue
+            outcome = None if observed is None else observed.outcome
+            if isinstance(outcome, Suspend) and not outcome.hold and outcome.status.seen < record.length:
+                raise self.violation(
+                    f"workflow {task.id} is {task.state}, although it has seen only {outcome.status.seen} of its "
+                    f"{record.length} entries"
+                )
 
     def outstanding(self) -> str:
         leader = self.world.leader()
         for task in () if leader is None else leader.machine.tasks.values():
-            if task.handler == WORKFLOW and task.state not in TERMINAL_STATES:
+            if task.handler in WORKFLOWS and task.state not in TERMINAL_STATES:
                 return f"workflow {task.id} has not ended: {task.state} {task.reason}"
         return ""

@@ -114,6 +114,7 @@ FAULT_TEXT = {
     "impostor": "removed and unknown peers send forged messages to {on}",
     "member": "the role of {on} changes to {amount}",
     "overload": "a burst of requests to {on}",
+    "evict": "the workflow cache of {on} is emptied",
     "wipe": "the disk of {on} is lost",
     "revert": "the disk of {on} is copied, to be put back later",
     "clone": "a copy of {on} runs beside it",

@@ -44,39 +44,39 @@ CONSEQUENCES: Weighted[str] = (
 """The failpoints that a cluster tends to reach only after a disruption."""
 
 
-def _fault(do: str, on: str, to: str = "") -> Fault:
-    """Return a template. `one` stands for a random peer and `some` for all peers but one."""
+def draft(do: str, on: str, to: str = "") -> Fault:
+    """Return the template of a fault. `one` stands for a random peer and `some` for all peers but one."""
     return Fault(at=0.0, do=do, on=(on,) if on else (), to=(to,) if to else ())
 
 
-CAMPAIGN = _fault("campaign", "all")
+CAMPAIGN = draft("campaign", "all")
 DISRUPTIONS: Weighted[tuple[Fault, ...]] = (
     # A new leader replaces the entries that the old one could not replicate.
-    (4, (_fault("stall", "leader"), CAMPAIGN)),
-    (3, (_fault("stall", "leader"), _fault("disk_hang", "leader"), CAMPAIGN)),
-    (2, (_fault("stall", "leader", "some"), _fault("disk_slow", "one"), CAMPAIGN)),
+    (4, (draft("stall", "leader"), CAMPAIGN)),
+    (3, (draft("stall", "leader"), draft("disk_hang", "leader"), CAMPAIGN)),
+    (2, (draft("stall", "leader", "some"), draft("disk_slow", "one"), CAMPAIGN)),
     # The old leader does not learn that it was replaced.
-    (2, (_fault("partition", "leader"), CAMPAIGN)),
-    (2, (_fault("freeze", "leader"), CAMPAIGN)),
-    (3, (_fault("starve", "leader"), CAMPAIGN)),
+    (2, (draft("partition", "leader"), CAMPAIGN)),
+    (2, (draft("freeze", "leader"), CAMPAIGN)),
+    (3, (draft("starve", "leader"), CAMPAIGN)),
     (1, (CAMPAIGN,)),
-    (1, (_fault("transfer", ""),)),
+    (1, (draft("transfer", ""),)),
     # Entries stay uncommitted.
-    (3, (_fault("disk_hang", "others"),)),
-    (2, (_fault("stall", "others", "trigger"),)),
-    (1, (_fault("stall", "trigger"),)),
-    (1, (_fault("disk_slow", "trigger"),)),
+    (3, (draft("disk_hang", "others"),)),
+    (2, (draft("stall", "others", "trigger"),)),
+    (1, (draft("stall", "trigger"),)),
+    (1, (draft("disk_slow", "trigger"),)),
     # A peer falls behind, and may need a snapshot.
-    (2, (_fault("partition", "one"), _fault("drop", "some", "one"))),
-    (1, (_fault("partition", "trigger"), _fault("drop", "others", "trigger"), CAMPAIGN)),
+    (2, (draft("partition", "one"), draft("drop", "some", "one"))),
+    (1, (draft("partition", "trigger"), draft("drop", "others", "trigger"), CAMPAIGN)),
     # The old leader's log grows beyond the snapshot that will replace it.
-    (3, (_fault("partition", "leader"), _fault("drop", "others", "leader"), _fault("overload", "leader"), CAMPAIGN)),
+    (3, (draft("partition", "leader"), draft("drop", "others", "leader"), draft("overload", "leader"), CAMPAIGN)),
     # Connections and peers fail.
-    (1, (_fault("drop", "trigger"),)),
-    (1, (_fault("stale_frames", "one"),)),
-    (1, (_fault("power", "trigger"),)),
-    (0.5, (_fault("kill", "trigger"),)),
-    (0.3, (_fault("restart_alone", "trigger"),)),
+    (1, (draft("drop", "trigger"),)),
+    (1, (draft("stale_frames", "one"),)),
+    (1, (draft("power", "trigger"),)),
+    (0.5, (draft("kill", "trigger"),)),
+    (0.3, (draft("restart_alone", "trigger"),)),
 )
 OPERATIONS: Weighted[str] = (
     (3, "open_session"), (3, "open_and_lock"), (4, "keepalive"), (0.3, "close_session"), (3, "reopen_peer_session"),
@@ -92,31 +92,31 @@ TOPOLOGIES: Weighted[tuple[int, int]] = ((18, (3, 0)), (1, (2, 0)), (2, (4, 1)),
 def add_aimed_episodes(scenario: Scenario, profile: Profile, rng: SeededEntropy) -> Scenario:
     """Complete an empty scenario of a profile with `Conditions.raft_only`."""
     peers, spares = rng.weighted_choice(TOPOLOGIES)
-    delay_s, flush_s = (0.0005, _log_uniform(rng, 0.001, 0.05)), (0.001, _log_uniform(rng, 0.002, 0.15))
+    delay_s, flush_s = (0.0005, log_uniform(rng, 0.001, 0.05)), (0.001, log_uniform(rng, 0.002, 0.15))
     conditions = replace(scenario.conditions, peers=peers, spares=spares, delay_s=delay_s, flush_s=flush_s)
     ids, end = peer_names(peers), profile.seconds - TAIL_S
-    mix, gap_s = _subset(rng, OPERATIONS), 1.0 / rng.between(*profile.rate)
+    mix, gap_s = choose_subset(rng, OPERATIONS), 1.0 / rng.between(*profile.rate)
     operations = tuple(_operation(rng, at, rng.weighted_choice(mix), ids) for at in rng.arrivals(START_S, end, gap_s))
-    moments, disruptions = _subset(rng, MOMENTS), _subset(rng, DISRUPTIONS)
-    change = _fault(rng.weighted_choice(CHANGES), "one")
+    moments, disruptions = choose_subset(rng, MOMENTS), choose_subset(rng, DISRUPTIONS)
+    change = draft(rng.weighted_choice(CHANGES), "one")
     faults: list[Fault] = []
     for at in rng.arrivals(START_S, end, rng.between(*profile.fault_interval_s)):
         moment = rng.weighted_choice(moments)
-        faults += _disrupt(rng, at, moment, rng.weighted_choice(disruptions), ids)
+        faults += disrupt(rng, at, moment, rng.weighted_choice(disruptions), ids)
         if rng.with_probability(0.3):
-            faults += _disrupt(rng, at, moment, rng.weighted_choice(disruptions), ids)
+            faults += disrupt(rng, at, moment, rng.weighted_choice(disruptions), ids)
         if rng.with_probability(0.5):
-            faults += _disrupt(rng, at, rng.weighted_choice(CONSEQUENCES), rng.weighted_choice(disruptions), ids)
+            faults += disrupt(rng, at, rng.weighted_choice(CONSEQUENCES), rng.weighted_choice(disruptions), ids)
         if moment == "member.change" or rng.with_probability(0.2):
             when = "" if moment == "member.change" else rng.weighted_choice((*MOMENTS, *CONSEQUENCES))
-            faults += _disrupt(rng, at, when, (change,), ids)
+            faults += disrupt(rng, at, when, (change,), ids)
     return replace(scenario, conditions=conditions, faults=tuple(faults), operations=operations)
 
 
-def _disrupt(
+def disrupt(
     rng: SeededEntropy, at: float, when: str, templates: Sequence[Fault], ids: tuple[str, ...]
 ) -> Iterator[Fault]:
-    one, for_s = rng.choice(ids), _log_uniform(rng, *rng.weighted_choice(DURATIONS_S))
+    one, for_s = rng.choice(ids), log_uniform(rng, *rng.weighted_choice(DURATIONS_S))
     sides: dict[tuple[str, ...], tuple[str, ...]] = {
         ("one",): (one,),
         ("some",): tuple(peer for peer in ids if peer != one),
@@ -140,9 +140,9 @@ def _operation(rng: SeededEntropy, at: float, do: str, ids: tuple[str, ...]) -> 
     return Operation(at=at, do=do, via=rng.choice(ids), key=rng.choice(keys))
 
 
-def _log_uniform(rng: SeededEntropy, low: float, high: float) -> float:
+def log_uniform(rng: SeededEntropy, low: float, high: float) -> float:
     return round(float(low * (high / low) ** rng.random()), 4)
 
 
-def _subset(rng: SeededEntropy, choices: Weighted[T]) -> Weighted[T]:
+def choose_subset(rng: SeededEntropy, choices: Weighted[T]) -> Weighted[T]:
     return [choice for choice in choices if rng.with_probability(KEEP_PROBABILITY)] or choices

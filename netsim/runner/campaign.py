@@ -6,14 +6,15 @@ Invariant: results arrive in job order, regardless of the number of processes.
 import signal
 import time
 from collections import deque
-from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from collections.abc import Generator, Iterable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor
+from functools import partial
 from itertools import islice
 from multiprocessing import get_context
 
 import msgspec
 
-from quorate.netsim.runner.play import RunResult, play
+from quorate.netsim.runner.play import RunResult, WorkflowRuntime, play
 from quorate.netsim.runner.profiles import PROFILES
 from quorate.netsim.runner.swarm import generate_scenario
 from quorate.netsim.scenario.scenario import Scenario
@@ -38,9 +39,9 @@ class CampaignJob(msgspec.Struct, frozen=True):
         return generate_scenario(self.seed, PROFILES[self.profile]) if self.scenario is None else self.scenario
 
 
-def run_job(job: CampaignJob) -> RunResult:
+def run_job(job: CampaignJob, runtime: WorkflowRuntime | None = None) -> RunResult:
     started = time.perf_counter()
-    result = play(job.build_scenario())
+    result = play(job.build_scenario(), runtime=runtime)
     return msgspec.structs.replace(result, profile=job.profile, seed=job.seed, real_s=time.perf_counter() - started)
 
 
@@ -50,9 +51,10 @@ def last_line(text: str) -> str:
 
 
 def run(
-    jobs: Iterable[CampaignJob], processes: int, runner: Callable[[CampaignJob], RunResult] = run_job
+    jobs: Iterable[CampaignJob], processes: int, runtime: WorkflowRuntime | None = None
 ) -> Generator[RunResult, None, None]:
     """Yield the results in job order. Closing the generator cancels queued jobs and waits for running ones."""
+    runner = partial(run_job, runtime=runtime)
     if processes == 1:
         yield from map(runner, jobs)
         return

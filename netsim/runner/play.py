@@ -14,15 +14,17 @@ from contextlib import contextmanager
 import msgspec
 
 from quorate.consensus.protocol.commands import Claim
-from quorate.netsim.checkers import ALL_CHECKERS, RAFT_CHECKERS
+from quorate.netsim.checkers import ALL_CHECKERS, RAFT_CHECKERS, WORKFLOW_CHECKERS
+from quorate.netsim.checkers.core.checker import Checker
 from quorate.netsim.checkers.core.liveness import SETTLE_WITHIN_S, detect_busy_loop
 from quorate.netsim.checkers.core.monitor import InvariantMonitor
 from quorate.netsim.report.transcript import format_transcript
 from quorate.netsim.runner.swarm import expand_load
-from quorate.netsim.scenario.scenario import Scenario
+from quorate.netsim.scenario.scenario import Conditions, Scenario
 from quorate.netsim.scenario.trace import Trace, TraceEvent
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.workload.clients import SimClients
+from quorate.netsim.world.cluster import WorkflowWorkersFactory
 from quorate.netsim.world.world import World
 
 OK = "ok"
@@ -36,6 +38,8 @@ TRACEBACK_LINES = 6
 
 Observer = Callable[[World], None]
 """A hook that is called before any peer starts. It may register callbacks that observe the simulation."""
+WorkflowRuntime = Callable[[World], WorkflowWorkersFactory]
+"""Provides the workers for scripted workflows, which belong to a higher layer. See `quorate.testing.scripted`."""
 
 
 class RunResult(msgspec.Struct, frozen=True):
@@ -97,13 +101,29 @@ def _no_garbage_collection() -> Iterator[None]:
 
 
 @_no_garbage_collection()
-def play(scenario: Scenario, *, trace: Trace | None = None, observers: Sequence[Observer] = ()) -> RunResult:
-    """Run a scenario. A failed check or an exception in a peer is reported in the result."""
+def play(
+    scenario: Scenario,
+    *,
+    runtime: WorkflowRuntime | None = None,
+    trace: Trace | None = None,
+    observers: Sequence[Observer] = (),
+) -> RunResult:
+    """Run a scenario. A failed check or an exception in a peer is reported in the result.
+
+    Raises:
+        ValueError: The scenario has workflows, but there is no `runtime`.
+    """
     world = World(scenario.seed, conditions=scenario.conditions, trace=trace)
+    if scenario.conditions.workflows:
+        if runtime is None:
+            raise ValueError(
+                "cannot run a scenario with workflows; pass runtime=quorate.testing.scripted.serve_scripts"
+            )
+        world.make_workflow_workers = runtime(world)
     clients = SimClients(world)
     if scenario.conditions.raft_only:
         detect_busy_loop(world)
-    monitor = InvariantMonitor(world, clients.record, RAFT_CHECKERS if scenario.conditions.raft_only else ALL_CHECKERS)
+    monitor = InvariantMonitor(world, clients.record, _select_checkers(scenario.conditions))
     check, text, at = OK, "", 0.0
     try:
         for observe in observers:
@@ -114,6 +134,8 @@ def play(scenario: Scenario, *, trace: Trace | None = None, observers: Sequence[
     except Exception as error:  # noqa: BLE001 - any exception in a peer or the simulator is a bug to report
         check = "assertion" if isinstance(error, AssertionError) else "no_exception"
         text = "\n".join(traceback.format_exc().strip().splitlines()[-TRACEBACK_LINES:])
+    finally:
+        world.stop_workflows()
     if check != OK:
         at = world.now
         world.record("violation", check=check, text=text)
@@ -131,9 +153,15 @@ def play(scenario: Scenario, *, trace: Trace | None = None, observers: Sequence[
     )
 
 
-def record_run(scenario: Scenario, *, messages: bool = False) -> RunResult:
+def _select_checkers(conditions: Conditions) -> Sequence[type[Checker]]:
+    if conditions.raft_only:
+        return RAFT_CHECKERS
+    return WORKFLOW_CHECKERS if conditions.workflows_only else ALL_CHECKERS
+
+
+def record_run(scenario: Scenario, *, runtime: WorkflowRuntime | None = None, messages: bool = False) -> RunResult:
     """Run a scenario and keep the events of its trace."""
-    return play(scenario, trace=Trace(keep=True, messages=messages))
+    return play(scenario, runtime=runtime, trace=Trace(keep=True, messages=messages))
 
 
 def _play(world: World, scenario: Scenario, clients: SimClients, monitor: InvariantMonitor) -> None:
@@ -156,7 +184,7 @@ def _play(world: World, scenario: Scenario, clients: SimClients, monitor: Invari
         world.run(POLL_S)
     world.record("settled")
     monitor.end()
-    if not scenario.conditions.raft_only:
+    if not (scenario.conditions.raft_only or scenario.conditions.workflows_only):
         run_until_tombstones_deleted(world)
         monitor.end()
 

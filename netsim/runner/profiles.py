@@ -280,14 +280,23 @@ _RANGES = {
         controls={"tenants": 1.5, "pauses": 0.3},
         snapshot_entries=(60, 400),
     ),
-    "workflows": Profile(
-        faults={**COMMON_FAULTS, "freeze": 1.0, "kill_at": 1.0, "power": 0.5, "transfer": 0.5, "clock_jump": 0.3},
+    "mixed-workflows": Profile(
+        faults={
+            **COMMON_FAULTS,
+            "freeze": 1.0,
+            "kill_at": 1.0,
+            "power": 0.5,
+            "transfer": 0.5,
+            "clock_jump": 0.3,
+            "evict": 2.0,
+        },
+        always=("evict",),
         seconds=9.0,
         rate=(2.0, 4.0),
-        controls={"workflows": 4.0},
+        controls={"workflows": 2.0},
         snapshot_entries=FREQUENT_SNAPSHOTS,
         keep_entries=(5, 30),
-        conditions=Conditions(workflows=True, large_share=0.3),
+        conditions=Conditions(workflows=True, unknown_write_share=0.1, large_share=0.3),
     ),
     "site_clocks": Profile(
         faults={**COMMON_FAULTS, "clock_jump_all": 4.0, "clock_jump": 0.5, "kill_all": 1.0},
@@ -435,6 +444,23 @@ _RANGES = {
             raft_only=True, heartbeat_s=0.3, election_s=(0.95, 1.35), session_ttl_s=1.1, drift=0.02, deadline_s=2.0
         ),
     ),
+    "workflows": Profile(
+        faults={},  # `dense.py` generates the faults and operations.
+        seed_factor=10,
+        seconds=2.2,
+        fault_interval_s=(0.2, 0.8),
+        snapshot_entries=(4, 30),
+        keep_entries=(1, 5),
+        step_delay_s=(0.0, 0.01),
+        conditions=Conditions(
+            workflows=True,
+            workflows_only=True,
+            heartbeat_s=0.15,
+            election_s=(0.5, 0.8),
+            session_ttl_s=2.0,
+            deadline_s=2.0,
+        ),
+    ),
     "crossed": Profile(faults={}, parent_count=(2, 5), seconds=20.0, rate=(2.0, 8.0)),
 }
 PROFILES = {name: replace(profile, name=name) for name, profile in _RANGES.items()}
@@ -444,12 +470,10 @@ PROFILES = {name: replace(profile, name=name) for name, profile in _RANGES.items
 def pick_parents(rng: SeededEntropy, count: int) -> list[Profile]:
     """Pick `count` distinct scenario profiles to combine, excluding those that are already combinations.
 
-    Sharded profiles and those without tasks are excluded too. A seed selects its parents by position, so another
-    candidate would change the scenario of every seed that a test relies on.
+    Sharded profiles and those that generate their own faults are excluded too. A seed selects its parents by position,
+    so another candidate would change the scenario of every seed that a test relies on.
     """
-    candidates = [
-        p for p in PROFILES.values() if p.parent_count is None and not (p.conditions.sharded or p.conditions.raft_only)
-    ]
+    candidates = [profile for profile in PROFILES.values() if profile.faults and not profile.conditions.sharded]
     return [candidates.pop(rng.below(len(candidates))) for _ in range(count)]
 
 

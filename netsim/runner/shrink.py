@@ -29,7 +29,7 @@ SEEDS_TRIED = 3
 COARSE_PIECES = 4
 MAX_DIGITS = 3
 """The largest number of decimal places to try when rounding."""
-KEPT_FIELDS = ("conditions", "peers", "raft_only", "on", "via")
+KEPT_FIELDS = ("conditions", "peers", "raft_only", "workflows_only", "on", "via")
 """The fields whose default is no simpler than another value."""
 
 

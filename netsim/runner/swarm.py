@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from msgspec.structs import replace
 
 from quorate.netsim.runner.aimed import add_aimed_episodes
+from quorate.netsim.runner.dense import add_dense_workflows
 from quorate.netsim.runner.profiles import Profile, combine_profiles, pick_parents
 from quorate.netsim.scenario.scenario import Fault, Load, Operation, Scenario, peer_names
 from quorate.netsim.scenario.streams import PROFILE_STREAMS
@@ -54,6 +55,8 @@ def generate_scenario(seed: int, profile: Profile) -> Scenario:
     scenario = Scenario(name=f"{profile.name} {seed}", seed=seed, seconds=profile.seconds, conditions=conditions)
     if conditions.raft_only:
         return add_aimed_episodes(scenario, profile, rng)
+    if conditions.workflows_only:
+        return add_dense_workflows(scenario, profile, rng)
     load = Load(rng.rounded(*profile.rate, 1), profile.reads, None, profile.option_share, profile.controls)
     return replace(scenario, load=load, faults=_faults(rng, profile, peer_names(peers)))
 

@@ -107,6 +107,9 @@ def _check_workload(scenario: Scenario) -> None:
     if conditions.raft_only and (load or not used <= {"read", *sessions.OPERATIONS}):
         hint = f"remove `load`, and use only the operations read, {', '.join(sessions.OPERATIONS)}"
         raise ScenarioProblem("conditions.raft_only", "the scenario has requests that would not be checked", hint)
+    if conditions.workflows_only and (load or not used <= {"run_workflow"}):
+        hint = "remove `load`, and use only the operation run_workflow"
+        raise ScenarioProblem("conditions.workflows_only", "the scenario has requests that would not be checked", hint)
     if load is not None:
         used.update(load.controls)
         for name in load.controls:

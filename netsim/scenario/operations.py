@@ -248,7 +248,10 @@ class DeployParams(StrictSpec, frozen=True, tag="deploy"):
     version: NonNegative = 1
 
 
-WorkflowAction = Literal["step", "child", "nested", "sleep", "signal", "race", "restart", "fail", "hang"]
+WorkflowAction = Literal[
+    "step", "stage", "child", "spawn", "parallel", "nested", "sleep", "signal", "race", "restart", "fail", "hang",
+    "long_sleep",
+]  # fmt: skip
 WorkflowStop = Literal["", "cancel", "force", "deadline", "total_timeout", "retry"]
 
 
@@ -256,21 +259,29 @@ class WorkflowParams(StrictSpec, frozen=True, tag="workflow"):
     """A scripted workflow, and what its client does to it. A time of 0 is disabled.
 
     Attributes:
-        actions: What the workflow does, in order. A `race` is between a child, a signal and a timer. `fail` calls a
-            child that fails until it is retried manually. `hang` waits for descendants that end only if cancelled.
+        actions: What the workflow does, in order. `stage` is a step that submits a task, and `spawn` submits a child
+            without waiting for it. `parallel` runs steps and children together. A `race` is between a child, a signal
+            and a timer. `fail` calls a child that fails until it is retried manually. `hang` waits for descendants that
+            end only if cancelled, and a `long_sleep` ends only if it is cancelled itself.
+        is_async: Whether the workflow is an `async def` function.
         is_saga: Whether the workflow compensates its calls after a failure or a cancellation.
+        needs_operator: Whether its last compensation fails once, so that the client has to make the workflow ready.
         run_s: The duration of each step, child and sleep.
         signals: The number of signals that the client sends. It must cover the `signal` and `race` actions.
         stop: How the workflow is stopped `stop_s` after its submission. With `retry`, it is retried if it has failed.
+        stop_at: The index of an action. If set, the time until a `cancel` or `force` counts from its start instead.
         change_s: The time after the submission at which incompatible code is deployed for two seconds.
     """
 
     actions: tuple[WorkflowAction, ...] = ("step", "child")
+    is_async: bool = False
     is_saga: bool = False
+    needs_operator: bool = False
     run_s: Seconds = 0.05
     signals: NonNegative = 0
     stop: WorkflowStop = ""
     stop_s: Seconds = 1.0
+    stop_at: NonNegative | None = None
     change_s: Seconds = 0.0
 
 

@@ -91,7 +91,13 @@ class Conditions(StrictSpec, frozen=True):
     sharded: bool = False
     """Whether the peers form the default shard of a sharded cluster. The workload plays the other shards."""
     workflows: bool = False
-    """Whether the peers have the handler of scripted workflows."""
+    """Whether the peers have the handlers of scripted workflows."""
+    workflow_cache: bool = True
+    """Whether the workers keep waiting workflows in memory. Otherwise they replay them after every step and wait."""
+    unknown_write_share: Annotated[float, Meta(ge=0.0, le=0.9)] = 0.0
+    """Fraction of journal writes whose outcome is reported as unknown. Such a write arrives late or never."""
+    workflows_only: bool = False
+    """Whether to check only workflows and what they rely on, but more often. The scenario has no other operations."""
     large_share: Fraction = 0.0
     """Fraction of submissions with large arguments. Their results, checkpoints and workflow steps are large too."""
     raft_only: bool = False

@@ -42,7 +42,6 @@ ADMINISTRATIVE: dict[str, type[SimClient]] = {
     **dict.fromkeys(shards.OPERATIONS, shards.ShardClient),
     "deploy": controls.Deployer,
     "submit_unique": UniqueKeyClient,
-    "run_workflow": WorkflowClient,
 }
 """The operations after which the operator cleans up."""
 CLIENTS: dict[str, type[SimClient]] = {
@@ -50,6 +49,7 @@ CLIENTS: dict[str, type[SimClient]] = {
     "wait": SlowWaiter,
     "subscribe": SlowSubscriber,
     **ADMINISTRATIVE,
+    "run_workflow": WorkflowClient,
     "submit_outbox": OutboxClient,
     "acquire": LockClient,
     "arrive": BarrierClient,

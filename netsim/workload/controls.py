@@ -3,8 +3,6 @@
 from datetime import UTC
 from typing import Literal
 
-import msgspec
-
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import (
     ChangeValue,
@@ -43,8 +41,8 @@ from quorate.netsim.workload.base import Connection, SimClient, SingleRequestCli
 from quorate.netsim.workload.dags import RETRY, TIMEOUT_MS, new_task
 from quorate.netsim.workload.tasks import TaskClient
 from quorate.netsim.world.host import SimHost
-from quorate.netsim.world.workers import HANDLER, WORKFLOW, HandlerBehavior
-from quorate.netsim.world.workflows import WorkflowScript
+from quorate.netsim.world.workers import HANDLER, HandlerBehavior
+from quorate.netsim.world.workflows import SYNC_WORKFLOW, WorkflowScript
 from quorate.netsim.world.world import World
 from quorate.scheduling.cron.calendar import next_ms, parse_rule
 from quorate.scheduling.cron.schedule import ScheduleSpec
@@ -124,7 +122,7 @@ def _build_template(params: ScheduleParams) -> NewTask:
         behavior = HandlerBehavior(params.run_s, params.failures)
         return new_task(TaskId(""), behavior, namespace=SCHEDULE_NAMESPACE, retry=RETRY)
     script = WorkflowScript(("step", "nested", "child"), params.runs == "saga", params.run_s)
-    return NewTask(TaskId(""), WORKFLOW, msgspec.json.encode(script), SCHEDULE_NAMESPACE)
+    return NewTask(TaskId(""), SYNC_WORKFLOW, script.encode_arguments(), SCHEDULE_NAMESPACE)
 
 
 def _next_and_now_ms(rule: str, peer: Peer) -> tuple[int, int]:

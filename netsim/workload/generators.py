@@ -5,7 +5,7 @@ others.
 """
 
 from collections.abc import Callable, Iterator
-from typing import Literal, get_args
+from typing import Literal
 
 from msgspec.structs import replace
 
@@ -164,8 +164,14 @@ OVERLAPS: tuple[Overlap, ...] = ("allow", "skip", "queue", "replace")
 SCHEDULED_RUNS: tuple[Literal["task", "workflow", "saga"], ...] = ("task", "workflow", "saga")
 CATCH_UPS: tuple[CatchUp, ...] = ("all", "last", "none")
 AT_DEADLINE: tuple[DeadlineAction, ...] = ("cancel", "cancel", "escalate", "nothing")
-ACTIONS: tuple[WorkflowAction, ...] = ("step", "step", "child", "nested", "sleep", "signal", "race", "restart")
-STOPS: tuple[WorkflowStop, ...] = ("", "", "cancel", *get_args(WorkflowStop))
+ACTIONS: tuple[tuple[float, WorkflowAction], ...] = (
+    (3, "step"), (1, "stage"), (2, "child"), (1.5, "spawn"), (1, "parallel"), (1, "nested"), (1.5, "sleep"),
+    (2.5, "signal"), (1.5, "race"), (4, "restart"),
+)  # fmt: skip
+ENDLESS_ACTIONS: tuple[WorkflowAction, ...] = ("hang", "hang", "long_sleep")
+STOPS: tuple[tuple[float, WorkflowStop], ...] = (
+    (3, ""), (4, "cancel"), (1, "force"), (0.7, "deadline"), (0.7, "total_timeout"), (1.5, "retry"),
+)  # fmt: skip
 MAX_PAUSE_S = 1.5
 """The maximum duration of a generated pause."""
 MOVING_NAMESPACES = 4
@@ -303,22 +309,35 @@ def _debounce(rng: SeededEntropy, at: float, count: int, _conditions: Conditions
 
 
 def _workflows(rng: SeededEntropy, at: float, count: int, _conditions: Conditions) -> Iterator[Operation]:
-    actions = [rng.choice(ACTIONS) for _ in range(1 + rng.below(6))]
-    stop = rng.choice(STOPS)
+    yield Operation(at=at, do="run_workflow", key=f"workflow{count}", params=generate_workflow(rng, longest_s=0.3))
+
+
+def generate_workflow(rng: SeededEntropy, longest_s: float) -> WorkflowParams:
+    """Generate a script, and what its client does to it. `longest_s` limits the usual duration of an action."""
+    actions = [rng.weighted_choice(ACTIONS) for _ in range(1 + rng.below(5))]
+    stop = rng.weighted_choice(STOPS)
     if stop == "retry":
-        actions.insert(rng.below(len(actions)), "fail")
-    elif rng.with_probability(0.5 if stop else 0.3):
-        actions.append("hang" if stop else "fail")
-    params = WorkflowParams(
+        actions.insert(rng.below(len(actions) + 1), "fail")
+    elif rng.with_probability(0.6 if stop else 0.3):
+        actions.append(rng.choice(ENDLESS_ACTIONS) if stop else "fail")
+    is_slow = rng.with_probability(0.04)  # Its steps exceed the timeout of an attempt.
+    run_s = 1.0 if is_slow else rng.rounded(0.002, longest_s, 3)
+    is_aimed = stop in ("cancel", "force") and rng.with_probability(0.8)
+    stop_s = rng.rounded(0.0, rng.choice((0, 2, 6)) * run_s, 3) if is_aimed else rng.rounded(0.01, 10 * longest_s, 3)
+    stop_at = rng.choice((rng.below(len(actions)), len(actions) - 1))
+    is_saga = rng.with_probability(0.2 if stop == "retry" else 0.6)
+    return WorkflowParams(
         actions=tuple(actions),
-        is_saga=rng.with_probability(0.2 if stop == "retry" else 0.6),
-        run_s=rng.rounded(0.005, 0.3, 3),
-        signals=actions.count("signal") + actions.count("race") + rng.below(2),
+        is_async=rng.with_probability(0.5),
+        is_saga=is_saga,
+        needs_operator=is_saga and rng.with_probability(0.2),
+        run_s=run_s,
+        signals=actions.count("signal") + actions.count("race") + rng.below(3),
         stop=stop,
-        stop_s=rng.rounded(0.01, 3.0, 3),
-        change_s=rng.rounded(0.05, 1.0, 3) if rng.with_probability(0.3) else 0.0,
+        stop_s=stop_s,
+        stop_at=stop_at if is_aimed else None,
+        change_s=rng.rounded(0.01, 3 * longest_s, 3) if rng.with_probability(0.15) else 0.0,
     )
-    yield Operation(at=at, do="run_workflow", key=f"workflow{count}", params=params)
 
 
 def _tenants(rng: SeededEntropy, at: float, _count: int, _conditions: Conditions) -> Iterator[Operation]:

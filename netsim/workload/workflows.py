@@ -1,4 +1,4 @@
-"""A simulated client that submits one scripted workflow, signals it, and cancels or retries it.
+"""A simulated client that submits one scripted workflow, signals it, and cancels, releases or retries it.
 
 Invariant: each request is repeated with its idempotency key until the cluster gives a final answer. A signal is sent
 only after the previous one was acknowledged, so the workflow must read the values 1, 2, 3 and so on.
@@ -9,16 +9,26 @@ from functools import partial
 
 import msgspec
 
-from quorate.consensus.protocol.commands import Cancel, Command, Done, IdempotentCommand, Outcome, Refused, SendSignal
+from quorate.consensus.protocol.commands import (
+    Cancel,
+    Command,
+    Done,
+    IdempotentCommand,
+    MakeReady,
+    Outcome,
+    Refused,
+    SendSignal,
+)
 from quorate.consensus.replica.proposer import Reply
 from quorate.netsim.scenario.operations import WorkflowParams
 from quorate.netsim.workload.base import Connection, SimClient
 from quorate.netsim.world.clock import WALL_START_MS
-from quorate.netsim.world.workers import WORKFLOW
-from quorate.netsim.world.workflows import CHANGE_S, SIGNAL, WorkflowScript
-from quorate.scheduling.model.task import TERMINAL_STATES, NewTask, TaskId, TaskOptions
+from quorate.netsim.world.workflows import ASYNC_WORKFLOW, CHANGE_S, SIGNAL, SYNC_WORKFLOW, WorkflowScript
+from quorate.scheduling.model.task import TERMINAL_STATES, NewTask, State, TaskId, TaskOptions
 
 RESEND_S = 0.7
+OPERATOR_POLL_S = 0.3
+SIGNAL_GAP_S = 0.4
 TIMEOUT_MS = 800
 """The timeout of an attempt. It is short, so that faults and series of steps often exceed it."""
 FINAL_REJECTIONS = ("already_ended", "not_found", "not_failed", "not_retryable")
@@ -33,9 +43,18 @@ class WorkflowClient(SimClient):
         self.via = "any"
         self._request(0.0, self._submit, self._on_submitted)
 
-    def _request(self, delay_s: float, send: Send, on_done: Callable[[Done], None] = lambda _done: None) -> None:
+    def _request(
+        self, delay_s: float, send: Send, on_done: Callable[[Done], None] = lambda _done: None
+    ) -> Callable[[], None]:
+        """Send a request after a delay. Return a function that ends the delay early."""
         self.shared.pending[UNFINISHED] += 1
-        is_open = True
+        is_open, is_delayed = True, True
+
+        def end_delay() -> None:
+            nonlocal is_delayed
+            if is_delayed:
+                is_delayed = False
+                try_once()
 
         def try_once() -> None:
             if is_open:
@@ -52,17 +71,18 @@ class WorkflowClient(SimClient):
                 if isinstance(outcome, Done):
                     on_done(outcome)
 
-        self.world.after(delay_s, try_once)
+        self.world.after(delay_s, end_delay)
+        return partial(self.world.after, 0.0, end_delay)
 
     def _submit(self, connection: Connection, reply: Reply) -> None:
         params, stop_ms = self._params, max(1, round(self._params.stop_s * 1000))
         changed_at = self._started_at + params.change_s if params.change_s else -CHANGE_S
         deadline_ms = WALL_START_MS + round((self._started_at + params.stop_s) * 1000)
-        script = WorkflowScript(params.actions, params.is_saga, params.run_s, changed_at)
+        script = WorkflowScript(params.actions, params.is_saga, params.run_s, changed_at, params.needs_operator)
         task = NewTask(
             connection.peer.new_id(),
-            WORKFLOW,
-            msgspec.json.encode(script),
+            ASYNC_WORKFLOW if params.is_async else SYNC_WORKFLOW,
+            script.encode_arguments(),
             key=self.key,
             timeout_ms=TIMEOUT_MS,
             deadline_ms=deadline_ms * (params.stop == "deadline"),
@@ -71,13 +91,30 @@ class WorkflowClient(SimClient):
         connection.peer.submit(connection.upload_arguments([task]), connection.deadline, reply)
 
     def _on_submitted(self, done: Done) -> None:
-        self._task, stop = TaskId(done.value[0]), self._params.stop
+        self._task, params = TaskId(done.value[0]), self._params
         self._signal_after(0)
-        if stop in ("cancel", "force"):
-            self._request(self._params.stop_s, partial(_propose, Cancel(self._task, force=stop == "force")))
-        elif stop == "retry":
+        if params.needs_operator:
+            self._release_when_held()
+        if params.stop in ("cancel", "force") and params.stop_at is not None:
+            self.world.workflows.watch(self._task, params.stop_at, self._cancel)
+        elif params.stop in ("cancel", "force"):
+            self._cancel()
+        elif params.stop == "retry":
             # The failed workflow may have rejected a signal, so the client sends all of them again.
             self._request(self._params.stop_s, self._retry, lambda _done: self._signal_after(0))
+
+    def _cancel(self) -> None:
+        self._request(self._params.stop_s, partial(_propose, Cancel(self._task, force=self._params.stop == "force")))
+
+    def _release_when_held(self) -> None:
+        """Act as the operator for the rest of the run, because a retry can revive the workflow."""
+        self.world.after(OPERATOR_POLL_S, self._release_when_held)
+        leader = self.world.leader()
+        task = None if leader is None else leader.machine.tasks.get(self._task)
+        if task is None or (task.state, task.reason) != (State.HELD, "needs_intervention"):
+            return
+        if connection := self.connect():
+            connection.propose(MakeReady(self._task))
 
     def _retry(self, connection: Connection, reply: Reply) -> None:
         found = connection.peer.find(self._task)
@@ -94,7 +131,9 @@ class WorkflowClient(SimClient):
         if number <= self._params.signals:
             signal = msgspec.msgpack.encode(SendSignal(self._task, SIGNAL, b"%d" % number))
             send = partial(_propose, IdempotentCommand(f"{self.key}/{number}", signal))
-            self._request(self.rng.between(0.0, 0.4), send, lambda _done: self._signal_after(number))
+            send_now = self._request(self.rng.random() * SIGNAL_GAP_S, send, lambda _done: self._signal_after(number))
+            if self.rng.with_probability(0.5):  # The signal then races with a suspension, a restart or the end.
+                self.world.workflows.watch(self._task, self.world.workflows.count_reached(self._task), send_now)
 
 
 def _propose(command: Command, connection: Connection, reply: Reply) -> None:

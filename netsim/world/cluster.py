@@ -1,8 +1,8 @@
 """Run the peers of a simulated cluster: start, step, freeze and kill their processes.
 
 Invariants:
-- A run is deterministic. It uses one thread, one ordered event queue, and named random number generators derived from
-  the seed.
+- A run is deterministic. It runs one thread at a time, and uses one ordered event queue and named random number
+  generators derived from the seed.
 - The peers run production code. Only their environment is simulated.
 - A kill at a failpoint stops only that process. The simulation continues.
 - A disk is replaced only when the cluster can tolerate the loss of its data.
@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol import codec
-from quorate.consensus.protocol.commands import PeerDescriptor
+from quorate.consensus.protocol.commands import AppendJournal, PeerDescriptor
 from quorate.consensus.protocol.handler_rpc import RpcRequest, RpcResponse
 from quorate.consensus.protocol.ports import PeerId, Ports, WorkerPort
 from quorate.consensus.raft.core.identity import ForeignDataDirError
@@ -36,7 +36,7 @@ from quorate.netsim.world.network import NetworkPort, SimNetwork
 from quorate.netsim.world.peer_config import create_peer
 from quorate.netsim.world.timeline import Timeline, periodic
 from quorate.netsim.world.workers import FinishedAttempt, SimWorkers, StartedAttempt
-from quorate.netsim.world.workflows import ScriptedAttempt
+from quorate.netsim.world.workflows import WORKFLOWS, WorkflowChannel, WorkflowLog, WorkflowWorkers
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, Stopping, TaskId
 
 OPERATOR_POLL_S = 0.5
@@ -46,6 +46,8 @@ TRACED_FAILPOINTS = {"snapshot.taken": "snapshot", "install.done": "installed"}
 """Failpoints that also appear in the trace, with their trace event kind."""
 MIN_STEP_INTERVAL_S = 1e-6
 """Minimum time between two event loop iterations of a peer that receives no input."""
+
+WorkflowWorkersFactory = Callable[["SimProcess"], WorkflowWorkers]
 
 
 class Rollback(NamedTuple):
@@ -70,7 +72,7 @@ class SimCluster(Timeline):
         trace: The trace that records events.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0915 - one statement for each attribute
         self, seed: int, peers: int = 3, conditions: Conditions | None = None, trace: Trace | None = None
     ) -> None:
         super().__init__()
@@ -82,7 +84,7 @@ class SimCluster(Timeline):
         self.steps = 0
         self.started_attempts: list[StartedAttempt] = []
         self.finished_attempts: list[FinishedAttempt] = []
-        self.workflow_attempts: list[ScriptedAttempt] = []
+        self.workflows = WorkflowLog()
         self.offline_attempts: list[tuple[float, StartedAttempt]] = []
         """Attempts started in a minority partition, with their start times.
 
@@ -113,6 +115,10 @@ class SimCluster(Timeline):
         """The capabilities that every simulated peer advertises when it opens its session."""
         self.make_work: Callable[[SimProcess], WorkerPort] = SimProcess.create_scripted_workers
         """Creates the workers for each new process."""
+        self.make_workflow_workers: WorkflowWorkersFactory | None = None
+        """Creates the part of those workers that runs scripted workflows."""
+        self.workflow_workers: dict[PeerId, WorkflowWorkers] = {}
+        """That part for each running process."""
         self.watchers: list[Callable[[SimHost], None]] = []
         self.start_watchers: list[Callable[[SimHost], None]] = []
         """Functions that are called after a process has started, before its first step."""
@@ -145,6 +151,8 @@ class SimCluster(Timeline):
     def _apply_conditions(self) -> None:
         conditions = self.conditions
         self.network.delay_s = conditions.delay_s
+        if conditions.workflows:
+            self.watchers.append(self.workflows.read_journals)
         for pair, link in self.network.links.items():
             link.distance_s = conditions.region_delay_s.get("-".join(sorted(map(conditions.region_of, pair))), 0.0)
         for host in self.hosts.values():
@@ -304,8 +312,15 @@ class SimCluster(Timeline):
         host.held_inputs.clear()
         host.freezes = 0
         self.network.drop_all(host.id)
+        if host.id in self.workflow_workers:
+            self.workflow_workers.pop(host.id).kill_all()
         for watcher in self.stop_watchers:
             watcher(host)
+
+    def stop_workflows(self) -> None:
+        """End the threads of all scripted workflows, after which the simulation cannot continue."""
+        while self.workflow_workers:
+            self.workflow_workers.popitem()[1].kill_all()
 
     def install(self, peer_id: PeerId, newest_level: int) -> None:
         """Kill a peer and simulate installing a release whose highest protocol version is `newest_level`."""
@@ -436,6 +451,8 @@ class SimProcess:
         self.world = world
         self.host = host
         self.work_rng = world.stream(f"work {host.id} {host.boot_id}")
+        write_rng = world.stream(f"journal writes {host.id} {host.boot_id}")
+        self.workflows = WorkflowChannel(world, world.workflows, host, write_rng, world.conditions.unknown_write_share)
         self.work: WorkerPort = world.make_work(self)
         host.disk.before_op = lambda op: self.hit(DISK_FAILPOINTS[type(op)])
         host.disk.attach(lambda ticket: self._deliver(lambda peer: peer.on_flushed(ticket)), self._disk_failed)
@@ -487,13 +504,12 @@ class SimProcess:
     # --- Workers
 
     def create_scripted_workers(self) -> SimWorkers:
-        files = self.host.blobs if self.world.conditions.large_share else None
-        return SimWorkers(
-            self.world.after, self.work_rng, self, self._start_workflow, files, self.world.conditions.run_s
-        )
-
-    def _start_workflow(self, attempt: Attempt, workers: SimWorkers) -> None:
-        self.world.workflow_attempts.append(ScriptedAttempt(attempt, workers, self.world.now))
+        world, host = self.world, self.host
+        if world.make_workflow_workers is not None:
+            world.workflow_workers[host.id] = world.make_workflow_workers(self)
+        files = host.blobs if world.conditions.large_share else None
+        workflows = world.workflow_workers.get(host.id)
+        return SimWorkers(world.after, self.work_rng, self, workflows, files, world.conditions.run_s)
 
     def on_start(self, attempt: Attempt) -> None:
         world, host = self.world, self.host
@@ -503,14 +519,22 @@ class SimProcess:
         else:
             world.offline_attempts.append((world.now, start))
         world.record("attempt", host.id, task=attempt.task, fence=attempt.fence, handler=attempt.handler)
+        if attempt.handler in WORKFLOWS:
+            self.workflows.on_start(attempt)
 
     def on_stopping(self, attempt: Attempt, report: Stopping) -> None:
+        if attempt.handler in WORKFLOWS and isinstance(self.work, SimWorkers):
+            self.work.running.pop((attempt.task, attempt.fence), None)
+            report = self.workflows.on_stopping(report)
         self._deliver(lambda peer: peer.on_work_done(attempt.task, attempt.fence, report))
 
     def on_finish(self, attempt: Attempt, label: str, outcome: AttemptOutcome) -> None:
         world, host, task, fence = self.world, self.host, attempt.task, attempt.fence
         if not self.is_running:
             return  # The worker died with its process.
+        if attempt.handler in WORKFLOWS and isinstance(self.work, SimWorkers):
+            self.work.running.pop((task, fence), None)
+            outcome = self.workflows.on_finish(attempt, outcome)
         if fence:
             finished = FinishedAttempt(world.now, host.id, host.boot_id, task, attempt.attempt, fence, label)
             world.finished_attempts.append(finished)
@@ -520,4 +544,10 @@ class SimProcess:
         self._deliver(lambda peer: peer.on_work_done(task, fence, outcome))
 
     def call_peer(self, request: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
+        if isinstance(request, AppendJournal) and self.world.conditions.workflows:
+            self.workflows.write(request, reply, self._send)
+        else:
+            self._send(request, reply)
+
+    def _send(self, request: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
         self._deliver(lambda peer: peer.handler_rpc.handle(request, reply))

@@ -18,7 +18,8 @@ from quorate.consensus.protocol.ports import PeerId, Ports
 from quorate.consensus.replica.settings import PeerSettings
 from quorate.netsim.scenario.operations import RATE_BOUND
 from quorate.netsim.scenario.scenario import LOCAL_SHARD, OTHER_SHARDS, Conditions
-from quorate.netsim.world.workers import HANDLER, MERGE_HANDLER, SLOTS, WORKFLOW
+from quorate.netsim.world.workers import HANDLER, MERGE_HANDLER, SLOTS
+from quorate.netsim.world.workflows import WORKFLOWS
 from quorate.scheduling.model.declaration import Declaration, Signature
 from quorate.scheduling.model.shards import ShardMap
 
@@ -63,8 +64,8 @@ def build_session_info(conditions: Conditions, peer: PeerId, base: PeerDescripto
         signature = Signature(var_keyword=peer not in conditions.outdated)
         base = replace(base, declared=(Declaration(HANDLER, signature, idempotent=bool(base.declared)),))
     if conditions.workflows:
-        declared = (*base.declared, Declaration(WORKFLOW, is_workflow=True))
-        base = replace(base, handlers=(*base.handlers, WORKFLOW), declared=declared)
+        declared = (*base.declared, *[Declaration(name, is_workflow=True) for name in WORKFLOWS])
+        base = replace(base, handlers=(*base.handlers, *WORKFLOWS), declared=declared)
     if peer in conditions.versions:
         base = replace(base, versions={HANDLER: conditions.versions[peer]})
     region, resources = conditions.region_of(peer), conditions.resources.get(peer, {})

@@ -17,6 +17,7 @@ from quorate.conversion.blobs import find_blobs
 from quorate.netsim.world.blobs import SimBlobFiles, attach_blob
 from quorate.netsim.world.clock import SeededEntropy
 from quorate.netsim.world.disk import CallLater
+from quorate.netsim.world.workflows import WORKFLOWS, WorkflowWorkers
 from quorate.scheduling.model.effects import Checkpoint, CustomEvent, PutValue, checksum_of
 from quorate.scheduling.model.journal import JournalPage, Suspend, WorkflowStatus
 from quorate.scheduling.model.task import (
@@ -37,8 +38,6 @@ HANDLER = "sim.work"
 """The name of the simulated handler. Its result contains its fencing token (see `result_of`)."""
 MERGE_HANDLER = "sim.merge"
 """The name of the handler that merges two results into one that lists the fencing tokens of both."""
-WORKFLOW = "sim.workflow"
-"""The name of the handler of scripted workflows."""
 SLOTS = 8
 """Number of attempts that a peer runs concurrently."""
 MERGE_S = 0.2
@@ -186,15 +185,16 @@ class SimWorkers:
     """Implements the worker interface for one peer.
 
     Attributes:
+        workflows: The workers that run scripted workflows, if the scenario has any.
         files: The peer's blobs, if the handlers use large values.
         run_s: The range of run times for tasks that do not specify one.
-        running: The running attempts that have not been cancelled, by task and fencing token.
+        running: The running attempts that have not been asked to stop, by task and fencing token.
     """
 
     schedule: CallLater
     rng: SeededEntropy
     observer: WorkObserver
-    start_workflow: Callable[[Attempt, "SimWorkers"], None]
+    workflows: WorkflowWorkers | None
     files: SimBlobFiles | None
     run_s: tuple[float, float]
     failure_rate: float = 0.1
@@ -204,6 +204,9 @@ class SimWorkers:
 
     def start(self, attempt: Attempt) -> None:
         self.running[(attempt.task, attempt.fence)] = attempt
+        if self.workflows is not None and attempt.handler in WORKFLOWS:
+            self.workflows.start(attempt)
+            return
         self.observer.on_start(attempt)
         self._run_when_readable(attempt)
 
@@ -229,9 +232,7 @@ class SimWorkers:
         return attach_blob(value, self.files, attempt.namespace, f"{attempt.task} {value!r}")
 
     def _run(self, attempt: Attempt) -> None:
-        if attempt.handler == WORKFLOW:
-            self.start_workflow(attempt, self)
-        elif attempt.handler == MERGE_HANDLER:
+        if attempt.handler == MERGE_HANDLER:
             fences = sorted(fence for result in attempt.results.values() for fence in fences_in(result))
             self.schedule(MERGE_S, self.finish, attempt, "succeeded", Succeeded(msgspec.json.encode({"of": fences})))
         elif attempt.args.startswith(b'{"run_s"'):
@@ -262,17 +263,21 @@ class SimWorkers:
 
     def cancel(self, task: TaskId, fence: int) -> None:
         attempt = self.running.pop((task, fence), None)
-        if attempt is not None:
+        if self.workflows is not None:
+            self.workflows.cancel(task, fence)
+        if attempt is not None and attempt.handler not in WORKFLOWS:
             # Every other handler is slow to stop. The choice uses no randomness, so that it shifts no other event.
             if fence % 2:
                 self.schedule(0.0, self.observer.on_stopping, attempt, Stopping(f"the stack of attempt {fence}"))
             self.schedule(fence % 2 * SLOW_STOP_S, self._report, attempt, "cancelled", Returned("cancelled"))
 
     def deliver(self, task: TaskId, fence: int, page: JournalPage) -> None:
-        """Do nothing, because a scripted workflow reads its journal with every write."""
+        if self.workflows is not None:
+            self.workflows.deliver(task, fence, page)
 
     def evict(self, task: TaskId) -> None:
-        """Do nothing, because scripted workflows are not cached."""
+        if self.workflows is not None:
+            self.workflows.evict(task)
 
     def slots_for(self, _handler: str) -> int:
         """Return how many attempts the peer may run at once. Simulated workers do not prefetch additional tasks."""
@@ -287,6 +292,8 @@ class SimWorkers:
         Simulated handlers deliberately keep running, to test that fencing tokens alone keep their stale results out.
         """
         self.lease_losses += 1
+        if self.workflows is not None:
+            self.workflows.notify_lease_lost()
 
 
 _BEHAVIOR_DECODER = msgspec.json.Decoder(HandlerBehavior)

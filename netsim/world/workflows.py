@@ -1,269 +1,312 @@
-"""Run scripted workflows with the production replay engine.
+"""The simulator's side of scripted workflows: the port for their workers, and the record of what they did.
 
-The code of a workflow is a generator that yields while it waits. An attempt records what that code saw and which steps
-it ran, and leaves all verification to the checkers.
+The simulator may not import the runtime of workflows. `quorate.testing.scripted` therefore implements the port, with
+workflow functions that perform a `WorkflowScript`. They only record what they see, and the checkers verify it.
 
 Invariants:
-- An attempt has one request in flight, apart from deliberate duplicates.
-- A step that has started writes its outcome even if the attempt has been revoked, which only fencing can reject.
+- A write whose outcome is reported as unknown reaches the peer late or never.
+- No traceback reaches a peer, because a run must not depend on paths or on the Python version.
 """
 
-from collections.abc import Generator
-from typing import Literal
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from typing import NamedTuple, Protocol
 
 import msgspec
 from msgspec.structs import replace
 
-from quorate.consensus.protocol.commands import AppendJournal, StageTasks
-from quorate.consensus.protocol.handler_rpc import ReadJournal, RpcResponse
+from quorate.consensus.protocol.commands import AppendJournal, Unknown
+from quorate.consensus.protocol.handler_rpc import RpcRequest, RpcResponse
 from quorate.netsim.scenario.operations import WorkflowAction
-from quorate.netsim.world.workers import ERROR, HANDLER, WORKFLOW, HandlerBehavior, SimWorkers, result_of
-from quorate.scheduling.model.journal import (
-    AcceptCancel,
-    Called,
-    Ended,
-    JournalPage,
-    Observed,
-    Restart,
-    Suspend,
-    Tick,
-    WorkflowStatus,
-)
-from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, NewTask, Succeeded, TaskError
-from quorate.scheduling.policy.recovery import TIMEOUT_ERROR_TYPE
-from quorate.scheduling.workflows.arguments import NO_ARGUMENTS
-from quorate.scheduling.workflows.replay import Call, DivergenceError, Replay, Trigger
+from quorate.netsim.world.clock import SeededEntropy
+from quorate.netsim.world.host import SimHost
+from quorate.netsim.world.timeline import Timeline
+from quorate.scheduling.model.journal import Called, Ended, JournalEvent, JournalPage, Record, Retried
+from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, Stopping, TaskError, TaskId
 
+SYNC_WORKFLOW = "sim.workflow"
+ASYNC_WORKFLOW = "sim.async_workflow"
+WORKFLOWS = (SYNC_WORKFLOW, ASYNC_WORKFLOW)
+"""The names of the handlers of scripted workflows."""
 SIGNAL = "number"
 CHANGE_S = 2.0
 """How long incompatible code stays deployed."""
-FOREVER_S = 1_000.0
-LATENCY_S = 0.0005
-RESEND_S = 0.2
+LATE_WRITE_S = (0.002, 0.06, 0.5)
+"""The limits on the delay of a late write, so that it arrives before its repetition, after it, or after its attempt."""
+DROP_PROBABILITY = 0.2
+WHOLE_JOURNAL_BYTES = 1 << 40
 
-Code = Generator[None, None, None]
+Respond = Callable[[RpcResponse], None]
 
 
-class WorkflowScript(msgspec.Struct, frozen=True):
-    """The arguments of a scripted workflow. `changed_at` is the simulation time of an incompatible deploy."""
+class WorkflowWorkers(Protocol):
+    """The workers that run the workflows of one process. They report to its `SimProcess`."""
+
+    def start(self, attempt: Attempt) -> None: ...
+
+    def cancel(self, task: TaskId, fence: int) -> None: ...
+
+    def deliver(self, task: TaskId, fence: int, page: JournalPage) -> None: ...
+
+    def evict(self, task: TaskId) -> None: ...
+
+    def evict_workflows(self) -> None:
+        """Empty the cache."""
+
+    def notify_lease_lost(self) -> None: ...
+
+    def kill_all(self) -> None:
+        """Stop every function, running or cached, without reporting an outcome."""
+
+
+class WorkflowScript(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What a scripted workflow does. `WorkflowParams` describes most fields.
+
+    Attributes:
+        changed_at: The simulation time of an incompatible deploy.
+        start: The index of the first action after the latest restart.
+        signals_read: The number of signals that the workflow read before that restart.
+    """
 
     actions: tuple[WorkflowAction, ...]
     is_saga: bool
     run_s: float
     changed_at: float = -CHANGE_S
+    needs_operator: bool = False
     depth: int = 0
-    restarts: int = 0
+    start: int = 0
     signals_read: int = 0
 
+    @property
+    def restarts(self) -> int:
+        return self.actions[: self.start].count("restart")
 
-class _AbortedError(Exception):
-    """A cancellation or a failure ends the workflow. The arguments are the IDs of the calls that have failed."""
+    def encode_arguments(self) -> bytes:
+        """Return the arguments of a workflow with this script. The workflow generates the content of `token`."""
+        return msgspec.json.encode({"script": self, "token": {}})
 
 
-class ScriptedAttempt:
-    """One attempt of a scripted workflow.
+@dataclass(eq=False)
+class ObservedAttempt:
+    """An attempt of a scripted workflow. `journal` has the events that its peer knew when it started."""
+
+    attempt: Attempt
+    process: tuple[str, int]
+    """The peer and its boot ID."""
+    started_at: float
+    restarts: int
+    journal: list[JournalEvent]
+    writes: list[AppendJournal] = field(default_factory=list)
+    acknowledged: list[AppendJournal] = field(default_factory=list)
+    outcome: AttemptOutcome | None = None
+    execution: "ObservedExecution | None" = None
+    """The execution that it has begun, or that of the attempt which it may continue."""
+
+
+class Observation(NamedTuple):
+    """The end of a wait, with the workflow's time. `run` identifies the run of a call that produced its result."""
+
+    label: str
+    now_ms: int
+    run: tuple[int, int] | None = None
+    """The fencing token and, for a step, the number of its `ObservedStep`."""
+    value: int | None = None
+
+
+@dataclass(eq=False)
+class ObservedExecution:
+    """One call of the function of a scripted workflow, which the cache can extend over several attempts.
 
     Attributes:
-        seen: The label, the outcome and the workflow's time at the end of each wait.
-        signals: The values of the signals that the code has read.
-        steps: The labels of the steps that the attempt has run.
-        is_changed: Whether the attempt runs code that does not make the calls in its journal.
+        first: The attempt that called the function.
+        fences: The attempts in which the function ran. The token 0 stands for a time without an attempt.
+        signals: The values of the signals that it has read.
+        children: The ID of each child, by label.
+        staged: The tasks that its completed steps have submitted.
+        compensations: The labels of the compensations that it has registered.
+        sleeps_ms: How far its clock has advanced during each sleep.
     """
 
-    def __init__(self, attempt: Attempt, workers: SimWorkers, now: float) -> None:
-        self.attempt = attempt
-        self.script = msgspec.json.decode(attempt.args, type=WorkflowScript)
-        self.replay = Replay(attempt.task)
-        self.seen: list[tuple[str, bytes | None, int]] = []
-        self.signals: list[int] = []
-        self.steps: list[str] = []
-        self.is_changed = False
-        self.outcome: AttemptOutcome | None = None
-        self._workers = workers
-        self._is_deploying = 0 <= now - self.script.changed_at < CHANGE_S
-        self._code: Code | None = None
-        self._is_cancelled = self._is_ending = False
-        self.writes = self._signals_reported = 0
-        workers.schedule(LATENCY_S, self._send, ReadJournal(attempt.task, 0))
-        timeout = Failed(TaskError(TIMEOUT_ERROR_TYPE, "injected by scenario"))
-        workers.schedule(attempt.timeout_ms / 1000, workers.finish, attempt, "failed", timeout)
+    first: ObservedAttempt
+    script: WorkflowScript
+    fences: list[int] = field(default_factory=list)
+    seen: list[Observation] = field(default_factory=list)
+    signals: list[int] = field(default_factory=list)
+    children: dict[str, TaskId] = field(default_factory=dict)
+    staged: list[TaskId] = field(default_factory=list)
+    compensations: list[str] = field(default_factory=list)
+    sleeps_ms: list[int] = field(default_factory=list)
+    has_returned: bool = False
 
-    # --- The workflow's code
+    @property
+    def task(self) -> TaskId:
+        return self.first.attempt.task
 
-    def _run(self) -> Code:
-        script, replay = self.script, self.replay
-        started = ["changed"] if self.is_changed else []
-        try:
-            if self.is_changed:
-                if self.attempt.fence % 2:
-                    raise _AbortedError
-                yield from self._wait("changed", self._request("step", "changed"))
-            for index, action in enumerate(script.actions):
-                if action == "restart":
-                    read = script.signals_read + len(self.signals)
-                    rest = replace(script, actions=script.actions[index + 1 :], signals_read=read)
-                    self.outcome = Restart(self._status(), _encode(replace(rest, restarts=script.restarts + 1)))
-                    return
-                started.append(f"{self.attempt.task}/{script.restarts}/{index}")
-                yield from self._act(action, started[-1], index)
-            self.outcome = Succeeded(result_of(self.attempt.fence))
-        except _AbortedError as error:
-            self._is_ending = True
-            if script.is_saga:
-                yield from self._compensate(started)
-            replay.outbox.append(replay.describe_failure(error.args))
-            self.outcome = AcceptCancel() if self._is_cancelled else Failed(ERROR)
+    @property
+    def is_changed(self) -> bool:
+        """Whether it runs code that does not make the calls in its journal. A retry can void the calls before it."""
+        if not 0 <= self.first.started_at - self.script.changed_at < CHANGE_S:
+            return False
+        return any(isinstance(event, Called) for event in since_last(Retried, self.first.journal))
 
-    def _act(self, action: WorkflowAction, label: str, index: int) -> Code:
-        replay, calls = self.replay, []
-        if action in ("sleep", "race"):
-            calls.append(replay.start_timer(replay.now_ms + round(self.script.run_s * 1000), str(self.attempt.fence)))
-        generated = self._generate(label) if action == "step" else None
-        if action == "step":
-            calls.append(self._request("step", label))
-        elif action not in ("sleep", "signal"):
-            calls.append(self._request("task", label))
-            calls[-1].payload = self._build_child(calls[-1], action, index)
-        arrivals = [replay.arrivals[SIGNAL]] if action in ("signal", "race") else []
-        if not arrivals or not replay.signals[SIGNAL]:
-            yield from self._wait(label, *calls, *arrivals)
-        if generated is not None:  # The value is committed with the step.
-            self.seen.append((f"default of {label}", generated, replay.now_ms))
-        if arrivals and replay.signals[SIGNAL]:
-            self.signals.append(int(replay.signals[SIGNAL][0][1]))
-            self.seen.append((SIGNAL, replay.signals[SIGNAL][0][1], replay.now_ms))
-            replay.take_signal(SIGNAL)
-        for call in calls:
-            replay.cancel(call)
-            if call.outcome is not None and call.outcome.result is None:
-                replay.observe(call)
-                raise _AbortedError(call.id)
 
-    def _generate(self, label: str) -> bytes | None:
-        """Return a value that differs between attempts unless the journal has it, like a generated default."""
-        observations = self.replay.observations
-        if not observations.find("result", label):
-            observations.record(Observed("result", label, result_of(self.attempt.fence)))
-        return observations.find("result", label)[0].value
+class ObservedStep(NamedTuple):
+    """The start of a step. `attempt` is None if no attempt of its workflow was running in that process."""
 
-    def _compensate(self, started: list[str]) -> Code:
-        for call in list(self.replay.calls.values()):
-            self.replay.cancel(call)
-            if call.record.kind != "timer":
-                yield from self._wait(call.record.name, call)
-        for label in reversed(started):
-            yield from self._wait(f"undo {label}", self._request("step", f"undo {label}"))
+    label: str
+    attempt: ObservedAttempt | None
+    is_compensation: bool
 
-    def _request(self, kind: Literal["step", "task"], label: str) -> Call:
-        """Request a call. Its record names the attempt that wrote it."""
-        return self.replay.request(kind, label, NO_ARGUMENTS, str(self.attempt.fence), compensates=self._is_ending)
 
-    def _wait(self, label: str, *triggers: Trigger) -> Code:
-        while not (fired := [trigger for trigger in triggers if trigger.has_fired]):
-            if self.replay.cancellation.has_fired and not self._is_ending:
-                self._is_cancelled = True
-                raise _AbortedError
-            yield
-        outcome = fired[0].outcome if isinstance(fired[0], Call) else None
-        self.seen.append((label, None if outcome is None else outcome.result, self.replay.now_ms))
+def since_last(kind: type[JournalEvent], journal: list[JournalEvent]) -> list[JournalEvent]:
+    """Return the events after the last one of a kind, or all of them if there is none."""
+    last = max([position for position, event in enumerate(journal) if isinstance(event, kind)], default=-1)
+    return journal[last + 1 :]
 
-    def _build_child(self, call: Call, action: WorkflowAction, index: int) -> NewTask:
-        script, labels = self.script, {"call": call.record.name}
-        nested: dict[WorkflowAction, tuple[WorkflowAction, ...]] = {"nested": ("step", "child")}
-        if script.depth < index % 3:
-            nested |= {"hang": ("step", "step", "hang"), "fail": ("step", "sleep", "fail")}
-        if action in nested:
-            args = WorkflowScript(nested[action], script.is_saga, script.run_s, script.changed_at, script.depth + 1)
-            return NewTask(call.id, WORKFLOW, _encode(args), labels=labels)
-        behavior = HandlerBehavior(FOREVER_S if action == "hang" else script.run_s, int(action == "fail"))
-        if action == "child" and script.changed_at > 0:
-            behavior = replace(behavior, stalls=2)
-        return NewTask(call.id, HANDLER, _encode(behavior), labels=labels, has_recorded_arguments=True)
 
-    # --- The runtime
+@dataclass(eq=False)
+class WorkflowLog:
+    """What the scripted workflows of a run have done.
 
-    def _send(self, request: ReadJournal | AppendJournal) -> None:
-        workers = self._workers
-        workers.observer.call_peer(request, lambda reply: workers.schedule(LATENCY_S, self._on_reply, request, reply))
+    Attributes:
+        attempts: The attempts, by fencing token.
+        journals: The journals of each workflow, by the number of restarts before them, as the first replica had them.
+            A journal can lack its last signals and outcomes if a peer applied them in one step with the restart.
+        appended: The same events in the order of their appearance, each with its workflow and its journal.
+        rewritten: The workflows in whose journal an event has changed or disappeared.
+        applied: The highest log index that any peer has applied.
+    """
 
-    def _on_reply(self, request: ReadJournal | AppendJournal, reply: RpcResponse) -> None:
-        replay = self.replay
-        if (self.attempt.task, self.attempt.fence) not in self._workers.running:
+    attempts: dict[int, ObservedAttempt] = field(default_factory=dict)
+    executions: list[ObservedExecution] = field(default_factory=list)
+    steps: list[ObservedStep] = field(default_factory=list)
+    journals: dict[TaskId, dict[int, list[JournalEvent]]] = field(default_factory=dict)
+    appended: list[tuple[TaskId, list[JournalEvent], JournalEvent]] = field(default_factory=list)
+    rewritten: list[TaskId] = field(default_factory=list)
+    applied: int = 0
+    _reached: dict[TaskId, int] = field(default_factory=dict)
+    _watchers: dict[TaskId, list[tuple[int, Callable[[], None]]]] = field(default_factory=dict)
+
+    def read_journals(self, host: SimHost) -> None:
+        """Copy the new events from a peer that has applied more than any other."""
+        machine = host.live_peer.machine
+        if machine.index <= self.applied:
             return
-        if not isinstance(reply, JournalPage):
-            self._workers.schedule(RESEND_S, self._send, request)
+        self.applied = machine.index
+        for task, journals in self.journals.items():
+            if (record := machine.workflows.get(task)) is None:
+                continue
+            journal = journals.setdefault(record.restarts, [])
+            if record.length == len(journal):
+                continue
+            events = _read_journal(host, task)
+            if events[: len(journal)] != journal:
+                self.rewritten.append(task)
+            self.appended += [(task, journal, event) for event in events[len(journal) :]]
+            journal[:] = events
+
+    def list_journals(self) -> Iterator[tuple[TaskId, list[JournalEvent]]]:
+        return ((task, journal) for task, journals in self.journals.items() for journal in journals.values())
+
+    def journal_of(self, observed: ObservedAttempt) -> list[JournalEvent]:
+        """Return the journal to which an attempt has written, including the events after that attempt."""
+        return self.journals[observed.attempt.task].get(observed.restarts, [])
+
+    def count_reached(self, task: TaskId) -> int:
+        """Return how many of its actions a workflow has begun."""
+        return self._reached.get(task, 0)
+
+    def watch(self, task: TaskId, index: int, callback: Callable[[], None]) -> None:
+        """Call a function as soon as a workflow has begun an action. The call may come from the workflow's thread."""
+        if index < self.count_reached(task):
+            callback()
+        else:
+            self._watchers.setdefault(task, []).append((index, callback))
+
+    def reach(self, task: TaskId, index: int) -> None:
+        self._reached[task] = max(self.count_reached(task), index + 1)
+        for watcher in self._watchers.pop(task, ()):
+            self.watch(task, *watcher)
+
+
+def _read_journal(host: SimHost, task: TaskId) -> list[JournalEvent]:
+    return [entry.event for entry in host.live_peer.machine.workflows.read(task, 0, WHOLE_JOURNAL_BYTES).entries]
+
+
+@dataclass(eq=False)
+class WorkflowChannel:
+    """Records and disturbs what passes between the workers of one process and its peer.
+
+    Attributes:
+        unknown_share: The fraction of the writes whose outcome is reported as unknown.
+        running: The attempts that have started and not reported an outcome, by task.
+    """
+
+    timeline: Timeline
+    log: WorkflowLog
+    host: SimHost
+    rng: SeededEntropy
+    unknown_share: float
+    running: dict[TaskId, ObservedAttempt] = field(default_factory=dict)
+
+    def on_start(self, attempt: Attempt) -> None:
+        host, task = self.host, attempt.task
+        record = host.live_peer.machine.workflows.get(task)
+        restarts = 0 if record is None else record.restarts
+        observed = ObservedAttempt(
+            attempt, (host.id, host.boot_id), self.timeline.now, restarts, _read_journal(host, task)
+        )
+        if attempt.resumed_fence in self.log.attempts:
+            observed.execution = self.log.attempts[attempt.resumed_fence].execution
+        self.running[task] = self.log.attempts[attempt.fence] = observed
+        self.log.journals.setdefault(task, {})
+
+    def begin_execution(self, task: TaskId, script: WorkflowScript) -> ObservedExecution:
+        """Record that the running attempt of a workflow has called its function."""
+        observed = self.running[task]
+        observed.execution = ObservedExecution(observed, script)
+        self.log.executions.append(observed.execution)
+        return observed.execution
+
+    def on_stopping(self, report: Stopping) -> Stopping:
+        """Return the report for the peer."""
+        timeout = report.timeout and replace(report.timeout, error=_make_portable(report.timeout.error))
+        return Stopping("the stack of a workflow", timeout)
+
+    def on_finish(self, attempt: Attempt, outcome: AttemptOutcome) -> AttemptOutcome:
+        """Record the outcome of an attempt, and return it for the peer."""
+        if isinstance(outcome, Failed):
+            outcome = replace(outcome, error=_make_portable(outcome.error))
+        self.running.pop(attempt.task).outcome = outcome
+        return outcome
+
+    def write(self, request: AppendJournal, respond: Respond, send: Callable[[RpcRequest, Respond], None]) -> None:
+        """Pass a write to `send`, or treat it like a proposal that has timed out."""
+        request = replace(request, records=tuple(map(_make_record_portable, request.records)))
+        observed = self.log.attempts[request.fence]
+        observed.writes.append(request)
+
+        def on_response(response: RpcResponse) -> None:
+            if isinstance(response, JournalPage):
+                observed.acknowledged.append(request)
+            respond(response)
+
+        if not self.rng.with_probability(self.unknown_share):
+            send(request, on_response)
             return
-        replay.load(reply.entries)
-        if len(replay.entries) < reply.length:
-            self._send(ReadJournal(self.attempt.task, len(replay.entries)))
-            return
-        try:
-            self._advance()
-        except DivergenceError as error:
-            self._finish(Suspend(self._status(), None, str(error)[:1_000], "diverged"))
-        else:
-            self._proceed()
-
-    def _advance(self) -> None:
-        replay = self.replay
-        if self._code is None:
-            self.is_changed = self._is_deploying and any(isinstance(entry.event, Called) for entry in replay.entries)
-            replay.start()
-            self._code = self._run()
-        next(self._code, None)
-        while self.outcome is None and replay.advance():
-            next(self._code, None)
-        if self.outcome is not None:
-            replay.finish("ended")
-
-    def _proceed(self) -> None:
-        replay = self.replay
-        # A result has no status, so the signals that the code has read must be reported before it.
-        has_unreported = isinstance(self.outcome, Succeeded) and len(self.signals) > self._signals_reported
-        if replay.outbox or replay.children or has_unreported:
-            self._append()
-        elif self.outcome is not None:
-            self._finish(self.outcome)
-        elif replay.steps:
-            step = replay.steps.pop(next(iter(replay.steps)))
-            self._run_step(step)
-        elif replay.next_due_ms is not None and not self.writes:
-            replay.outbox.append(Tick())
-            self._append()
-        else:
-            self._finish(Suspend(self._status(), replay.next_due_ms, "a scripted wait"))
-
-    def _run_step(self, step: Call) -> None:
-        if step.is_cancelled or step.has_timed_out:
-            outcome = Ended(step.id) if step.is_cancelled else Ended(step.id, error=ERROR, retry_ms=0)
-        else:
-            self.steps.append(step.record.name)
-            fails = not step.tries and self.attempt.fence % 4 == 0
-            result = self._workers.enlarge(self.attempt, result_of(self.attempt.fence))
-            outcome = Ended(step.id, None, ERROR, 50) if fails else Ended(step.id, result)
-        self.replay.outbox.append(outcome)
-        self._workers.schedule(self.script.run_s if outcome.result and not step.tries else 0.0, self._append)
-
-    def _append(self) -> None:
-        replay, attempt = self.replay, self.attempt
-        records = [*(call.record for call in replay.children), *replay.outbox]
-        records += [Ended(call.id) for call in replay.children if call.is_cancelled]
-        tasks = tuple(call.payload for call in replay.children if not call.is_cancelled)
-        replay.outbox.clear()
-        replay.children.clear()
-        self.writes, self._signals_reported = self.writes + 1, len(self.signals)
-        staged = StageTasks(tasks) if tasks else None
-        request = AppendJournal(attempt.task, attempt.fence, self.writes, self._status(), tuple(records), staged)
-        self._send(request)
-        if (attempt.fence + self.writes) % 5 == 0:
-            self._workers.schedule(self.script.run_s, self._workers.observer.call_peer, request, lambda _reply: None)
-
-    def _status(self) -> WorkflowStatus:
-        return WorkflowStatus(self.replay.cursor, dict(self.replay.signals_read))
-
-    def _finish(self, outcome: AttemptOutcome) -> None:
-        self.outcome = outcome
-        self._workers.finish(self.attempt, type(outcome).__name__.lower(), outcome)
+        if not self.rng.with_probability(DROP_PROBABILITY):
+            self.timeline.after(
+                self.rng.random() * self.rng.choice(LATE_WRITE_S), send, request, lambda _response: None
+            )
+        self.timeline.after(0.0, respond, Unknown("injected by scenario"))
 
 
-_encode = msgspec.json.Encoder().encode
+def _make_record_portable(record: Record) -> Record:
+    if isinstance(record, Ended) and record.error is not None:
+        return replace(record, error=_make_portable(record.error))
+    return record
+
+
+def _make_portable(error: TaskError) -> TaskError:
+    """Remove what depends on the installation, or on the modules that the process has imported."""
+    return replace(error, traceback="", namesakes=())

@@ -10,6 +10,7 @@ from quorate.netsim.runner.swarm import generate_scenario
 from quorate.netsim.world.workers import SimWorkers
 from quorate.netsim.world.world import World
 from quorate.scheduling.model.task import NewTask, State, TaskId
+from quorate.testing.scripted import serve_scripts
 
 
 class ReplyRecorder:
@@ -119,7 +120,7 @@ def workers_of(world: World, peer_id: str) -> SimWorkers:
 
 def run(seed: int, profile: Profile) -> RunResult:
     """Generate a scenario from a seed and run it. Raises `Violation` if a check fails."""
-    result = play(generate_scenario(seed, profile))
+    result = play(generate_scenario(seed, profile), runtime=serve_scripts)
     if result.violation is not None:
         raise result.violation
     return result

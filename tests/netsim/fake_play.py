@@ -10,7 +10,7 @@ from quorate.netsim.scenario.scenario import Scenario
 from quorate.netsim.scenario.trace import Trace
 
 
-def play(scenario: Scenario, *, trace: Trace | None = None) -> RunResult:
+def play(scenario: Scenario, *, trace: Trace | None = None, **_options: object) -> RunResult:
     recorder = trace or Trace()
     recorder.record(0.0, "start", "a")
     for fault in scenario.faults:

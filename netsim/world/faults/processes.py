@@ -39,6 +39,14 @@ def _stop_all(fault: ActiveFault, stop: Stop) -> None:
         stop(fault.world, peer)
 
 
+def evict(fault: ActiveFault) -> None:
+    """Empty the workflow cache of the targets, as memory pressure does."""
+    for peer in fault.live_peers():
+        fault.took_effect = True
+        if peer.id in fault.world.workflow_workers:
+            fault.world.workflow_workers[peer.id].evict_workflows()
+
+
 def change_version(fault: ActiveFault) -> None:
     """Restart a peer with a release whose feature level (protocol version) is `amount` (default: the newest)."""
     outage(fault, lambda world, peer: world.install(peer, int(fault.amount_or(NEWEST))))

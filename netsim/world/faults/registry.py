@@ -106,6 +106,7 @@ FAULT_KINDS: dict[str, FaultKind] = {
     "transfer": _on_cluster(processes.transfer, has_other_side=True),
     "campaign": FaultKind(processes.campaign),
     "overload": FaultKind(processes.overload, None, _count(20, 200)),
+    "evict": FaultKind(processes.evict),
     "member": FaultKind(members.change_role, None, _ROLE),
     "revoke": FaultKind(members.revoke),
     "impostor": FaultKind(members.impersonate),

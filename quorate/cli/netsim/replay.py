@@ -40,13 +40,14 @@ def replay(
     Exits with code 7 if an invariant was violated.
     """
     from quorate.netsim.runner.play import record_run
+    from quorate.testing.scripted import serve_scripts
 
     scenario, file = _load_scenario(source, profile)
     if write_transcript and file is None:
         raise click.BadParameter(
             "this option requires a scenario FILE, but a seed was given", param_hint="--write-transcript"
         )
-    result = record_run(scenario, messages=messages)
+    result = record_run(scenario, runtime=serve_scripts, messages=messages)
     printer = resolve_output(output)
     if printer.is_json:
         printer.document(_document(result, trace=trace))

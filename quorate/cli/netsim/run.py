@@ -105,20 +105,21 @@ def run(  # noqa: PLR0917  # Click passes options by name.
 
     Each run simulates about 30 seconds of cluster time in about one second. A profile is a named mix of workload and
     faults. A failing run is reduced to a minimal example, printed and saved as a scenario file that reproduces it.
-    The profile `raft` tests only Raft and leases, in much shorter runs, so give it a thousand seeds or more.
+    The profiles `raft` and `workflows` have much shorter runs, so give them hundreds of seeds or more.
 
     The output shows the runs per profile, the injected faults, the failpoints reached (places in the code where a crash
     can be injected) and how often each invariant was checked. Exits with code 7 if an invariant was violated.
     """
     from quorate.netsim.runner import campaign
     from quorate.netsim.runner.play import record_run
+    from quorate.testing.scripted import serve_scripts
 
     planned = _build_jobs(validate_profiles(profiles), scenarios, seeds, first)
     stats, failed, runs = campaign.empty_stats(), [], 0
     deadline = time.monotonic() + (seconds or math.inf)
     in_time = takewhile(lambda _job: time.monotonic() < deadline, planned)
     try:
-        for result in with_progress(campaign.run(in_time, jobs), len(planned)):
+        for result in with_progress(campaign.run(in_time, jobs, serve_scripts), len(planned)):
             stats.add(result)
             runs += 1
             if result.failed:
@@ -131,7 +132,7 @@ def run(  # noqa: PLR0917  # Click passes options by name.
     minimized = shrink_failures(planned, failed)
     if html is not None:
         scenario = minimized[0].run.scenario if minimized else planned[0].build_scenario()
-        write_html(html, record_run(scenario, messages=True))
+        write_html(html, record_run(scenario, runtime=serve_scripts, messages=True))
     printer = resolve_output(output)
     if printer.is_json:
         summaries = [{name: getattr(result, name) for name in FAILURE_FIELDS} for result in failed]
@@ -174,6 +175,7 @@ def _build_jobs(
 
 def shrink_failures(jobs: "list[CampaignJob]", failed: "list[RunResult]") -> "list[MinimizedFailure]":
     from quorate.netsim.runner.failures import FAILURES_DIR, minimize_failure
+    from quorate.testing.scripted import serve_scripts
 
     scenarios = {(job.profile, job.seed): job for job in jobs}
     minimized = []
@@ -181,7 +183,7 @@ def shrink_failures(jobs: "list[CampaignJob]", failed: "list[RunResult]") -> "li
         name = f"{result.profile}-{result.seed}"
         click.echo(f"Shrinking {name}, which violated {result.check} ...", err=True)
         scenario = scenarios[result.profile, result.seed].build_scenario()
-        failure = minimize_failure(scenario, name, Path(FAILURES_DIR))
+        failure = minimize_failure(scenario, name, Path(FAILURES_DIR), serve_scripts)
         if failure is not None:
             minimized.append(failure)
     return minimized

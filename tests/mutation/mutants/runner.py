@@ -17,6 +17,7 @@ from quorate.netsim.runner.play import play
 from quorate.netsim.runner.profiles import PROFILES
 from quorate.netsim.runner.swarm import generate_scenario
 from quorate.netsim.scenario.violation import Violation
+from quorate.testing.scripted import serve_scripts
 from tests.mutation.mutants.registry import MUTANTS, Mutant
 from tests.mutation.patch import Patch
 from tests.mutation.scenarios import SCENARIOS
@@ -140,7 +141,8 @@ def run(mutant: Mutant | None, scenario_or_profile: str, seed: int | None) -> Vi
         if mutant is not None:
             mutant.apply(patch)
         if seed is not None:
-            return play(generate_scenario(seed, PROFILES[scenario_or_profile]), observers=[detect_busy_loop]).violation
+            scenario = generate_scenario(seed, PROFILES[scenario_or_profile])
+            return play(scenario, runtime=serve_scripts, observers=[detect_busy_loop]).violation
         try:
             SCENARIOS[scenario_or_profile]()
         except Violation as violation:

@@ -1,29 +1,47 @@
-"""Deliberate bugs in the journals of workflows and in their replay."""
+"""Deliberate bugs in the journals of workflows, in their replay and in the runtime that drives it."""
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Any
 
 from msgspec.structs import replace
 
 from quorate.consensus.fsm import dispatch
+from quorate.consensus.fsm.records.workflows import WorkflowRecord
+from quorate.consensus.fsm.store import journals
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks import failures, journal_appends, workflows
-from quorate.consensus.protocol.commands import AppendJournal
-from quorate.scheduling.model.journal import Ended, JournalEntry, JournalEvent, Observed, Restart, Suspend
+from quorate.consensus.fsm.tasks import failures, journal_appends, transitions, workflows
+from quorate.consensus.protocol.commands import AppendJournal, Done
+from quorate.consensus.protocol.handler_rpc import RpcResponse
+from quorate.node.workers.workflows.body import Body
+from quorate.node.workers.workflows.driver import Action, Driver, Event, Proceed
+from quorate.node.workers.workflows.journal import JournalClient
+from quorate.scheduling.model.journal import (
+    CancelRequested,
+    Ended,
+    JournalEntry,
+    JournalEvent,
+    JournalPage,
+    Observed,
+    Restart,
+    Suspend,
+    Tick,
+)
 from quorate.scheduling.model.task import Task
 from quorate.scheduling.workflows.observations import Observations
 from quorate.scheduling.workflows.replay import Call, Replay
+from quorate.testing.workers import LockstepWorkers, _WorkflowRun
 from tests.mutation.patch import Patcher
 
 
 def append_without_fence_check(patch: Patcher) -> None:
     """Let a revoked attempt write to the journal of a workflow that is running again."""
 
-    def mutated(store: Store, command: AppendJournal) -> None:
+    def mutated(store: Store, command: AppendJournal) -> Done:
         task = store.tasks.records.get(command.task)
         if task is not None and task.fence != command.fence:
             command = replace(command, fence=task.fence, number=store.workflows.records[task.id].next_number)
-        journal_appends.append(store, command)
+        return journal_appends.append(store, command)
 
     patch.setitem(dispatch.APPLY, AppendJournal, mutated)
 
@@ -33,10 +51,10 @@ def rerun_steps_on_replay(patch: Patcher) -> None:
     end = Replay._end
 
     def mutated(self: Replay, call: Call, outcome: Ended) -> None:
-        is_replayed = call.id in self.steps
+        is_replayed, payload = call.id in self.steps, call.payload
         end(self, call, outcome)
-        if is_replayed:
-            self.steps[call.id] = call
+        if is_replayed and outcome.result is not None:
+            self.steps[call.id], call.payload = call, payload
 
     patch.setattr(Replay, "_end", mutated)
 
@@ -105,8 +123,9 @@ def suspend_despite_unseen_entries(patch: Patcher) -> None:
     suspend = workflows.suspend
 
     def mutated(store: Store, task: Task, outcome: Suspend) -> None:
-        status = replace(outcome.status, seen=store.workflows.records[task.id].length)
-        suspend(store, task, replace(outcome, status=status))
+        if not outcome.hold:  # A task without a journal can be held too.
+            outcome = replace(outcome, status=replace(outcome.status, seen=store.workflows.records[task.id].length))
+        suspend(store, task, outcome)
 
     patch.setattr(workflows, "suspend", mutated)
 
@@ -120,3 +139,139 @@ def keep_children_of_ended_workflow(patch: Patcher) -> None:
             cancel(store, task, reason)
 
     patch.setattr(workflows, "cancel", mutated)
+
+
+def apply_resent_write_again(patch: Patcher) -> None:
+    """Apply a write again if it arrives after a later one of the same attempt."""
+
+    def mutated(store: Store, command: AppendJournal) -> Done:
+        record = store.workflows.records.get(command.task)
+        if record is not None and command.number < record.next_number - 1:
+            command = replace(command, number=record.next_number)
+        return journal_appends.append(store, command)
+
+    patch.setitem(dispatch.APPLY, AppendJournal, mutated)
+
+
+def _restart_after(patch: Patcher, change: Callable[[WorkflowRecord], Callable[[], object]]) -> None:
+    """Call `change` before each restart, and the function that it returns after the restart."""
+    restart = workflows.restart
+
+    def mutated(store: Store, task: Task, outcome: Restart) -> None:
+        finish = change(workflows.start(store, task))
+        restart(store, task, outcome)
+        finish()
+
+    patch.setattr(workflows, "restart", mutated)
+
+
+def drop_cancellation_on_restart(patch: Patcher) -> None:
+    """Begin the new journal without the cancellation that has arrived just before the restart."""
+
+    def hide_cancellation(record: WorkflowRecord) -> Callable[[], None]:
+        cancellation, record.cancellation = record.cancellation, None
+        return partial(setattr, record, "cancellation", cancellation)
+
+    _restart_after(patch, hide_cancellation)
+
+
+def keep_children_on_restart(patch: Patcher) -> None:
+    """Deliver the outcomes of the children from before a restart to the new journal."""
+    _restart_after(patch, lambda record: partial(setattr, record, "children", record.children))
+
+
+def deliver_outcome_of_stopping_child(patch: Patcher) -> None:
+    """Tell a workflow that its child was cancelled while the child's handler is still running."""
+    patch.setattr(transitions, "withhold_outcome", lambda _store, _task, _call: False)
+
+
+def keep_bytes_of_replaced_journal(patch: Patcher) -> None:
+    """Count the journal from before a restart towards the size of the state, until the next restore."""
+    replace_entries = journals.replace_entries
+
+    def mutated(store: Store, record: WorkflowRecord, entries: Iterable[JournalEntry]) -> None:
+        store.live_bytes += record.size_bytes
+        replace_entries(store, record, entries)
+
+    patch.setattr(journals, "replace_entries", mutated)
+
+
+def fire_timers_early(patch: Patcher) -> None:
+    """Start every timer so that it fires with the next entry."""
+    start_timer = Replay.start_timer
+    patch.setattr(Replay, "start_timer", lambda self, _due_ms, line="": start_timer(self, self.now_ms + 1, line))
+
+
+def compensate_in_order_of_registration(patch: Patcher) -> None:
+    """Run the compensations of a saga from the first to the last."""
+    exit_saga = Body.exit_saga
+    patch.setattr(
+        Body, "exit_saga", lambda self, started, starts, raised: exit_saga(self, started, starts[::-1], raised)
+    )
+
+
+def resume_after_any_attempt(patch: Patcher) -> None:
+    """Let an attempt continue the function of the previous one, however that has ended."""
+    begin_attempt = workflows.begin_attempt
+
+    def mutated(store: Store, task: Task) -> None:
+        begin_attempt(store, task)
+        store.workflows.records[task.id].cached_fence = task.fence
+
+    patch.setattr(workflows, "begin_attempt", mutated)
+
+
+def continue_stale_cached_function(patch: Patcher) -> None:
+    """Keep a function in the cache, and continue it, although the workflow has run elsewhere since."""
+    patch.setattr(LockstepWorkers, "evict", lambda _self, _task: None)
+    patch.setattr(_WorkflowRun, "may_continue", lambda _self, _attempt, _handler: True)
+
+
+def compensate_on_eviction(patch: Patcher) -> None:
+    """Unwind an evicted function with a cancellation, and let it start its cleanup."""
+
+    def mutated(self: _WorkflowRun) -> None:
+        replay = self.execution.replay
+        replay.load([JournalEntry(replay.now_ms, CancelRequested())])
+        self.execution.resume()
+        self.resume()
+        self.kill()
+
+    patch.setattr(_WorkflowRun, "unwind", mutated)
+
+
+def resend_write_with_new_number(patch: Patcher) -> None:
+    """Give a write a new number when it is sent again, so that both copies can be applied."""
+    on_response = JournalClient.on_response
+
+    def mutated(self: JournalClient, response: RpcResponse) -> None:
+        on_response(self, response)
+        if self.request is not None and self.request.is_resend and isinstance(self.request.message, AppendJournal):
+            self.writes += 1
+            self.request.message = replace(self.request.message, number=self.writes)
+
+    patch.setattr(JournalClient, "on_response", mutated)
+
+
+def start_steps_during_replay(patch: Patcher) -> None:
+    """Start a requested step before the remaining entries, which may have its outcome, are delivered."""
+    decide = Driver._decide
+
+    def mutated(self: Driver) -> Action:
+        action = decide(self)
+        is_early = isinstance(action, Proceed) and self._final_records is None and self._replay.steps
+        return self._start_steps() if is_early else action
+
+    patch.setattr(Driver, "_decide", mutated)
+
+
+def ignore_pushed_entries(patch: Patcher) -> None:
+    """Report the entries that the peer has pushed as seen, without delivering them."""
+    handle = Driver.handle
+
+    def mutated(self: Driver, event: Event) -> None:
+        if isinstance(event, JournalPage):
+            event = replace(event, entries=tuple([replace(entry, event=Tick()) for entry in event.entries]))
+        handle(self, event)
+
+    patch.setattr(Driver, "handle", mutated)

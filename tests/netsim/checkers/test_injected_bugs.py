@@ -12,7 +12,7 @@ import pytest
 from msgspec.structs import replace
 
 from quorate.consensus.protocol.commands import Done
-from quorate.netsim.checkers import ALL_CHECKERS, RAFT_CHECKERS
+from quorate.netsim.checkers import ALL_CHECKERS, RAFT_CHECKERS, WORKFLOW_CHECKERS
 from quorate.netsim.checkers.core.client_record import ClientRecord
 from quorate.netsim.checkers.core.invariant import CheckTrigger
 from quorate.netsim.checkers.core.monitor import InvariantMonitor
@@ -33,6 +33,7 @@ from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.world import World
 from quorate.scheduling.model.breaker import BreakerRule
 from quorate.scheduling.model.task import TaskId
+from quorate.testing.scripted import serve_scripts
 from tests.mutation.mutants import (
     apply,
     attempts,
@@ -81,13 +82,50 @@ def one_workflow(name: str, params: WorkflowParams) -> Scenario:
 
 
 SLOW_STEPS = one_workflow("steps outlast their attempts", WorkflowParams(actions=("step",) * 3, run_s=1.0))
+LATE_WRITES = replace(
+    one_workflow("journal writes arrive late", WorkflowParams(actions=("step", "sleep") * 15, run_s=0.01)),
+    conditions=Conditions(workflows=True, unknown_write_share=0.5),
+)
+LATE_WRITES_OF_ONE_ATTEMPT = replace(
+    one_workflow("journal writes overtake each other", WorkflowParams(actions=("step",) * 8, run_s=0.001)),
+    conditions=Conditions(workflows=True, unknown_write_share=0.3),
+)
+UNCACHED = replace(
+    WORKFLOWS, name="uncached workflows run", conditions=Conditions(workflows=True, workflow_cache=False)
+)
+CANCELLED_AT_RESTART = one_workflow(
+    "a workflow is cancelled as it restarts",
+    WorkflowParams(actions=("restart", "restart", "restart", "restart", "hang"), stop="cancel", stop_s=0.0, stop_at=1),
+)
+CANCELLED_SAGA = one_workflow(
+    "a saga is cancelled while its children run",
+    WorkflowParams(actions=("step", "spawn", "spawn", "hang"), is_saga=True, run_s=0.5, stop="cancel", stop_s=1.0),
+)
+EVICTED_SAGA = replace(
+    one_workflow("a sleeping saga is evicted", WorkflowParams(actions=("sleep",), is_saga=True, run_s=1.0)),
+    faults=(Fault(at=2.5, do="evict"),),
+)
+SPAWNS = replace(
+    one_workflow(
+        "a child outlives a restart", WorkflowParams(actions=("spawn", "restart", "sleep", "sleep", "sleep", "sleep"))
+    ),
+    load=None,
+    conditions=Conditions(workflows=True, workflows_only=True),
+)
 RESTARTED = one_workflow(
     "a workflow restarts with unread signals",
     WorkflowParams(actions=("signal", "sleep", "restart", "race"), run_s=2.0, signals=3),
 )
 QUICK_CHILDREN = one_workflow("children end at once", WorkflowParams(actions=("child",) * 30, run_s=0.001))
 DEPLOYED = one_workflow("a deploy overtakes a child", WorkflowParams(actions=("child", "step"), change_s=0.5))
-SLEEPS = one_workflow("a workflow sleeps between steps", WorkflowParams(actions=("step", "sleep", "step")))
+CHANGED = replace(
+    one_workflow("a deploy overtakes a sleep", WorkflowParams(actions=("step", "sleep"), run_s=0.3, change_s=0.1)),
+    conditions=UNCACHED.conditions,
+)
+SLEEPS = replace(
+    one_workflow("a workflow sleeps between steps", WorkflowParams(actions=("step", "sleep", "step"))),
+    conditions=UNCACHED.conditions,
+)
 CLOCKS_GO_BACK_DURING_CLEANUP = replace(
     one_workflow(
         "the clocks go back while a workflow cleans up after its deadline",
@@ -337,6 +375,14 @@ SCENARIOS = (
     WORKFLOWS,
     QUICK_CHILDREN,
     SLOW_STEPS,
+    LATE_WRITES,
+    LATE_WRITES_OF_ONE_ATTEMPT,
+    UNCACHED,
+    CANCELLED_AT_RESTART,
+    CANCELLED_SAGA,
+    EVICTED_SAGA,
+    SPAWNS,
+    CHANGED,
     RESTARTED,
     SLEEPS,
     DEPLOYED,
@@ -473,9 +519,9 @@ INJECTED_BUGS = [
     InjectedBug("island_runs_once", islands.discard_island_results, ISLANDS),
     InjectedBug("island_runs_once", islands.enter_island_mode_early, ISLANDS),
     InjectedBug("partition_detected", islands.delay_session_loss_in_island, ISLANDS),
-    InjectedBug("journals_fenced", workflows.append_without_fence_check, SLOW_STEPS),
-    InjectedBug("divergence_held", workflows.ignore_divergence, WORKFLOWS),
-    InjectedBug("steps_committed_once", workflows.rerun_steps_on_replay, WORKFLOWS),
+    InjectedBug("journals_fenced", workflows.append_without_fence_check, LATE_WRITES),
+    InjectedBug("divergence_held", workflows.ignore_divergence, CHANGED),
+    InjectedBug("steps_committed_once", workflows.rerun_steps_on_replay, UNCACHED),
     InjectedBug("signals_delivered_once", workflows.keep_read_signals_on_restart, RESTARTED),
     InjectedBug("signals_delivered_once", workflows.drop_unread_signals_on_restart, RESTARTED),
     InjectedBug("replays_agree", workflows.replay_at_the_current_time, SLEEPS),
@@ -483,6 +529,17 @@ INJECTED_BUGS = [
     InjectedBug("children_survive_deploys", workflows.fail_child_after_deploy, DEPLOYED),
     InjectedBug("descendants_end", workflows.keep_children_of_ended_workflow, WORKFLOWS),
     InjectedBug("workflows_continue", workflows.suspend_despite_unseen_entries, QUICK_CHILDREN),
+    InjectedBug("journals_consistent", workflows.apply_resent_write_again, LATE_WRITES_OF_ONE_ATTEMPT),
+    InjectedBug("journals_consistent", workflows.keep_children_on_restart, SPAWNS),
+    InjectedBug("indexes_restored", workflows.keep_bytes_of_replaced_journal, SPAWNS),
+    InjectedBug("cancellations_delivered", workflows.drop_cancellation_on_restart, CANCELLED_AT_RESTART),
+    InjectedBug("outcomes_wait_for_cleanup", workflows.deliver_outcome_of_stopping_child, CANCELLED_SAGA),
+    InjectedBug("sagas_compensate", workflows.compensate_in_order_of_registration, CANCELLED_SAGA),
+    InjectedBug("scripts_followed", workflows.fire_timers_early, SLEEPS),
+    InjectedBug("cache_is_current", workflows.resume_after_any_attempt, RESTARTED),
+    InjectedBug("cache_is_current", workflows.continue_stale_cached_function, DEPLOYED),
+    InjectedBug("cache_is_current", workflows.compensate_on_eviction, EVICTED_SAGA),
+    InjectedBug("journals_consistent", workflows.resend_write_with_new_number, LATE_WRITES),
 ]
 
 DIRECTED = {
@@ -507,7 +564,11 @@ RAFT_ONLY = {
     "sessions_settle": leases.never_expire_a_session,
 }
 """Maps the checkers that only the `raft` profile uses to injected bugs."""
-EVERY_CHECKER = InvariantMonitor(World(1), ClientRecord(), (*ALL_CHECKERS, *RAFT_CHECKERS)).check_counts().keys()
+EVERY_CHECKER = (
+    InvariantMonitor(World(1), ClientRecord(), (*ALL_CHECKERS, *RAFT_CHECKERS, *WORKFLOW_CHECKERS))
+    .check_counts()
+    .keys()
+)
 COORDINATION_CHECKERS = {each.name for each in ALL_CHECKERS if each.trigger is CheckTrigger.COORDINATION_EVENTS}
 
 
@@ -521,7 +582,7 @@ def short_convergence_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize("injected", INJECTED_BUGS, ids=lambda p: f"{p.checker}-{p.bug.__name__}")
 def test_expected_checker_detects_injected_bug(injected: InjectedBug, monkeypatch: pytest.MonkeyPatch) -> None:
     injected.bug(monkeypatch)
-    violation = play(injected.scenario).violation
+    violation = play(injected.scenario, runtime=serve_scripts).violation
     assert violation is not None, "no checker detected the bug"
     assert violation.check == injected.checker, str(violation)
 
@@ -529,13 +590,13 @@ def test_expected_checker_detects_injected_bug(injected: InjectedBug, monkeypatc
 @pytest.mark.slow
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda s: s.name)
 def test_scenario_passes_without_injected_bug(scenario: Scenario) -> None:
-    outcome = play(scenario)
+    outcome = play(scenario, runtime=serve_scripts)
     assert outcome.violation is None
     assert outcome.failpoints["claim.grant"] > 0
     unused = {name for name, count in outcome.checks.items() if not count}
     operations = {operation.do for operation in expand_load(scenario).operations}
     has_coordination = not operations.isdisjoint(("acquire", "arrive", "vote", "increment", "write_namespace"))
-    assert unused == (set() if has_coordination else COORDINATION_CHECKERS), (
+    assert unused == (set() if has_coordination else COORDINATION_CHECKERS & outcome.checks.keys()), (
         "every checker must run, except coordination checkers in scenarios without coordination"
     )
 

@@ -23,14 +23,15 @@ def test_results_of_parallel_simulations_arrive_in_submission_order() -> None:
     assert all(result.check == OK for result in parallel)
 
 
-def test_closing_result_iterator_stops_remaining_simulations() -> None:
+def test_closing_result_iterator_stops_remaining_simulations(monkeypatch: pytest.MonkeyPatch) -> None:
     played = []
 
-    def runner(job: CampaignJob) -> RunResult:
+    def runner(job: CampaignJob, **_options: object) -> RunResult:
         played.append(job.seed)
         return RunResult(job.profile, job.seed, OK)
 
-    results = run(interleave_jobs(("x",), range(1_000)), 1, runner)
+    monkeypatch.setattr("quorate.netsim.runner.campaign.run_job", runner)
+    results = run(interleave_jobs(("x",), range(1_000)), 1)
     assert next(results).seed == 0
     results.close()
     assert played == [0]

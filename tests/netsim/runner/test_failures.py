@@ -47,7 +47,7 @@ def test_minimized_scenario_stays_valid(tmp_path: Path, monkeypatch: pytest.Monk
     Without that region the task could never run, and this new failure would be mistaken for the original one.
     """
 
-    def play(scenario: Scenario, *, trace: Trace | None = None) -> RunResult:
+    def play(scenario: Scenario, *, trace: Trace | None = None, **_options: object) -> RunResult:
         placed = any(
             isinstance(operation.flow, TaskFlow) and operation.flow.options for operation in scenario.operations
         )

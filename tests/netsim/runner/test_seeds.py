@@ -13,6 +13,7 @@ from quorate.netsim.runner.loader import parse_scenario
 from quorate.netsim.runner.play import OK, RunResult, play
 from quorate.netsim.runner.profiles import PROFILES
 from quorate.scheduling.model.task import Task
+from quorate.testing.scripted import serve_scripts
 from tests.netsim.cluster import run
 
 ESSENTIAL = {
@@ -32,9 +33,9 @@ ESSENTIAL = {
     "versions",
 }
 """The simulation profiles that run the most seeds, because each targets a distinct failure mode."""
-FAST = {"kill-anywhere", "members", "power", "raft"}
+FAST = {"kill-anywhere", "members", "power", "raft", "workflows"}
 """The profiles whose first seed runs in `make test`."""
-SEEDS = {profile: 20 if profile in ESSENTIAL else 5 for profile in sorted(PROFILES)} | {"raft": 100}
+SEEDS = {profile: 20 if profile in ESSENTIAL else 5 for profile in sorted(PROFILES)} | {"raft": 100, "workflows": 50}
 
 
 def profile_param(profile: str, *values: object, slow: bool = True) -> object:
@@ -45,7 +46,7 @@ def profile_param(profile: str, *values: object, slow: bool = True) -> object:
 
 @cache
 def run_seed(profile: str, seed: int) -> RunResult:
-    return campaign.run_job(CampaignJob(profile, seed))
+    return campaign.run_job(CampaignJob(profile, seed), serve_scripts)
 
 
 @pytest.mark.parametrize(
@@ -74,7 +75,7 @@ def test_each_simulation_profile_injects_the_faults_that_it_is_meant_to_test(pro
 
 
 @pytest.mark.parametrize(
-    "profile", [profile_param(name) for name in ("installs", "islands", "workflows", "scheduling")]
+    "profile", [profile_param(name) for name in ("installs", "islands", "mixed-workflows", "scheduling")]
 )
 def test_packing_waiting_tasks_does_not_change_a_run(profile: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """No profile has a backlog that is large enough for packing, so this test lowers the threshold."""
@@ -94,8 +95,9 @@ def test_packing_waiting_tasks_does_not_change_a_run(profile: str, monkeypatch: 
 
 @pytest.mark.slow
 def test_same_seed_gives_same_trace_hash_in_another_process() -> None:
-    (elsewhere,) = campaign.run([CampaignJob("all-faults", 1)], processes=2)
-    assert run(1, PROFILES["all-faults"]).digest == elsewhere.digest
+    jobs = [CampaignJob("all-faults", 1), *[CampaignJob("workflows", seed) for seed in range(6)]]
+    elsewhere = [result.digest for result in campaign.run(jobs, processes=2, runtime=serve_scripts)]
+    assert [run(job.seed, PROFILES[job.profile]).digest for job in jobs] == elsewhere
 
 
 def test_different_seeds_give_different_trace_hashes() -> None:

@@ -19,6 +19,7 @@ from quorate.netsim.runner import loader
 from quorate.netsim.runner.campaign import CampaignJob, CampaignStats, ProfileStats, empty_stats, run
 from quorate.netsim.runner.play import RunResult
 from quorate.netsim.runner.profiles import PROFILES
+from quorate.testing.scripted import serve_scripts
 from tests.netsim.crashes.campaign import campaign
 
 TABLE = Path(".soak/table.json")
@@ -95,7 +96,9 @@ def soak(
     stats = state.commits.setdefault(commit, empty_stats())
     files = () if profiles else scenario_jobs(state.next_seed.get(SCENARIOS, 0))
     results = run(
-        chain(files, _generate_jobs(remaining_seeds(stats, profiles, goal), dict(state.next_seed))), processes
+        chain(files, _generate_jobs(remaining_seeds(stats, profiles, goal), dict(state.next_seed))),
+        processes,
+        serve_scripts,
     )
     try:
         for number, result in enumerate(results, 1):

@@ -1,6 +1,5 @@
 """Tests of resuming and stopping soak runs."""
 
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -16,14 +15,11 @@ from tests.netsim.soak import table as soak
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     """Replace simulations with a stub in which seed 5 fails."""
 
-    def fake_job(job: CampaignJob) -> RunResult:
+    def fake_job(job: CampaignJob, **_options: object) -> RunResult:
         fails = job.seed == 5 and job.scenario is None
         return RunResult(job.profile, job.seed, "fake_check" if fails else "ok", faults={"kill": 1}, virtual_s=1.0)
 
-    def run(jobs: Iterator[CampaignJob], processes: int) -> Iterator[RunResult]:
-        return campaign.run(jobs, processes, fake_job)
-
-    monkeypatch.setattr(soak, "run", run)
+    monkeypatch.setattr(campaign, "run_job", fake_job)
 
 
 def seeds(path: Path, commit: str, number: int) -> list[int]:

@@ -110,7 +110,7 @@ def test_progress_lines_are_printed_without_terminal(workspace: Workspace, monke
 
 
 def test_violation_is_printed_immediately(workspace: Workspace, monkeypatch: pytest.MonkeyPatch) -> None:
-    def slow(jobs: Iterator[campaign.CampaignJob], _processes: int) -> Iterator[RunResult]:
+    def slow(jobs: Iterator[campaign.CampaignJob], *_arguments: object) -> Iterator[RunResult]:
         yield campaign.run_job(next(jobs))
         raise KeyboardInterrupt
 
@@ -123,7 +123,7 @@ def test_violation_is_printed_immediately(workspace: Workspace, monkeypatch: pyt
 def test_interrupted_run_prints_partial_summary(
     workspace: Workspace, monkeypatch: pytest.MonkeyPatch, scenario: Scenario, so_far: str
 ) -> None:
-    def interrupted(jobs: Iterator[campaign.CampaignJob], _processes: int) -> Iterator[RunResult]:
+    def interrupted(jobs: Iterator[campaign.CampaignJob], *_arguments: object) -> Iterator[RunResult]:
         yield campaign.run_job(next(jobs))
         raise KeyboardInterrupt
 

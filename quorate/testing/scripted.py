@@ -1,0 +1,355 @@
+"""Run the scripted workflows of the simulator on the production runtime.
+
+Pass `serve_scripts` to `netsim.runner.play.play` as its `runtime`. The workflows here use only the public API, apart
+from the record of what they see. The checkers compare that record between executions, and with the journals.
+
+Invariant: a workflow's calls depend only on its script and its journal, unless the scenario has deployed changed code.
+"""
+
+import asyncio
+import contextlib
+import contextvars
+import logging
+from collections.abc import Iterator
+from typing import Any, NoReturn
+
+import msgspec
+from msgspec.structs import replace
+
+from quorate import context, tasks, workflows
+from quorate.client.handle import as_completed
+from quorate.netsim.scenario.operations import WorkflowAction
+from quorate.netsim.world.cluster import SimProcess, WorkflowWorkersFactory
+from quorate.netsim.world.workers import HANDLER
+from quorate.netsim.world.workflows import (
+    ASYNC_WORKFLOW,
+    SIGNAL,
+    SYNC_WORKFLOW,
+    WORKFLOWS,
+    Observation,
+    ObservedStep,
+    WorkflowChannel,
+    WorkflowScript,
+)
+from quorate.netsim.world.world import World
+from quorate.node.handlers.registry import HandlerRegistry
+from quorate.scheduling.model.task import Attempt, AttemptOutcome, Retry, TaskId
+from quorate.testing.crashes import CrashPoints
+from quorate.testing.workers import LockstepWorkers
+from quorate.testing.workflows import WorkflowMonitor
+
+FOREVER_S = 1_000.0
+LARGE_RESULT_BYTES = 9_000
+LARGE_ARGUMENT_BYTES = 66_000
+"""These sizes are just enough to make a value a blob."""
+STEP_RETRY = Retry(max=1_000, schedule=[0.05], on=[ConnectionError, TimeoutError])
+
+_CHANNEL = contextvars.ContextVar[WorkflowChannel]("quorate_simulated_process")
+number = workflows.Signal(SIGNAL, int)
+
+
+class Token(msgspec.Struct):
+    """An argument whose default differs between executions, unless the journal has it."""
+
+    value: int = msgspec.field(default_factory=lambda: len(_CHANNEL.get().log.executions))
+
+
+class StepResult(msgspec.Struct):
+    fence: int
+    number: int
+    staged: str
+    data: bytes
+
+
+@tasks.task(HANDLER)
+def simulated_task(run_s: float, failures: int, stalls: int = 0) -> dict[str, int]:
+    """Declare the simulator's handler. A child that is called by name would not survive a deploy that removes it."""
+    raise AssertionError(f"only the simulator's own workers run {HANDLER}({run_s}, {failures}, {stalls})")
+
+
+# --- Steps ---
+
+
+def _begin_step(label: str, action: str, is_large: bool) -> StepResult:
+    """Record the start of a step, and return its result. The first try fails in every fourth attempt."""
+    channel, step = _CHANNEL.get(), context.current()
+    observed = channel.running.get(step.task)
+    channel.log.steps.append(ObservedStep(label, observed, is_compensation=action == "undo"))
+    fence, count = 0 if observed is None else observed.attempt.fence, len(channel.log.steps)
+    if step.attempt == 1 and fence % 4 == 0:
+        raise ConnectionError("injected by scenario")
+    staged = step.submit(HANDLER, run_s=0.001, failures=0).id if action == "stage" else ""
+    return StepResult(fence, count, staged, label.encode().ljust(LARGE_RESULT_BYTES) if is_large else b"")
+
+
+def _find_duration_s(run_s: float) -> float:
+    """Only the first try takes time, so that a step that exceeds the timeout succeeds in the end."""
+    return run_s if context.current().attempt == 1 else 0.0
+
+
+@workflows.step(retry=STEP_RETRY)
+def work(label: str, action: str, run_s: float, is_large: bool) -> StepResult:
+    result = _begin_step(label, action, is_large)
+    context.current().sleep(_find_duration_s(run_s))
+    return result
+
+
+@workflows.step(retry=STEP_RETRY)
+async def work_async(label: str, action: str, run_s: float, is_large: bool) -> StepResult:
+    result = _begin_step(label, action, is_large)
+    await asyncio.sleep(_find_duration_s(run_s))
+    return result
+
+
+@workflows.step(retry=STEP_RETRY)
+def fail_once(label: str) -> StepResult:
+    """A compensation that succeeds only after an operator has made it run again."""
+    is_first = all(step.label != label for step in _CHANNEL.get().log.steps)
+    result = _begin_step(label, "undo", is_large=False)
+    if is_first:
+        raise PermissionError("injected by scenario")
+    return result
+
+
+# --- Workflows ---
+
+
+class _Performer:
+    """The parts of a script that do not wait, which both kinds of workflow share."""
+
+    def __init__(self, script: WorkflowScript, token: Token, data: bytes, *, is_async: bool) -> None:
+        self._channel, self._context = _CHANNEL.get(), context.current()
+        self.script, self._token, self._is_large, self._is_async = script, token, bool(data), is_async
+        self.execution = self._channel.begin_execution(self._context.task, script)
+        self.index = script.start
+        self._note_attempt()
+
+    def _note_attempt(self) -> int:
+        observed = self._channel.running.get(self.execution.task)
+        fence = 0 if observed is None else observed.attempt.fence
+        if fence not in self.execution.fences:
+            self.execution.fences.append(fence)
+        return fence
+
+    @property
+    def label(self) -> str:
+        return f"{self.execution.task}/{self.index}"
+
+    def now_ms(self) -> int:
+        return round(self._context.now().timestamp() * 1000)
+
+    def run_changed_code(self) -> None:
+        """Do what the journal does not have, if the scenario has deployed other code."""
+        if not self.execution.is_changed:
+            return
+        if self.execution.first.attempt.fence % 2:
+            raise RuntimeError("the changed code has failed")
+        work("changed", "step", 0.0, False)
+
+    def iterate(self, undo: workflows.Saga | None) -> Iterator[WorkflowAction]:
+        """Yield each action after registering its compensation. Perform those that do not wait."""
+        for self.index in range(self.script.start, len(self.script.actions)):  # noqa: B020 - the label needs it
+            self._channel.log.reach(self.execution.task, self.index)
+            action = self.script.actions[self.index]
+            if action == "restart":
+                self._restart()
+            if undo is not None:
+                self._register_compensation(undo)
+            if action == "spawn":
+                self.submit(action)
+            else:
+                yield action
+
+    def _register_compensation(self, undo: workflows.Saga) -> None:
+        label = f"undo {self.label}"
+        if self.script.needs_operator and not self.execution.compensations:
+            undo(fail_once, label)
+        else:
+            undo(work_async if self._is_async else work, label, "undo", self.script.run_s, False)
+        self.execution.compensations.append(label)
+
+    def _restart(self) -> NoReturn:
+        signals_read = self.script.signals_read + len(self.execution.signals)
+        data = self.label.encode().ljust(LARGE_ARGUMENT_BYTES) if self._is_large else b""
+        workflows.restart(replace(self.script, start=self.index + 1, signals_read=signals_read), self._token, data)
+
+    def describe_step(self, action: WorkflowAction, suffix: str = "") -> tuple[str, str, float, bool]:
+        """Return the arguments of a step."""
+        return self.label + suffix, action, self.script.run_s, self._is_large
+
+    def submit(self, action: WorkflowAction, suffix: str = "") -> Any:
+        """Submit the child of an action, and return its handle."""
+        script = self.script
+        nested: dict[WorkflowAction, tuple[WorkflowAction, ...]] = {"nested": ("step", "child")}
+        if script.depth < self.index % 3:
+            nested |= {"hang": ("spawn", "step", "hang"), "fail": ("step", "sleep", "fail")}
+        if action in nested:
+            # A child that is not a saga abandons its own children when it is cancelled.
+            depth, is_saga = script.depth + 1, script.is_saga and self.index % 2 == 0
+            child = WorkflowScript(nested[action], is_saga, script.run_s, script.changed_at, depth=depth)
+            function = run_script if self._is_async == self.index % 2 else run_script_async
+            handle: Any = function.submit(child, self._token)
+        else:
+            run_s = {"hang": FOREVER_S, "spawn": 3 * script.run_s}.get(action, script.run_s)
+            stalls = 2 if action == "child" and script.changed_at > 0 else 0
+            handle = simulated_task.submit(run_s=run_s, failures=int(action == "fail"), stalls=stalls)
+        self.execution.children[self.label + suffix] = handle.id
+        return handle
+
+    def _see(self, label: str, run: tuple[int, int] | None = None, value: int | None = None) -> None:
+        self._note_attempt()
+        self.execution.seen.append(Observation(label, self.now_ms(), run, value))
+
+    def see_step(self, result: StepResult, suffix: str = "") -> None:
+        # The token is committed no later than a step.
+        self._see(self.label + suffix, (result.fence, result.number), self._token.value)
+        if result.staged:
+            self.execution.staged.append(TaskId(result.staged))
+
+    def see_child(self, result: dict[str, int], suffix: str = "") -> None:
+        self._see(self.label + suffix, (result["fence"], 0))
+
+    def see_signal(self, value: int) -> None:
+        self.execution.signals.append(value)
+        self._see(self.label, value=value)
+
+    def see_timer(self, started_ms: int) -> None:
+        self._see(self.label)
+        self.execution.sleeps_ms.append(self.execution.seen[-1].now_ms - started_ms)
+
+    def finish(self) -> dict[str, int]:
+        """Return a result that names its attempt, like that of a simulated task."""
+        self.execution.has_returned = True
+        return {"fence": self._note_attempt()}
+
+
+@workflows.workflow(SYNC_WORKFLOW)
+def run_script(script: WorkflowScript, token: Token, data: bytes = b"") -> dict[str, int]:
+    performer = _Performer(script, token, data, is_async=False)
+    with workflows.saga() if script.is_saga else contextlib.nullcontext() as undo:
+        performer.run_changed_code()
+        for action in performer.iterate(undo):
+            _perform(performer, action)
+    return performer.finish()
+
+
+def _perform(performer: _Performer, action: WorkflowAction) -> None:
+    if action in ("step", "stage"):
+        performer.see_step(work(*performer.describe_step(action)))
+    elif action == "sleep":
+        started_ms = performer.now_ms()
+        workflows.sleep(performer.script.run_s)
+        performer.see_timer(started_ms)
+    elif action == "long_sleep":
+        workflows.sleep(FOREVER_S)
+    elif action == "signal":
+        performer.see_signal(number.get())
+    elif action == "race":
+        _race(performer)
+    elif action == "parallel":
+        handles = {suffix: performer.submit("child", suffix) for suffix in "ab"}
+        performer.see_step(work(*performer.describe_step(action)))
+        for suffix, handle in handles.items():
+            performer.see_child(handle.result(), suffix)
+    else:
+        performer.see_child(performer.submit(action).result())
+
+
+def _race(performer: _Performer) -> None:
+    started_ms, child = performer.now_ms(), performer.submit("race")
+    try:
+        winner = next(as_completed([child, number], timeout=performer.script.run_s))
+    except TimeoutError:
+        performer.see_timer(started_ms)
+    else:
+        if winner is number:
+            performer.see_signal(number.get())
+        else:
+            performer.see_child(child.result())
+    child.cancel()
+
+
+@workflows.workflow(ASYNC_WORKFLOW)
+async def run_script_async(script: WorkflowScript, token: Token, data: bytes = b"") -> dict[str, int]:
+    performer = _Performer(script, token, data, is_async=True)
+    async with workflows.saga() if script.is_saga else contextlib.nullcontext() as undo:
+        performer.run_changed_code()
+        for action in performer.iterate(undo):
+            await _perform_async(performer, action)
+    return performer.finish()
+
+
+async def _perform_async(performer: _Performer, action: WorkflowAction) -> None:
+    if action in ("step", "stage") and performer.index % 3 == 2:
+        performer.see_step(work(*performer.describe_step(action)))
+    elif action in ("step", "stage"):
+        await _await_step(performer, action)
+    elif action == "sleep":
+        started_ms = performer.now_ms()
+        await asyncio.sleep(performer.script.run_s)
+        performer.see_timer(started_ms)
+    elif action == "long_sleep":
+        await asyncio.sleep(FOREVER_S)
+    elif action == "signal":
+        performer.see_signal(await number)
+    elif action == "race":
+        await _race_async(performer)
+    elif action == "parallel":
+        steps = [_await_step(performer, action, suffix) for suffix in "ab"]
+        await asyncio.gather(*steps, _await_child(performer, "child"))
+    else:
+        await _await_child(performer, action)
+
+
+async def _await_step(performer: _Performer, action: WorkflowAction, suffix: str = "") -> None:
+    performer.see_step(await work_async(*performer.describe_step(action, suffix)), suffix)
+
+
+async def _await_child(performer: _Performer, action: WorkflowAction) -> None:
+    performer.see_child(await performer.submit(action))
+
+
+async def _race_async(performer: _Performer) -> None:
+    started_ms, child = performer.now_ms(), performer.submit("race")
+    try:
+        winner = await anext(aiter(as_completed([child, number], timeout=performer.script.run_s)))
+    except TimeoutError:
+        performer.see_timer(started_ms)
+    else:
+        if winner is number:
+            performer.see_signal(await number)
+        else:
+            performer.see_child(await child)
+    child.cancel()
+
+
+# --- Workers ---
+
+
+class _ReplayPolicy(WorkflowMonitor):
+    """Only decides about forced replays. The checkers judge the outcomes, and a scenario diverges on purpose."""
+
+    def __init__(self, *, forces_replays: bool) -> None:
+        super().__init__(lambda _task: None, set, lambda _task: [])
+        self.forces_replays = forces_replays
+
+    def record(self, attempt: Attempt, outcome: AttemptOutcome) -> None:
+        pass
+
+
+def _is_unrelated_to_scripts(record: logging.LogRecord) -> bool:
+    return _CHANNEL.get(None) is None and not any(argument in WORKFLOWS for argument in record.args or ())
+
+
+def serve_scripts(world: World) -> WorkflowWorkersFactory:
+    """Return the function that creates the workflow workers of each process in a simulation."""
+    logging.getLogger("quorate.worker").addFilter(_is_unrelated_to_scripts)  # Scripts fail all the time.
+    registry, crashes = HandlerRegistry([run_script, run_script_async]), CrashPoints(world)
+    policy = _ReplayPolicy(forces_replays=not world.conditions.workflow_cache)
+
+    def create_workers(process: SimProcess) -> LockstepWorkers:
+        variables = contextvars.Context()
+        variables.run(_CHANNEL.set, process.workflows)
+        return LockstepWorkers(process, registry, variables, crashes, policy)
+
+    return create_workers
