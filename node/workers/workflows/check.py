@@ -86,10 +86,11 @@ class _DryHost:
 
     may_cache = False
 
-    def _ignore(self, *_arguments: object) -> None:
-        pass
+    def __init__(self, run: DryRun) -> None:
+        self._run = run
 
-    send = start_step = cancel_step = block = notify = finish = _ignore
+    def finish(self, outcome: AttemptOutcome) -> None:
+        self._run.outcome = outcome
 
 
 class _DryBody(Body):
@@ -141,8 +142,9 @@ def create_context(attempt: Attempt, blobs: Mapping[BlobId, bytes], registry: Ha
 
 def dry_run(handler: Handler, context: Context, entries: Sequence[JournalEntry], *, reads_ahead: bool) -> DryRun:
     """Replay the journal of a started workflow. With `reads_ahead`, also look at the values that it has yet to read."""
-    host: Any = _DryHost()
-    run, execution = DryRun(), Execution(context, host, copy_variables(), run_function)
+    run = DryRun()
+    host: Any = _DryHost(run)
+    execution = Execution(context, host, copy_variables(), run_function)
     replay = execution.replay
     replay.load(entries)
     execution.replayed = len(entries) + 1
@@ -151,7 +153,10 @@ def dry_run(handler: Handler, context: Context, entries: Sequence[JournalEntry],
     if reads_ahead:
         driver.on_blocked = body.read_ahead
     unconverted = context.args
-    run.outcome = _run_without_loop(execution)
+    with switch_loop(None):  # The caller may be a coroutine.
+        execution.run()
+    if isinstance(run.outcome, Failed) and run.outcome.error.type == "KeyboardInterrupt":
+        raise KeyboardInterrupt  # An attempt turns every exception into its outcome.
     run.has_accepted_arguments = context.args is not unconverted
     for record in replay.outbox:
         if isinstance(record, SignalSkipped):
@@ -163,17 +168,6 @@ def dry_run(handler: Handler, context: Context, entries: Sequence[JournalEntry],
     if reads_ahead and not isinstance(run.outcome, Succeeded | Failed):
         run.unread_signals = _list_unread_signals(replay)
     return run
-
-
-def _run_without_loop(execution: Execution) -> AttemptOutcome:
-    """Run an attempt as a worker's thread does, even if the caller is a coroutine."""
-    with switch_loop(None):
-        execution.run()
-    outcome = execution.attempt_outcome
-    assert outcome is not None
-    if isinstance(outcome, Failed) and outcome.error.type == "KeyboardInterrupt":
-        raise KeyboardInterrupt  # An attempt turns every exception into its outcome.
-    return outcome
 
 
 def _list_unread_signals(replay: Replay) -> dict[int, Signalled]:
