@@ -23,6 +23,7 @@ from typing import Any, NoReturn
 
 from quorate.node.handlers.context import current_or_none
 from quorate.node.workers.workflows.branches import Branch, Branches
+from quorate.node.workers.workflows.unwinding import release_frames
 from quorate.scheduling.workflows.replay import Call, Replay
 
 CLOSE_ROUNDS = 100
@@ -162,7 +163,9 @@ class _Loop:
     def close(self) -> None:
         """Unwind the remaining tasks now. The garbage collector would run their cleanup outside the workflow."""
         self._is_closing = True
+        unwound: dict[Branch, None] = {}
         for _ in range(CLOSE_ROUNDS):
+            unwound |= self.branches.unfinished
             for task in list(self.branches.unfinished):
                 task.cancel()
             for _ in range(len(self.ready)):
@@ -171,6 +174,11 @@ class _Loop:
         for task in self.branches.unfinished:
             with contextlib.suppress(BaseException):
                 task.get_coro().close()
+        for task in unwound:
+            try:
+                task.result()
+            except BaseException as error:  # noqa: BLE001 - nothing waits for the task any more
+                release_frames(error)
 
 
 def _reject(_loop: object, method: str, *_args: object, **_kwargs: object) -> NoReturn:

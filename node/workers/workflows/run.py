@@ -25,7 +25,7 @@ from quorate.node.workers.workflows.body import Body, find_causes, find_restart
 from quorate.node.workers.workflows.driver import Wait
 from quorate.node.workers.workflows.execution import Execution, Host, Main
 from quorate.node.workers.workflows.loop import install_guards
-from quorate.node.workers.workflows.unwinding import Unwind
+from quorate.node.workers.workflows.unwinding import Unwind, release_frames
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.journal import TEXT_MAX, AcceptCancel, Restart, Suspend
 from quorate.scheduling.model.outcomes import Cancelled
@@ -112,6 +112,8 @@ def _call(body: Body, context: Context) -> Generator[Wait, None, tuple[Any, Base
         body.check_awaited()
     except BaseException as exception:  # noqa: BLE001 - it becomes the outcome
         traceback.clear_frames(exception.__traceback__)  # Open generators must not clean up outside the workflow.
+        if body.execution.outcome is not None:
+            release_frames(exception)
         return None, exception
     finally:
         body.is_in_body, body.has_ended = False, True
@@ -159,10 +161,11 @@ def _run_loop(body: Body, context: Context, coroutine: Any) -> Generator[Wait, N
         return value
     finally:
         body.has_ended = execution.outcome is None
+        coroutines = list(body.coroutines) if execution.outcome is not None else []
         loop.close()
         loop.leave_thread()
         body.main = None
-        for unused in list(body.coroutines) if execution.outcome is not None else ():
+        for unused in coroutines:
             unused.close()
 
 

@@ -3,6 +3,7 @@
 import dis
 import functools
 import sys
+import traceback
 from types import FrameType
 from typing import Any
 
@@ -42,6 +43,18 @@ class Unwinder:
         if self._count >= UNWIND_PATIENCE:
             sys.settrace(self._trace)
         self._count, self._last, self._catcher = 0, None, None
+
+
+def release_frames(error: BaseException) -> None:
+    """Close the generators that the unwound frames have left open, which would later clean up outside the workflow."""
+    errors, seen = [error], set[int]()
+    while errors:
+        error = errors.pop()
+        if id(error) not in seen:
+            seen.add(id(error))
+            traceback.clear_frames(error.__traceback__)
+            errors += [] if error.__context__ is None else [error.__context__]
+            errors += error.exceptions if isinstance(error, BaseExceptionGroup) else ()
 
 
 def _raise_at_loop_start(call_offset: int, call_line: int, frame: FrameType, event: str, _argument: object) -> Any:
