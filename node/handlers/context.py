@@ -333,9 +333,13 @@ class Context:
 
     @property
     def log(self) -> "structlog.stdlib.BoundLogger":
-        """A structlog logger bound to the task ID, attempt, fencing token, handler, namespace and trace."""
+        """A structlog logger bound to the task ID, attempt, fencing token, handler, namespace and trace.
+
+        In the body of a workflow, which can keep a logger for many attempts, it omits the attempt and the token.
+        """
         if self._log is None:
-            fields = {name: getattr(self, name) for name in ("task", "attempt", "fence", "handler", "namespace")}
+            of_attempt = ("attempt", "fence") if self.workflow is None else ()
+            fields = {name: getattr(self, name) for name in ("task", *of_attempt, "handler", "namespace")}
             self._log = get_structured_logger("quorate.handler").bind(**fields, **trace_log_fields(self.trace))
         return self._log
 
