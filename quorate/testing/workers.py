@@ -23,7 +23,6 @@ from quorate.netsim.world.clock import ContinuousClock
 from quorate.netsim.world.cluster import SimProcess
 from quorate.netsim.world.workers import SLOTS
 from quorate.node.handlers.registry import HandlerRegistry
-from quorate.node.system.host import WorkersConfig
 from quorate.node.workers.interruption import CLEANUP_S, find_threads, format_stack, grace_s, timeout_error
 from quorate.node.workers.invocation import copy_variables, invoke_handler
 from quorate.node.workers.output import capture_log_records, copy_printed_lines
@@ -44,7 +43,7 @@ from quorate.scheduling.model.task import (
     TaskId,
 )
 from quorate.scheduling.workflows.cache import WorkflowCache
-from quorate.testing.attempt import VirtualAttempt
+from quorate.testing.attempt import STEP_S, VirtualAttempt
 from quorate.testing.crashes import CrashPoints
 from quorate.testing.lockstep import PeerDied
 from quorate.testing.workflows import WorkflowMonitor, describe_wait
@@ -63,6 +62,7 @@ class LockstepWorkers:
         runs: Attempts whose threads may still be running, even if an outcome such as a timeout was already reported.
         pending_requests: The number of unanswered requests from handlers to the peer, other than long polls for a lock.
         cache: The workflows that are parked, each on the thread of its latest attempt.
+        unwinding: The evicted workflows whose threads have not ended yet.
     """
 
     process: SimProcess
@@ -73,14 +73,13 @@ class LockstepWorkers:
     runs: dict[tuple[TaskId, int], "_Run"] = field(default_factory=dict)
     pending_requests: int = 0
     cache: WorkflowCache["_WorkflowRun"] = field(init=False)
-    _evicted: list["_WorkflowRun"] = field(default_factory=list)
+    unwinding: list["_WorkflowRun"] = field(default_factory=list)
 
     def __post_init__(self) -> None:
-        self.cache = WorkflowCache(CACHED_WORKFLOWS, sys.maxsize, self._on_evicted)
+        self.cache = WorkflowCache(CACHED_WORKFLOWS, sys.maxsize, lambda _task, run: run.evict())
 
     def start(self, attempt: Attempt) -> None:
         handler = self.registry.get(attempt.handler, attempt.version)
-        self.cache.evict_idle(self.process.world.now - WorkersConfig().cache_idle_s)
         parked = self.cache.get(attempt.task)
         if parked is not None and parked.may_continue(attempt, handler):
             self.process.on_start(attempt)
@@ -106,15 +105,6 @@ class LockstepWorkers:
         """Empty the cache, as memory pressure does."""
         self.cache.evict_all("memory")
 
-    def _on_evicted(self, _task: TaskId, run: "_WorkflowRun") -> None:
-        """Unwind the function in a later simulation step, because the peer may be in the middle of one."""
-        self._evicted.append(run)
-        self.process.world.after(0.0, self._unwind_evicted)
-
-    def _unwind_evicted(self) -> None:
-        while self._evicted:
-            self._evicted.pop().unwind()
-
     def cancel(self, task: TaskId, fence: int) -> None:
         if run := self.runs.get((task, fence)):
             run.stop("cancelled")
@@ -132,7 +122,8 @@ class LockstepWorkers:
     def kill_all(self) -> None:
         """Stop every running handler with `PeerDied`. Raise `HandlerStuckError` if one does not stop."""
         self.evict_workflows()
-        self._unwind_evicted()
+        while self.unwinding:
+            self.unwinding.pop().kill()
         while self.runs:
             self.runs.popitem()[1].kill()
 
@@ -288,9 +279,22 @@ class _WorkflowRun(_Run):
         self.execution.resume()
         self._schedule_start()
 
-    def unwind(self) -> None:
+    def evict(self) -> None:
+        """Unwind the function in later simulation steps, because the peer may be in the middle of one."""
+        self._pool.unwinding.append(self)
         self.execution.evict()
-        self.resume()
+
+    def resume_after(self, delay_s: float, at_least_s: tuple[float, float] | None = None) -> None:
+        if self in self._pool.unwinding:  # It has no attempt, but a `finally` block may still pause it.
+            self._world.after(max(delay_s, STEP_S[0]), self._unwind, self.pause_count)
+        else:
+            super().resume_after(delay_s, at_least_s)
+
+    def _unwind(self, pause: int) -> None:
+        if pause == self.pause_count and self in self._pool.unwinding:
+            self.resume()
+            if self.ended:
+                self._pool.unwinding.remove(self)
 
     def finish(self, outcome: AttemptOutcome) -> None:
         if isinstance(outcome, Succeeded) and self._has_run_step and self._pool.workflows.forces_replays:
