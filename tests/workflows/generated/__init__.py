@@ -1,5 +1,7 @@
 """Generated workflow programs, each checked against an independent oracle.
 
+Each program runs three times: with the workflow cache on, with evictions at random times, and with forced replays.
+
 | Module | Subject |
 |---|---|
 | `statements.py` | The statements of a workflow's body, and their Python source |

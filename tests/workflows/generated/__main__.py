@@ -1,4 +1,4 @@
-"""Run a campaign of generated workflow programs: `python -m tests.workflows.generated --programs 5000 --jobs 2`."""
+"""Run a campaign of generated workflow programs: `python -m tests.workflows.generated --programs 2000 --jobs 2`."""
 
 import argparse
 import functools

@@ -1,6 +1,6 @@
 """Check the programs of a range of seeds, and report each failure as a short program."""
 
-from tests.workflows.generated.comparison import check, silenced
+from tests.workflows.generated.comparison import find_failure, silenced
 from tests.workflows.generated.generator import generate
 from tests.workflows.generated.shrinker import shrink
 
@@ -14,10 +14,10 @@ def check_seeds(seeds: range, *, shrinks: bool = True) -> list[str]:
 
 
 def _check_seed(seed: int, *, shrinks: bool) -> str:
-    program, prediction = generate(seed)
-    differences = check(program, prediction)
-    if not differences:
+    failure = find_failure(*generate(seed))
+    if failure is None:
         return ""
+    program, differences = failure
     lines = [f"Seed {seed} fails. Run it with: python -m tests.workflows.generated --start {seed} --programs 1"]
     if shrinks:
         program, differences = shrink(program, differences)

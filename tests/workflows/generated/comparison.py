@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 from tests.workflows.generated.observation import Observation, Prediction
 from tests.workflows.generated.oracle import predict
 from tests.workflows.generated.outside import Outside
-from tests.workflows.generated.program import Program
+from tests.workflows.generated.program import BadDeploy, Program
 from tests.workflows.generated.system import System
 
 
@@ -32,6 +32,14 @@ def silenced() -> Iterator[None]:
         logging.disable(logging.NOTSET)
 
 
+def find_failure(program: Program, prediction: Prediction) -> tuple[Program, list[Difference]] | None:
+    """Check a program in each mode of the cache. Return the first variant that fails, and its differences."""
+    for variant in program.list_cache_modes():
+        if differences := check(variant, prediction):
+            return variant, differences
+    return None
+
+
 def check(program: Program, prediction: Prediction | None = None) -> list[Difference]:
     """Return how the cluster departs from the oracle. Raise `UndefinedError` if the program has no right outcome."""
     prediction = prediction or predict(program)
@@ -40,7 +48,11 @@ def check(program: Program, prediction: Prediction | None = None) -> list[Differ
         observation = system.run()
     except Exception as error:  # noqa: BLE001 - the shrinker reduces these failures too
         return [Difference(type(error).__name__, str(error))]
-    return [*_compare(prediction, observation, has_crashes=bool(program.crashes)), *_check_replays(system.outside)]
+    return [
+        *_compare(prediction, observation, has_crashes=bool(program.crashes)),
+        *_check_replays(system.outside),
+        *_check_cache(program, prediction, system.outside),
+    ]
 
 
 def _compare(prediction: Prediction, actual: Observation, *, has_crashes: bool) -> Iterator[Difference]:
@@ -74,3 +86,14 @@ def _check_replays(outside: Outside) -> Iterator[Difference]:
     for key, values in outside.drawn.items():
         if len(values) > 1:
             yield Difference("generated value", f"{key} had {len(values)} different values")
+
+
+def _check_cache(program: Program, prediction: Prediction, outside: Outside) -> Iterator[Difference]:
+    for label in outside.outdated:
+        yield Difference("outdated code", f"{label} was reached by a function that was continued after a deploy")
+    is_disturbed = program.crashes or isinstance(program.deploy, BadDeploy) or prediction.interventions
+    if is_disturbed or program.forces_replays or program.eviction_probability:
+        return
+    for (workflow, lap, _task), count in outside.starts.items():
+        if count > (1 if program.deploy is None else 2):
+            yield Difference("needless replay", f"{workflow} started {count} times in lap {lap}")

@@ -81,7 +81,7 @@ def _add_faults(random: Random, program: Program, prediction: Prediction, deploy
         program,
         crashes=tuple(crashes),
         peers=3 if random.random() < (0.15 if crashes else 0.01) else 1,
-        forces_replays=random.random() < 0.5,
+        eviction_probability=_pick(random, {0.15: 1, 0.4: 1, 1.0: 1}),
         cluster_seed=random.randrange(1_000),
     )
 

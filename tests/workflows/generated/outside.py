@@ -4,7 +4,7 @@ Invariant: the outcome of a call does not depend on how often a crash has repeat
 from its second execution.
 """
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple
@@ -81,20 +81,26 @@ class Outside:
     Attributes:
         has_crashes: Whether peers crash in this run.
         find_attempt: Identifies the running attempt of a task or workflow.
+        find_task: Returns the ID of its task.
         executions: Every execution of a task or step, in order.
         seen: The distinct values that the replays of a body saw at each statement.
         drawn: The same for generated values, which the oracle cannot predict.
         repeated: The labels of the calls that ran again after the body had seen their outcome.
         repaired: The labels whose outage has ended.
+        starts: How often each function was called, by the name of the workflow, its restarts and its ID.
+        outdated: The labels that a body reached with code that had been replaced before its attempt started.
     """
 
     has_crashes: bool = False
     find_attempt: Callable[[], object] = tuple
+    find_task: Callable[[], str] = str
     executions: list[Execution] = field(default_factory=list)
     seen: dict[Key, list[Any]] = field(default_factory=dict)
     drawn: defaultdict[Key, set[str]] = field(default_factory=lambda: defaultdict(set))
     repeated: list[str] = field(default_factory=list)
     repaired: set[str] = field(default_factory=set)
+    starts: Counter[tuple[str, int, str]] = field(default_factory=Counter)
+    outdated: list[str] = field(default_factory=list)
     _recorded: set[str] = field(default_factory=set)
     _provisional: dict[tuple[Key, str], object] = field(default_factory=dict)
 
@@ -144,10 +150,15 @@ class Outside:
             if first_attempt == attempt:
                 self.drawn[key].add(value)
 
+    def begin(self, workflow: str, lap: int = 0) -> None:
+        """Note that the function of a workflow has been called, for its first attempt or for a replay."""
+        self.starts[workflow, lap, self.find_task()] += 1
+
     def draw(self, label: str, value: object, lap: int = 0) -> None:
         self.drawn[label, lap].add(str(value))
 
     def list_globals(self) -> dict[str, Callable[..., Any]]:
         """Return the names that the source of a program uses without importing them."""
         errors = (ServiceError, DeclinedError, OutageError, FlakyError)
-        return {"see": self.see, "draw": self.draw} | {error.__name__: error for error in errors}
+        functions: dict[str, Callable[..., Any]] = {"begin": self.begin, "see": self.see, "draw": self.draw}
+        return functions | {error.__name__: error for error in errors}

@@ -1,6 +1,6 @@
 """A generated program: its workflows, and what clients, operators and faults do to them.
 
-The oracle and the cluster run the same source. Only the names `quorate`, `execute` and `pause` differ between them.
+The oracle and the cluster run the same source. Only `quorate` and the names of `Outside` differ between them.
 """
 
 import asyncio
@@ -90,7 +90,14 @@ class Program:
     crashes: tuple[Crash, ...] = ()
     peers: int = 1
     forces_replays: bool = False
+    eviction_probability: float = 0
+    """The probability that each `Outside.progress` is followed by evictions, both at once and during the next wait."""
     cluster_seed: int = 0
+
+    def list_cache_modes(self) -> list["Program"]:
+        """Return this program with the workflow cache on, with its evictions, and with the cache off."""
+        cached = replace(self, forces_replays=False, eviction_probability=0)
+        return [cached, replace(self, forces_replays=False), replace(cached, forces_replays=True)]
 
     @property
     def workflows(self) -> list[Workflow]:
@@ -126,7 +133,7 @@ class Program:
         scope = replace(scope, is_async=workflow.is_async)
         nodes = list(walk(workflow.body))
         parameters = ["order: Order"] * workflow.takes_order + ["lap: int = 0"] * scope.has_laps + extra
-        body = []
+        body = [f'begin("{workflow.name}"{", lap" * scope.has_laps})']
         if workflow.takes_order:
             body.append(scope.see(workflow.name, "order"))
         elif any(isinstance(node, Call | Undo) and node.takes_order for node in nodes):
@@ -148,7 +155,8 @@ class Program:
 
     def describe(self) -> str:
         """Return the source, followed by everything else that happens in a run."""
-        settings = f"peers={self.peers}, forces_replays={self.forces_replays}, cluster_seed={self.cluster_seed}"
+        names = ("peers", "forces_replays", "eviction_probability", "cluster_seed")
+        settings = ", ".join([f"{name}={getattr(self, name)}" for name in names])
         events = [*self.requests, *self.crashes, *filter(None, [self.deploy])]
         return "\n".join([self.render(), "", f"# {settings}", *[f"# {event}" for event in events]])
 

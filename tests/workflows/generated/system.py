@@ -8,6 +8,7 @@ import contextlib
 import functools
 import math
 from collections.abc import Callable
+from random import Random
 from types import ModuleType
 from typing import Any
 
@@ -23,6 +24,10 @@ DOWNTIME_S = 1
 PATIENCE_S = 20 * MINUTE
 """How long the operator waits for a workflow to fail or to be held. It may be late, but never by half an hour."""
 PAUSES_S = (0, 0.01, 0.1)
+EVICTION_DELAYS_S = (0.01, 0.04, 0.15, 40 * MINUTE)
+"""The limits of the random delays between a progress and the evictions that it causes."""
+ASSIGNMENT_S = 0.1
+"""An attempt that starts this soon after a deploy may have been given to its worker before it."""
 
 
 class ScriptError(Exception):
@@ -33,7 +38,11 @@ class System:
     """One run of a program. The prediction says only when the operator has to look, and when the run is over."""
 
     def __init__(self, program: Program, prediction: Prediction) -> None:
-        self.outside = Outside(bool(program.crashes), lambda: (quorate.current().task, quorate.current().fence))
+        self.outside = Outside(
+            has_crashes=bool(program.crashes),
+            find_attempt=lambda: (quorate.current().task, quorate.current().fence),
+            find_task=lambda: quorate.current().task,
+        )
         self.cluster = Cluster(program.cluster_seed, peers=program.peers)
         self._program = program
         self._prediction = prediction
@@ -43,7 +52,11 @@ class System:
         upgrades = [program.deploy] if isinstance(program.deploy, Upgrade) else []
         self._surprises: list[Crash | Upgrade] = sorted([*program.crashes, *upgrades], key=lambda each: each.progress)
         self._root = ""
-        self._started_at = 0.0
+        self._started_at = self._deployed_at = 0.0
+        self._random = Random(program.cluster_seed)
+        self._evictions_at: list[float] = []
+        self._planned_progress = -1 if program.eviction_probability else math.inf
+        """The progress up to which evictions have been drawn."""
 
     def run(self) -> Observation:
         program, cluster = self._program, self.cluster
@@ -91,8 +104,16 @@ class System:
         names = self.outside.list_globals() | {"quorate": quorate, "execute": self._execute, "pause": self._pause}
         names["RETRY"] = quorate.Retry(max=3, schedule=[0.1], on=[FlakyError])
         name = f"generated_release_{len(self._releases) + 1}"
+        names["see"] = functools.partial(self._see, name)
         self._releases.append(self._stack.enter_context(load_module(name, self._program.render(change), names)))
         return self._releases[-1]
+
+    def _see(self, release: str, label: str, value: Any, lap: int = 0) -> Any:
+        context = quorate.current()
+        is_new_attempt = self.cluster.now - context.elapsed_ms / 1000 > self._deployed_at + ASSIGNMENT_S
+        if is_new_attempt and release != self._releases[-1].__name__ and not context.is_replaying:
+            self.outside.outdated.append(label)
+        return self.outside.see(label, value, lap)
 
     def _execute(self, label: str, behaviour: Behaviour = "ok", argument: Any = None) -> str:
         self.outside.expose_defaults()
@@ -104,24 +125,43 @@ class System:
     # --- Time and faults ---
 
     def _advance_to(self, at_s: float) -> None:
-        """Run until a number of seconds after the submission, and inject the crashes and upgrades that become due."""
-        while (remaining_s := self._started_at + at_s - self.cluster.now) > 0.001:
+        """Run until a number of seconds after the submission, and inject the faults that become due."""
+        while self._started_at + at_s - self.cluster.now > 0.001:
+            self._evict_if_due()
             due = self._surprises[0].progress if self._surprises else math.inf
-            try:
-                self.cluster.run_until(lambda due=due: self.outside.progress >= due, remaining_s)  # type: ignore[misc]
-            except TimeoutError:
-                return
-            self._inject(self._surprises.pop(0))
+            self._run_until(min(due, self._planned_progress + 1), min([self._started_at + at_s, *self._evictions_at]))
+            if self.outside.progress >= due:
+                self._inject(self._surprises.pop(0))
+
+    def _run_until(self, progress: float, latest: float) -> None:
+        with contextlib.suppress(TimeoutError):
+            self.cluster.run_until(lambda: self.outside.progress >= progress, latest - self.cluster.now)
+
+    def _evict_if_due(self) -> None:
+        """Draw the times of the evictions for any new progress, and carry out those that are due."""
+        now = self.cluster.now
+        if self.outside.progress > self._planned_progress:
+            self._planned_progress = self.outside.progress
+            if self._random.random() < self._program.eviction_probability:
+                self._evictions_at += [now + self._random.uniform(0, limit_s) for limit_s in EVICTION_DELAYS_S]
+        later = [at for at in self._evictions_at if at > now + 0.001]
+        if later != self._evictions_at:
+            self._evictions_at = later
+            self.cluster.evict_workflows()
 
     def _inject(self, surprise: Crash | Upgrade) -> None:
         cluster = self.cluster
         cluster.run(surprise.delay_ms / 1000)
         if isinstance(surprise, Upgrade):
-            cluster.deploy(self._load(surprise.change))
+            self._deploy(self._load(surprise.change))
             return
         cluster.heal()  # The peer of an earlier crash may still be down.
         crash = cluster.lose_power if surprise.loses_power else cluster.kill
         crash(cluster.peers[surprise.peer % len(cluster.peers)], for_s=DOWNTIME_S)
+
+    def _deploy(self, *handlers: Any) -> None:
+        self.cluster.deploy(*handlers)
+        self._deployed_at = self.cluster.now
 
     # --- Clients and the operator ---
 
@@ -165,7 +205,7 @@ class System:
         self._deploy_workflows(self._load(change))
 
     def _deploy_workflows(self, release: ModuleType) -> None:
-        self.cluster.deploy(*[getattr(release, workflow.name) for workflow in self._program.workflows])
+        self._deploy(*[getattr(release, workflow.name) for workflow in self._program.workflows])
 
     def _roll_back(self) -> None:
         self._releases.append(self._releases[0])

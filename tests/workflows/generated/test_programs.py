@@ -1,28 +1,40 @@
 """Generated programs behave on a cluster as the oracle predicts, and the generator finds and shrinks planted bugs."""
 
+import functools
+import inspect
 import subprocess
 import sys
 import uuid
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 
+import quorate
 from quorate.node.handlers.context import Context
 from quorate.node.workers.workflows.body import ChildHandle
+from quorate.scheduling.model.journal import Restart
+from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed
+from quorate.testing.workers import LockstepWorkers, _WorkflowRun
 from quorate.workflows import Saga
+from tests.workflows.generated import statements
 from tests.workflows.generated.campaign import check_seeds
-from tests.workflows.generated.comparison import check, silenced
+from tests.workflows.generated.comparison import check, find_failure, silenced
 from tests.workflows.generated.generator import generate
-from tests.workflows.generated.program import BadDeploy, Crash, Upgrade
+from tests.workflows.generated.observation import Prediction
+from tests.workflows.generated.program import BadDeploy, Crash, Program, Upgrade
 from tests.workflows.generated.schemas import COMPATIBLE_CHANGES, INCOMPATIBLE_CHANGES
 from tests.workflows.generated.shrinker import shrink
 from tests.workflows.generated.statements import Statement, walk
 
-BATCH = 5
-FAST_SEEDS = 20
-SLOW_SEEDS = 300
+BATCH = 2
+FAST_SEEDS = 10
+SLOW_SEEDS = 200
+SEARCHED_SEEDS = 1_000
+"""A planted bug must show within this many seeds."""
 
 
 @pytest.mark.parametrize(
@@ -62,6 +74,10 @@ def test_seeds_of_the_slow_tier_cover_every_feature() -> None:
     assert expected - features == set()
 
 
+def force_replays(program: Program) -> Program:
+    return replace(program, forces_replays=True, eviction_probability=0)
+
+
 def compensate_in_order_of_registration(monkeypatch: pytest.MonkeyPatch) -> None:
     register = Saga.__call__
 
@@ -88,11 +104,90 @@ def test_planted_bug_is_found_and_shrunk(plant: Callable[[pytest.MonkeyPatch], N
     with silenced():
         with pytest.MonkeyPatch.context() as monkeypatch:
             plant(monkeypatch)
-            results = (
-                (program, check(program, prediction)) for program, prediction in map(generate, range(SLOW_SEEDS))
-            )
+            programs = (force_replays(generate(seed)[0]) for seed in range(SEARCHED_SEEDS))
+            results = ((program, check(program)) for program in programs)
             failure = next((result for result in results if result[1]), None)
             assert failure is not None
             program, _ = shrink(*failure)
         assert check(program) == []
     assert sum(isinstance(node, Statement) for node in walk(program)) <= 6, program.describe()
+
+
+def never_cache(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(_WorkflowRun, "may_continue", lambda *_: False)
+
+
+def continue_after_deploy(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(_WorkflowRun, "may_continue", lambda run, new, _: new.resumed_fence == run.attempt.fence)
+
+
+def continue_stale_function(ending: type, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Lose every eviction, and continue such a function after an attempt that has had the given kind of outcome."""
+    start, report, ended = LockstepWorkers.start, LockstepWorkers.report, set[tuple[int, str]]()
+
+    def report_and_note(pool: LockstepWorkers, attempt: Attempt, outcome: AttemptOutcome) -> None:
+        (ended.add if isinstance(outcome, ending) else ended.discard)((id(pool), attempt.task))
+        report(pool, attempt, outcome)
+
+    def start_stale(pool: LockstepWorkers, attempt: Attempt) -> None:
+        stale = next((run for run in pool.unwinding if run.attempt.task == attempt.task), None)
+        if stale is not None and (id(pool), attempt.task) in ended:
+            pool.unwinding.remove(stale)
+            pool.cache.add(attempt.task, stale, 0, 0)
+            attempt = msgspec.structs.replace(attempt, resumed_fence=stale.attempt.fence)
+        start(pool, attempt)
+
+    monkeypatch.setattr(_WorkflowRun, "evict", lambda run: run._pool.unwinding.append(run))
+    monkeypatch.setattr(LockstepWorkers, "report", report_and_note)
+    monkeypatch.setattr(LockstepWorkers, "start", start_stale)
+
+
+def compensate_on_eviction(monkeypatch: pytest.MonkeyPatch) -> None:
+    register, leave, latest = Saga.__call__, Saga._leave, dict[Saga, Callable[[], object]]()
+
+    def register_and_note(saga: Saga, function: Any, /, *args: Any, **kwargs: Any) -> None:
+        register(saga, function, *args, **kwargs)
+        if inspect.isfunction(plain := inspect.unwrap(function)) and not inspect.iscoroutinefunction(plain):
+            latest[saga] = functools.partial(plain, *args, **kwargs)
+
+    def compensate_and_leave(saga: Saga, error: BaseException | None) -> Any:
+        body = quorate.current().workflow
+        if body is not None and body.execution._is_evicted and saga in latest:
+            latest[saga]()
+        return leave(saga, error)
+
+    monkeypatch.setattr(Saga, "__call__", register_and_note)
+    monkeypatch.setattr(Saga, "_leave", compensate_and_leave)
+
+
+def is_retried(_program: Program, prediction: Prediction) -> bool:
+    return any(intervention.kind == "retry" for intervention in prediction.interventions)
+
+
+def contains(kind: type) -> Callable[[Program, Prediction], bool]:
+    return lambda program, _prediction: any(isinstance(node, kind) for node in walk(program))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("plant", "is_relevant"),
+    [
+        pytest.param(never_cache, contains(statements.Sleep), id="no cache"),
+        pytest.param(continue_after_deploy, contains(Upgrade), id="deploy"),
+        pytest.param(functools.partial(continue_stale_function, Restart), contains(statements.Restart), id="restart"),
+        pytest.param(functools.partial(continue_stale_function, Failed), is_retried, id="retry"),
+        pytest.param(compensate_on_eviction, contains(statements.Undo), id="compensation"),
+    ],
+)
+def test_planted_bug_in_the_cache_is_found_only_with_the_cache(
+    plant: Callable[[pytest.MonkeyPatch], None], is_relevant: Callable[[Program, Prediction], bool]
+) -> None:
+    with silenced():
+        with pytest.MonkeyPatch.context() as monkeypatch:
+            plant(monkeypatch)
+            cases = (case for case in map(generate, range(SEARCHED_SEEDS)) if is_relevant(*case))
+            failure = next(filter(None, (find_failure(*case) for case in cases)), None)
+            assert failure is not None
+            program, _ = failure
+            assert check(force_replays(program)) == []
+        assert check(program) == []
