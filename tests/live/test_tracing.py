@@ -379,3 +379,5 @@ def test_workflow_is_one_trace_without_repeated_spans(traced: TracedCluster, tra
     )
     spans = traced.receiver.find(child.trace_id, "process traced.flow")
     assert [span.attributes["quorate.outcome"] for span in spans] == ["suspended", "succeeded"]
+    (creation,) = traced.receiver.find(child.trace_id, "create traced.leaf")
+    assert creation.proto.parent_span_id == spans[-1].proto.span_id  # The function was cached meanwhile.

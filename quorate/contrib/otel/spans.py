@@ -12,10 +12,11 @@ from datetime import UTC, datetime, timedelta
 from hashlib import blake2b
 from itertools import pairwise
 from typing import Any
+from weakref import WeakKeyDictionary
 
 from opentelemetry import context as otel_context
 from opentelemetry import trace
-from opentelemetry.trace import Span, SpanKind, StatusCode
+from opentelemetry.trace import NonRecordingSpan, Span, SpanKind, StatusCode
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
 from quorate.context import Context, TimelineEntry
@@ -57,6 +58,18 @@ EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 # A task stores a W3C `traceparent`, whichever propagators the application uses for its other protocols.
 _propagator = TraceContextTextMapPropagator()
+
+
+class _AttemptSpan(NonRecordingSpan):
+    """The current span in a workflow's function, which may be cached. It stands for the span of the latest attempt."""
+
+    latest: Span
+
+    def __getattribute__(self, name: str) -> Any:
+        return getattr(object.__getattribute__(self, "latest"), name)
+
+
+_attempt_spans = WeakKeyDictionary[Context, _AttemptSpan]()
 
 
 @submit_middleware
@@ -120,7 +133,8 @@ def trace_attempt(context: Context) -> Iterator[None]:
         attributes |= {"messaging.operation.name": "process", "messaging.operation.type": "process"}
         span = tracer.start_span(f"process {context.handler}", parent, SpanKind.CONSUMER, attributes)
     context.trace = _format(span) or context.trace
-    token = otel_context.attach(trace.set_span_in_context(span, parent))
+    current = span if context.workflow is None else _follow_attempts(context, span)
+    token = otel_context.attach(trace.set_span_in_context(current, parent))
     error: BaseException | None = None
     try:
         yield
@@ -137,6 +151,13 @@ def trace_attempt(context: Context) -> Iterator[None]:
 
 
 trace_attempt.wraps_workflows = True
+
+
+def _follow_attempts(context: Context, span: Span) -> Span:
+    """Make a span the latest one of a workflow. All attempts that continue a function have the same context."""
+    follower = _attempt_spans.setdefault(context, _AttemptSpan(span.get_span_context()))
+    follower.latest = span
+    return follower
 
 
 def _derive_trace(task: str) -> str:
