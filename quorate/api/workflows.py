@@ -53,6 +53,7 @@ class JournalEntryInfo(msgspec.Struct, omit_defaults=True):
         position: The `number` of the signal that was skipped.
         problem: Why the value of that signal does not have the signal's type.
         reason: The reason for the cancellation request.
+        stack: Where the workflow or its step was when the attempt timed out.
         skip: Whether the operator who released the workflow skipped its failed compensation.
         accept: The step or task whose other arguments the operator accepted.
         repeated: The calls that a retry of the failed workflow makes again.
@@ -86,6 +87,7 @@ class JournalEntryInfo(msgspec.Struct, omit_defaults=True):
     position: int | None = None
     problem: str = ""
     reason: str = ""
+    stack: str = ""
     skip: bool = False
     accept: str = ""
     repeated: tuple[str, ...] = ()

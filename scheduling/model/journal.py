@@ -127,6 +127,9 @@ class CancelRequested(_Event, frozen=True, tag="cancel_requested"):
 class TimedOut(_Event, frozen=True, tag="timed_out"):
     """An attempt exceeded its timeout, which fails the inline steps that were running."""
 
+    stack: str = ""
+    """Where the attempt was, which becomes the traceback of those steps."""
+
 
 class Released(_Event, frozen=True, tag="released"):
     """An operator made the held workflow ready. With `skip`, a compensation that has failed is omitted."""

@@ -92,6 +92,7 @@ class Call(Trigger):
     is_cancelled: bool = False
     has_timed_out: bool = False
     """Whether the step was due to run when an attempt timed out."""
+    timeout_stack: str = ""
     number: int = 0
     """How many calls the code had requested, including this one."""
     observed_at: int | None = None
@@ -285,6 +286,7 @@ class Replay:
                 self._retried_ms = 0 if entry.at_ms == self._retried_ms else self._retried_ms
                 for step in self.steps.values():
                     step.has_timed_out = isinstance(event, TimedOut)
+                    step.timeout_stack = event.stack if isinstance(event, TimedOut) else ""
 
     def _end(self, call: Call, outcome: Ended) -> None:
         call.has_timed_out = False

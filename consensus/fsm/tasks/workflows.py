@@ -191,7 +191,7 @@ def survive(store: Store, task: Task, record: WorkflowRecord, error: TaskError) 
     store.tasks.touch(task.id)
     if error.type == TIMEOUT_ERROR_TYPE and not record.timed_out:
         record.timed_out = True
-        journals.append(store, record, TimedOut())
+        journals.append(store, record, TimedOut(error.traceback))
         transitions.requeue(store, task, "suspended", "the attempt timed out")
     elif error.type == "ProcessDied":
         task.peer_failures += 1

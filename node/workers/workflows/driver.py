@@ -14,6 +14,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import partial
 
+from msgspec.structs import replace
+
 from quorate.consensus.protocol.commands import Refused
 from quorate.consensus.protocol.commands.workflows import AppendJournal
 from quorate.consensus.protocol.handler_rpc import ReadJournal, RpcResponse
@@ -419,12 +421,17 @@ class Driver:
         for call in [call for call in steps.values() if call.is_cancelled or call.has_timed_out]:
             del steps[call.id]
             if call not in self._running:
-                limit = f"the workflow's timeout of {self._context.assignment.timeout_ms / 1000:g} s for one attempt"
-                error = to_task_error(TimeoutError(f"step {call.record.name} exceeded {limit}"))
-                self._queue_outcome(call, Failed(error) if call.has_timed_out else Returned("cancelled"))
+                self._queue_outcome(call, self._describe_stop(call))
         calls = [call for call in self._running if call.is_cancelled and call not in self._cancelled]
         self._cancelled.update(calls)
         return CancelSteps(sorted(calls, key=lambda call: call.number)) if calls else None
+
+    def _describe_stop(self, call: Call) -> AttemptOutcome:
+        if not call.has_timed_out:
+            return Returned("cancelled")
+        limit = f"the workflow's timeout of {self._context.assignment.timeout_ms / 1000:g} s for one attempt"
+        error = to_task_error(TimeoutError(f"step {call.record.name} exceeded {limit}"))
+        return Failed(replace(error, traceback=call.timeout_stack + error.traceback))
 
     def _await_blocking_step(self, call: Call, started_ms: int) -> Action:
         """Wait for a synchronous step. It may be waiting for a thread, and is then withdrawn if it should not start."""

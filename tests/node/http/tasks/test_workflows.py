@@ -201,7 +201,7 @@ EVENTS: list[journal.JournalEvent] = [
     journal.Signalled("approval", b"false"),
     journal.SignalSkipped(0, "expected a boolean"),
     journal.CancelRequested("duplicate"),
-    journal.TimedOut(),
+    journal.TimedOut("line 3, in charge"),
     journal.Released(skip=True, accept="shop.reserve"),
     journal.Observed("signal", "3", is_verifiable=False),
     journal.Observed("argument", "note", b"null"),
