@@ -5,6 +5,7 @@ fails. Python does not record who started a thread, so this module wraps `Thread
 The wrappers change nothing for callers outside a handler.
 """
 
+import contextvars
 import functools
 import threading
 import weakref
@@ -21,6 +22,17 @@ _owners = weakref.WeakKeyDictionary[threading.Thread, Context]()
 def find_submitting_context() -> Context | None:
     """Return the context that must stage the caller's tasks, or None if the caller does not work for a handler."""
     return current_or_none() or (_owners.get(threading.current_thread()) if _owners else None)
+
+
+def start_worker_thread(target: Callable[[], object], name: str) -> threading.Thread | None:
+    """Start a thread that belongs to no handler, even if one is the caller. Return None if the host refuses it."""
+    # Daemon threads let the process exit even if a handler never returns.
+    thread = threading.Thread(target=target, name=name, daemon=True)
+    try:
+        contextvars.Context().run(thread.start)
+    except RuntimeError:
+        return None
+    return thread
 
 
 def _call_for(context: Context, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:

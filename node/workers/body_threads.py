@@ -11,6 +11,8 @@ import time
 from collections import deque
 from collections.abc import Callable
 
+from quorate.node.handlers.threads import start_worker_thread
+
 PATIENCE_S = 0.02
 IDLE_TIMEOUT_S = 10.0
 MAX_IDLE_THREADS = 16
@@ -19,10 +21,9 @@ Turn = Callable[[], None]
 
 
 class BodyThreads:
-    """Runs turns in order. `on_exhausted` is called, on any thread, if the host refuses to start another thread."""
+    """Runs turns in order."""
 
-    def __init__(self, on_exhausted: Callable[[], None]) -> None:
-        self._on_exhausted = on_exhausted
+    def __init__(self) -> None:
         self._lock = threading.Lock()
         self._idle = threading.Condition(self._lock)
         self._standby = threading.Condition(self._lock)
@@ -32,7 +33,7 @@ class BodyThreads:
         self._has_standby = False
         self._latest: tuple[int, float] | None = None
         """The thread and the start time of the latest turn, until it ends or blocks."""
-        self._is_closed = False
+        self._max_idle = MAX_IDLE_THREADS
 
     @property
     def has_queued(self) -> bool:
@@ -51,28 +52,26 @@ class BodyThreads:
             if self._end_turn():
                 self._standby.notify()
 
-    def close(self) -> None:
-        """Let each thread exit as soon as no turn is queued."""
+    def limit_idle(self, count: int) -> None:
+        """Set how many threads may wait for turns. With 0, each thread exits as soon as no turn is queued."""
         with self._lock:
-            self._is_closed = True
+            self._max_idle = count
             self._idle.notify_all()
 
-    def ensure_standby(self) -> None:
-        """Wake or start a thread for the queued turns, unless one is standing by."""
+    def ensure_standby(self) -> bool:
+        """Wake or start a thread for the queued turns, unless one is standing by. Return False if the host refuses."""
         with self._lock:
             if self._has_standby or not self._queue:
-                return
+                return True
             if self._idle_count:
                 self._idle.notify()
-                return
+                return True
             self._idle_count += 1
-        try:
-            # Daemon threads let the process exit even if a function never returns.
-            threading.Thread(target=self._serve, name="quorate-workflow", daemon=True).start()
-        except RuntimeError:
-            with self._lock:
-                self._idle_count -= 1
-            self._on_exhausted()
+        if start_worker_thread(self._serve, "quorate-workflow") is not None:
+            return True
+        with self._lock:
+            self._idle_count -= 1
+        return False
 
     def _serve(self) -> None:
         turn = self._await_turn()
@@ -98,7 +97,7 @@ class BodyThreads:
                 while True:
                     if self._queue and not self._has_standby and self._stand_by():
                         return self._begin_turn()
-                    if self._is_closed or self._idle_count > MAX_IDLE_THREADS:
+                    if self._idle_count > self._max_idle:
                         return None
                     if not self._idle.wait(IDLE_TIMEOUT_S) and (self._has_standby or not self._queue):
                         return None

@@ -7,12 +7,16 @@ Invariant: the loop runs in a thread of its own until it is closed. Neither `Sys
 import asyncio
 import contextvars
 import logging
+import selectors
 import threading
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from concurrent.futures import Future, ThreadPoolExecutor
+from functools import partial
 from typing import Any, ParamSpec, TypeVar
 
 from quorate.node.handlers.context import Context, current_or_none
+from quorate.node.handlers.threads import start_worker_thread
+from quorate.node.workers.event_loops import switch_loop
 from quorate.node.workers.interruption import call_interruptibly
 
 MIN_EXECUTOR_THREADS = 32
@@ -55,23 +59,45 @@ class AttemptExecutor(ThreadPoolExecutor):
         return context in self._calls.copy().values()
 
 
+def _create_greenlet_loop() -> asyncio.AbstractEventLoop:
+    """Create a loop for gevent, where it shares a thread, and thus `get_running_loop`, with those of workflows."""
+    selector: Any = selectors.DefaultSelector()
+    select, other_loop = selector.select, None
+
+    def select_without_loop(timeout: float | None = None) -> Any:
+        nonlocal other_loop
+        with switch_loop(other_loop):
+            events = select(timeout)
+            other_loop = asyncio._get_running_loop()
+        return events
+
+    selector.select = select_without_loop
+    return asyncio.SelectorEventLoop(selector)
+
+
 class HandlerLoop:
     """An event loop that starts on first use. Any thread except the loop's own may call these methods."""
 
-    def __init__(self, executor_threads: int) -> None:
+    def __init__(self, executor_threads: int, *, uses_greenlets: bool = False) -> None:
         self.executor = AttemptExecutor(max(MIN_EXECUTOR_THREADS, executor_threads))
         self._lock = threading.Lock()
-        self._started: tuple[asyncio.AbstractEventLoop, threading.Thread] | None = None
+        self._create_loop = _create_greenlet_loop if uses_greenlets else asyncio.new_event_loop
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._thread: threading.Thread | None = None
+        self._is_closed = False
         self._closing = False
         self._tasks: set[asyncio.Task[None]] = set()
         """Strong references to the running tasks, which asyncio itself references only weakly."""
 
     @property
     def thread(self) -> int | None:
-        return None if self._started is None else self._started[1].ident
+        return None if self._thread is None else self._thread.ident
 
     def call_soon(self, callback: Callable[[], object]) -> None:
-        self._ensure_started().call_soon_threadsafe(callback)
+        """Schedule a callback, unless the loop is closed. It does not keep the caller's context variables alive."""
+        with self._lock:
+            if not self._is_closed:
+                self._ensure_started().call_soon_threadsafe(callback, context=contextvars.Context())
 
     def spawn(self, function: Callable[[], Coroutine[Any, Any, None]], variables: contextvars.Context) -> None:
         """Run `function()` as an asyncio task with the given context variables."""
@@ -89,28 +115,36 @@ class HandlerLoop:
         async def wait() -> T:
             return await awaitable
 
-        return asyncio.run_coroutine_threadsafe(wait(), self._ensure_started()).result()
+        with self._lock:
+            future = asyncio.run_coroutine_threadsafe(wait(), self._ensure_started())
+        return future.result()
+
+    def ensure_thread(self) -> bool:
+        """Start the thread that the host has refused earlier, if any. Return False if it refuses again."""
+        with self._lock:
+            if self._loop is None or self._is_closed:
+                return True
+            self._ensure_started()
+            return self._thread is not None
 
     def close(self) -> None:
         """Cancel the remaining tasks, close the loop and wait for its thread."""
-        if self._started is not None:
-            loop, thread = self._started
-            loop.call_soon_threadsafe(self._stop, loop)
-            thread.join()
+        with self._lock:
+            self._is_closed = True
+        if self._loop is not None and self._thread is not None:
+            self._loop.call_soon_threadsafe(self._stop, self._loop)
+            self._thread.join()
 
     def _stop(self, loop: asyncio.AbstractEventLoop) -> None:
         self._closing = True
         loop.stop()
 
     def _ensure_started(self) -> asyncio.AbstractEventLoop:
-        with self._lock:
-            if self._started is None:
-                loop = asyncio.new_event_loop()
-                loop.set_default_executor(self.executor)
-                thread = threading.Thread(target=self._serve, args=(loop,), name="quorate-loop", daemon=True)
-                thread.start()
-                self._started = loop, thread
-            return self._started[0]
+        if self._loop is None:
+            self._loop = self._create_loop()
+            self._loop.set_default_executor(self.executor)
+        self._thread = self._thread or start_worker_thread(partial(self._serve, self._loop), "quorate-loop")
+        return self._loop
 
     def _serve(self, loop: asyncio.AbstractEventLoop) -> None:
         asyncio.set_event_loop(loop)

@@ -20,7 +20,7 @@ import subprocess
 import sys
 import threading
 import traceback
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Container, Iterator, Mapping, Sequence
 from itertools import compress, dropwhile
 from types import FrameType
 from typing import Any, TypeVar
@@ -131,11 +131,11 @@ def find_child_frames(context: Context, loop_thread: int | None) -> list[FrameTy
     return frames if owner is context else []
 
 
-def find_threads(context: Context, greenlet: Any = None) -> dict[int, list[FrameType]]:
+def find_threads(context: Context, greenlet: Any = None, ignored: Container[int] = ()) -> dict[int, list[FrameType]]:
     """Return the handler's frames in each thread that is running its code. Under gevent, pass its greenlet."""
     with _without_collection():
         tops = sys._current_frames() if greenlet is None else {0: greenlet.gr_frame}
-    stacks = {thread: _find_stack(frame) for thread, frame in tops.items()}
+    stacks = {thread: _find_stack(frame) for thread, frame in tops.items() if thread not in ignored}
     return {thread: frames for thread, (owner, frames) in stacks.items() if owner is context and frames}
 
 
@@ -192,9 +192,9 @@ class Interruption:
         self._greenlet = greenlet
         self._interrupted_children: set[FrameType] = set()
 
-    def try_from_outside(self, *, signals_main_thread: bool) -> None:
+    def try_from_outside(self, *, signals_main_thread: bool, ignored: Container[int] = ()) -> None:
         """Interrupt the handler if it is in the application's code. Repeat this until the attempt is interrupted."""
-        for thread, frames in find_threads(self._context, self._greenlet).items():
+        for thread, frames in find_threads(self._context, self._greenlet, ignored).items():
             if not _is_interruptible(frames):
                 continue
             self._announce()

@@ -171,6 +171,10 @@ class RetireWorker(_Message):
     reason: str
 
 
+class ThreadRefused(_Message):
+    """The host has refused to start a thread, so the worker needs those of its cached workflows."""
+
+
 class WorkflowReport(msgspec.Struct, array_like=True):
     """How an attempt of a workflow has used the cache."""
 
@@ -232,7 +236,7 @@ class ProgressUpdate(_Message):
     progress: Progress
 
 
-_WorkerReport = WorkerStarting | WorkerReady | WorkerFailed | RetireWorker
+_WorkerReport = WorkerStarting | WorkerReady | WorkerFailed | RetireWorker | ThreadRefused
 _AttemptReport = AttemptStack | AttemptInterrupted | HandlerRequest | LogGrown | ProgressUpdate
 FromWorker = _WorkerReport | _AttemptReport | AttemptFinished
 _AttemptOrder = RunAttempt | SignalAttempt | HandlerResponse | JournalNews

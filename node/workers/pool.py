@@ -334,8 +334,9 @@ class WorkerPool:
         if self._failures:
             self._send_failures()
         hosts = [worker for worker in workers if worker.async_workflows and not worker.isolated]
+        spare_threads = self.settings.max_threads - sum([worker.thread_limit for worker in workers]) if hosts else 0
         for worker in hosts:
-            worker.step_limit = max(1, self.settings.max_threads // len(hosts))
+            worker.step_limit = max(1, worker.thread_limit + spare_threads // len(hosts))
         for worker in workers:
             worker.flush()
 

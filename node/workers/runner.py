@@ -44,7 +44,7 @@ from quorate.node.disk.blobs import AttemptFiles, BlobDirectory
 from quorate.node.handlers.context import Context, current_or_none, set_current
 from quorate.node.handlers.registry import HandlerModuleError, HandlerRegistry
 from quorate.node.handlers.signals import LeaseSignal
-from quorate.node.handlers.threads import find_submitting_context, track_handler_threads
+from quorate.node.handlers.threads import find_submitting_context, start_worker_thread, track_handler_threads
 from quorate.node.task_logs.files import OFFLINE, LogId, LogWriter
 from quorate.node.workers.event_loop import HandlerLoop
 from quorate.node.workers.interruption import (
@@ -81,6 +81,7 @@ from quorate.node.workers.ipc import (
     SharedState,
     SignalAttempt,
     StopWorker,
+    ThreadRefused,
     ToWorker,
     WorkerSettings,
     WorkerStarting,
@@ -193,7 +194,8 @@ class AttemptChannel:
         """Return whether the calling thread or asyncio task certainly works for the attempt's namespace."""
         if len(_namespaces) < 2 or threading.get_ident() == self.thread:
             return True
-        if self.workflow is not None and threading.get_ident() == self.workflow.execution.thread:
+        host = self.workflow  # Another thread may end the attempt.
+        if host is not None and threading.get_ident() == host.execution.thread:
             return True
         try:
             task = asyncio.current_task()
@@ -204,7 +206,10 @@ class AttemptChannel:
     async def adopt(self, awaitable: Awaitable[Any]) -> Any:
         """Await the coroutine that a synchronous handler has returned, as a part of that handler."""
         self.task = asyncio.current_task()
-        return await awaitable
+        try:
+            return await awaitable
+        finally:
+            self.task = None
 
     def record_text(self, at_ms: int, level: LineLevel, source: str, text: str) -> None:
         self.interrupt_on_return()
@@ -273,9 +278,9 @@ class AttemptRunner:
         monkey = sys.modules.get("gevent.monkey")
         self._gevent = sys.modules["gevent"] if monkey is not None and monkey.is_module_patched("threading") else None
         self._pid = os.getpid()
-        self.workflows = WorkflowHosts()
+        self.workflows = WorkflowHosts(may_interrupt=self._may_interrupt)
         self.threads = ThreadPool[Callable[[], None]](operator.call, settings.min, start_threads=not self.isolated)
-        self.loop = HandlerLoop(settings.max_threads)
+        self.loop = HandlerLoop(settings.max_threads, uses_greenlets=self._gevent is not None)
         self._active: dict[int, ActiveAttempt] = {}
         self._async_slots: set[int] = set()
         self.requests: dict[int, Callable[[RpcResponse], None]] = {}
@@ -314,6 +319,7 @@ class AttemptRunner:
             self.threads.serve()
         while (delivery := self._deliveries.get()) is not None:
             self._try_hooks("outbox", self.registry.hooks.on_outbox_delivery, delivery)
+        self.workflows.await_unwinding()
         self._try_hooks("stop", self.registry.hooks.on_worker_stop[::-1])
         self.loop.close()
         TASK_FINDERS.remove(self._find_calling_task)
@@ -348,8 +354,8 @@ class AttemptRunner:
                 self._accept(slot, attempt)
             case SetThreadLimit(limit, step_limit):
                 self.threads.set_limit(limit, step_limit)
-            case JournalNews(slot, page) if (active := self._active.get(slot)) and active.channel.workflow:
-                active.channel.workflow.execution.post(page)
+            case JournalNews(slot, page) if (active := self._active.get(slot)) and (host := active.channel.workflow):
+                host.execution.post(page)
             case EvictWorkflow(task, fence):
                 self.workflows.evict(task, fence)
             case SignalAttempt(slot, cancelled, lost) if active := self._active.get(slot):
@@ -359,13 +365,8 @@ class AttemptRunner:
                     self._stop(active, cancelled)
             case HandlerResponse(number, response) if reply := self.requests.pop(number, None):
                 reply(response)
-            case LogFailure(task, handler, number, error, trace):
-                attempt = Attempt(task, handler, b"", number, 0, 0, 0, {}, "", "", "", {}, trace)
-                context = Context(attempt, self.settings.staging)
-                variables = contextvars.Context()
-                variables.run(set_current, context)
-                # The application's log handlers may block.
-                threading.Thread(target=variables.run, args=(log_failure, context, error), daemon=True).start()
+            case LogFailure():
+                self._log_failure(message)
             case OutboxDelivery() if self._deliveries.qsize() < DELIVERIES_MAX:
                 self._deliveries.put(message)
             case StopWorker():
@@ -374,6 +375,16 @@ class AttemptRunner:
                 self._stopped.set()
                 self._wake_monitor.set()
                 self._deliveries.put(None)
+
+    def _log_failure(self, failure: LogFailure) -> None:
+        task, handler, number = failure.task, failure.handler, failure.attempt
+        attempt = Attempt(task, handler, b"", number, 0, 0, 0, {}, "", "", "", {}, failure.trace)
+        context = Context(attempt, self.settings.staging)
+        variables = contextvars.Context()
+        variables.run(set_current, context)
+        job = partial(variables.run, log_failure, context, failure.error)
+        if start_worker_thread(job, "quorate-failure") is None:  # The application's log handlers may block.
+            self.threads.put(job, 0, is_extra=True)
 
     def _accept(self, slot: int, attempt: Attempt) -> None:
         handler = self.registry.get(attempt.handler, attempt.version)
@@ -503,22 +514,27 @@ class AttemptRunner:
         if channel.stopped_at:
             return
         channel.stopped_at = time.monotonic()
-        threads = find_threads(context, channel.greenlet)
-        # The function of a workflow has frames too while it waits for its step.
+        threads = find_threads(context, channel.greenlet, self.workflows.blocked_threads)
         frames = threads.get(channel.thread or self.loop.thread or 0) or next(iter(threads.values()), [])
         frames = frames or find_child_frames(context, self.loop.thread)
         is_starved = handler.is_async and not frames and self._is_loop_blocked
-        main = None if context.workflow is None else context.workflow.main
-        if (task := channel.task or next(iter(channel.step_tasks.copy()), main)) is not None:
+        host, task = channel.workflow, channel.task
+        if host is not None and channel.thread is None:
+            task = host.find_busy_task()
+        if task is not None:
             awaiting = awaiting_frames(task.get_coro())
             frames = frames if set(frames) & set(awaiting) else awaiting + frames
         # An attempt that waits for a blocked loop is not at fault, so the peer waits for it or for the worker's end.
         if self.state.started_at(slot) and not is_starved:
             self.send(AttemptStack(slot, reason, format_stack(frames)), True)
         context.cancelled.set(reason)
-        if self.signals is not None or self.settings.interrupt_in_process:
+        if self._may_interrupt:
             self._stopping[slot] = active
             self._wake_monitor.set()
+
+    @property
+    def _may_interrupt(self) -> bool:
+        return self.signals is not None or self.settings.interrupt_in_process
 
     @property
     def _is_loop_blocked(self) -> bool:
@@ -534,7 +550,8 @@ class AttemptRunner:
             elif now - channel.stopped_at >= grace_s(context) and not context.notifier.is_interrupted:
                 if channel.interruption is None:
                     channel.interruption = Interruption(context, partial(self._announce, active), channel.greenlet)
-                channel.interruption.try_from_outside(signals_main_thread=self.isolated)
+                blocked = self.workflows.blocked_threads
+                channel.interruption.try_from_outside(signals_main_thread=self.isolated, ignored=blocked)
                 if self._is_loop_blocked:
                     channel.interruption.try_child_task(self.loop.thread)
 
@@ -580,7 +597,8 @@ class AttemptRunner:
                         if is_overdue and active.context.assignment.on_partition == "stop":
                             self._stop(active, "lost")
             self._interrupt_overdue()
-            self.workflows.threads.ensure_standby()  # The host may have refused a thread earlier.
+            self._retry_refused_threads()
+            self.workflows.check()
             self.state.beat_from_thread()
             if not self._async_slots:
                 self.state.beat()
@@ -590,6 +608,12 @@ class AttemptRunner:
             wait_s = self._next_heartbeat_s()
             if not self._stopped.is_set():
                 self._wake_monitor.wait(remaining_s if 0 < remaining_s < wait_s else wait_s)
+
+    def _retry_refused_threads(self) -> None:
+        has_threads = [self.loop.ensure_thread(), self.threads.ensure_thread(), self.workflows.threads.ensure_standby()]
+        if not all(has_threads):
+            self.workflows.on_thread_refused()
+            self.send(ThreadRefused(), True)
 
     def _next_heartbeat_s(self) -> float:
         # The flag is set before the attempts are read, so `_accept` either sees the flag or its attempt is seen here.

@@ -33,6 +33,7 @@ from quorate.node.workers.ipc import (
     LogGrown,
     ProgressUpdate,
     RetireWorker,
+    ThreadRefused,
     WorkerFailed,
     WorkerReady,
     WorkerStarting,
@@ -384,7 +385,7 @@ class WorkerSupervisor:
     def on_messages(self, worker: Worker, messages: list[FromWorker]) -> None:
         for message in messages:
             # A handler that blocks the event loop can still cause these messages, so they are no heartbeats.
-            if not isinstance(message, (LogGrown, ProgressUpdate, AttemptStack, AttemptInterrupted)):
+            if not isinstance(message, (LogGrown, ProgressUpdate, AttemptStack, AttemptInterrupted, ThreadRefused)):
                 worker.silent_s = 0.0
             match message:
                 case AttemptFinished():
@@ -399,6 +400,8 @@ class WorkerSupervisor:
                     self._abort_start(worker, problem)
                 case RetireWorker(reason) if worker.is_process:
                     self._retire(worker, reason)
+                case ThreadRefused():
+                    self._pool.workflows.on_thread_refused(worker)
                 case _:
                     self._pool.on_attempt_message(worker, message)
         self._check_memory(worker)

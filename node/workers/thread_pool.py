@@ -12,6 +12,7 @@ import threading
 from collections.abc import Callable
 from typing import Generic, TypeVar
 
+from quorate.node.handlers.threads import start_worker_thread
 from quorate.scheduling.policy.priority import LocalQueue
 
 IDLE_TIMEOUT_S = 10.0
@@ -53,6 +54,12 @@ class ThreadPool(Generic[T]):
         with self._lock:
             self._limit, self._extra_limit = limit, extra_limit
             self._wake_one()
+
+    def ensure_thread(self) -> bool:
+        """Find a thread for a job that may start. Return False if the host refuses to start one."""
+        with self._lock:
+            self._wake_one()
+            return self._waking or not self._start_threads or self._select_queue() is None
 
     def close(self) -> None:
         """Discard the waiting jobs, and let each thread exit after its current job."""
@@ -121,9 +128,5 @@ class ThreadPool(Generic[T]):
             self._waking = True
             self._idle.pop().release()
         elif self._start_threads:
-            # Daemon threads let the process exit even if a handler never returns.
-            try:
-                threading.Thread(target=self.serve, name=f"quorate-worker-{self._threads + 1}", daemon=True).start()
-            except RuntimeError:
-                return  # The host's thread limit is reached. The job waits for a thread, or the peer takes it back.
-            self._waking = True
+            # At the host's limit on threads, the job waits for `ensure_thread`, or the peer takes it back.
+            self._waking = start_worker_thread(self.serve, f"quorate-worker-{self._threads + 1}") is not None

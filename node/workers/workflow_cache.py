@@ -18,6 +18,7 @@ MEMORY_PRESSURE = 0.9
 class Location(NamedTuple):
     worker: Worker
     fence: int
+    has_thread: bool
 
 
 class CachedWorkflows:
@@ -36,7 +37,8 @@ class CachedWorkflows:
 
     def on_assigned(self, job: WorkerJob, worker: Worker) -> None:
         task = job.attempt.task
-        if self.cache.get(task) == (worker, job.attempt.resumed_fence):
+        location = self.cache.get(task)
+        if location is not None and location.worker is worker and location.fence == job.attempt.resumed_fence:
             self.cache.take(task)
         else:
             self.cache.evict(task, "stale")
@@ -47,13 +49,16 @@ class CachedWorkflows:
             self.replays += 1
             self.replay_s += report.replay_ms / 1000
         if report.cached_bytes:
-            task = job.attempt.task
-            self.cache.add(task, Location(worker, job.attempt.fence), report.cached_bytes, time.monotonic())
+            task, location = job.attempt.task, Location(worker, job.attempt.fence, has_thread=not job.is_async)
+            self.cache.add(task, location, report.cached_bytes, time.monotonic())
             if self._is_memory_low:
                 self.cache.evict(task, "memory")
 
     def on_worker_lost(self, worker: Worker) -> None:
         self.cache.evict_all("worker", lambda location: location.worker is worker)
+
+    def on_thread_refused(self, worker: Worker) -> None:
+        self.cache.evict_all("threads", lambda location: location.worker is worker and location.has_thread)
 
     def on_memory_sampled(self, used_fraction: float) -> None:
         self._is_memory_low = used_fraction >= MEMORY_PRESSURE

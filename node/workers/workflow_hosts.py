@@ -8,15 +8,18 @@ Invariants:
 """
 
 import asyncio
+import gc
+import logging
 import math
 import threading
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from quorate.consensus.protocol.handler_rpc import RpcRequest, RpcResponse
-from quorate.node.workers.body_threads import BodyThreads
+from quorate.node.workers.body_threads import MAX_IDLE_THREADS, BodyThreads
+from quorate.node.workers.interruption import Interruption, find_threads, format_stack
 from quorate.node.workers.ipc import AttemptFinished, WorkflowReport
 from quorate.node.workers.workflows.run import create_execution
 from quorate.node.workers.workflows.steps import StepRun
@@ -31,19 +34,40 @@ THREAD_BYTES = 256 * 1024
 """What the thread of a parked synchronous function counts for in the size of the cache."""
 MIN_RAN_MS = 0.5
 """About what the runtime itself needs for each write."""
-UNWIND_S = 30.0
-"""A worker is replaced if an evicted function has not ended after this long."""
+UNWIND_S = 10.0
+"""An evicted function that has been unwinding for this long is interrupted, and its worker is replaced."""
+CLOSE_S = 2.0
+"""How long a stopping worker waits for its evicted functions. It interrupts them after half of this time."""
+CLOSE_POLL_S = 0.005
+THREAD_SHORTAGE_S = 60.0
+"""No synchronous function is cached for this long after the host has refused a thread."""
+GARBAGE_BYTES = 8 * 1024 * 1024
+COLLECTION_PAUSE_FACTOR = 50
+"""Garbage is collected when ended workflows have left `GARBAGE_BYTES`, with this multiple of the duration as a pause.
+
+An execution has reference cycles. Python's own collections depend on the number of allocations and not on their size,
+so they would free nothing in an idle worker, and large values too late.
+"""
+
+log = logging.getLogger("quorate.worker")
 
 
 class WorkflowHosts:
     """The workflows in the memory of one worker."""
 
-    def __init__(self) -> None:
-        self.threads = BodyThreads(self._free_thread)
+    def __init__(self, *, may_interrupt: bool) -> None:
+        self.threads = BodyThreads()
+        self.blocked_threads: set[int] = set()
+        """The threads of the functions that wait in a synchronous call. A search for running code skips them."""
         self.parked: dict[TaskId, WorkflowHost] = {}
         self.unwinding: dict[WorkflowHost, float] = {}
-        """The evicted workflows that have not ended yet, each with the time of its eviction."""
-        self.is_closed = False
+        """The evicted workflows that have not ended yet, each with the time since which it is expected to end."""
+        self.has_stuck_function = self.is_closed = False
+        self.thread_refused_at: float | None = None
+        """Set while the worker is short of threads."""
+        self.garbage_bytes = 0
+        self._may_interrupt = may_interrupt
+        self._collect_after = 0.0
 
     def take(self, attempt: Attempt, handler: Handler | None) -> "WorkflowHost | None":
         """Return the parked workflow that an attempt continues. Evict one that the attempt must not continue."""
@@ -52,6 +76,12 @@ class WorkflowHosts:
             return host
         host.evict()
         return None
+
+    def park(self, task: TaskId, host: "WorkflowHost") -> None:
+        earlier = self.parked.pop(task, None)  # An attempt that has lost its lease can overlap with the next one.
+        self.parked[task] = host
+        if earlier is not None:
+            earlier.evict()
 
     def evict(self, task: TaskId, fence: int) -> None:
         host = self.parked.get(task)
@@ -62,18 +92,42 @@ class WorkflowHosts:
         self.is_closed = True
         for task, host in self.parked.copy().items():
             self.evict(task, host.fence)
-        self.threads.close()
+        self.threads.limit_idle(0)
 
-    @property
-    def has_stuck_function(self) -> bool:
-        return time.monotonic() - min(self.unwinding.copy().values(), default=math.inf) > UNWIND_S
+    def await_unwinding(self) -> None:
+        """After `close`, wait for the functions to end, because their `finally` blocks may need the application."""
+        deadline = time.monotonic() + CLOSE_S
+        while self.unwinding and time.monotonic() < deadline:
+            self._stop_overdue(CLOSE_S / 2)
+            time.sleep(CLOSE_POLL_S)
 
-    def _free_thread(self) -> None:
-        """Evict the oldest workflow that has a thread, because the host has reached its limit on threads."""
-        for task, host in self.parked.copy().items():
-            if host.is_blocked:
-                self.evict(task, host.fence)
-                return
+    def on_thread_refused(self) -> None:
+        if self.thread_refused_at is None and self.parked:
+            log.warning("The host has reached its limit on threads, so synchronous workflows leave the cache")
+        self.thread_refused_at = time.monotonic()
+        self.threads.limit_idle(0)
+
+    def check(self) -> None:
+        """Do the periodic work, without blocking."""
+        now = time.monotonic()
+        self._stop_overdue(UNWIND_S)
+        if self.thread_refused_at is not None and now - self.thread_refused_at > THREAD_SHORTAGE_S:
+            self.thread_refused_at = None
+            self.threads.limit_idle(0 if self.is_closed else MAX_IDLE_THREADS)
+        if self.garbage_bytes >= GARBAGE_BYTES and now >= self._collect_after and gc.isenabled():
+            self._collect_after = math.inf
+            self.threads.put(self._collect_garbage)  # The application's finalizers may block.
+
+    def _stop_overdue(self, limit_s: float) -> None:
+        started_before = time.monotonic() - limit_s
+        for host, since in self.unwinding.copy().items():
+            if since < started_before and host.stop_unwinding(may_interrupt=self._may_interrupt):
+                self.has_stuck_function = True
+
+    def _collect_garbage(self) -> None:
+        self.garbage_bytes, started = 0, time.thread_time()
+        gc.collect()
+        self._collect_after = time.monotonic() + COLLECTION_PAUSE_FACTOR * (time.thread_time() - started)
 
 
 class WorkflowHost:
@@ -83,11 +137,11 @@ class WorkflowHost:
         self.handler = active.handler
         self.fence = active.context.raw_fence
         """The fencing token of the latest attempt."""
-        self.is_blocked = False
         self._runner = runner
         self._hosts = runner.workflows
         self._active = active
         self._was_cached = False
+        self._interruption: Interruption | None = None
         self._woken = threading.Condition(threading.Lock())
         self._is_woken = False
         self._has_turn = False
@@ -107,6 +161,30 @@ class WorkflowHost:
         self._hosts.unwinding[self] = time.monotonic()
         self.execution.evict()
 
+    def stop_unwinding(self, *, may_interrupt: bool) -> bool:
+        """Report and interrupt an evicted function that runs the application's code. Return whether it does."""
+        context, greenlet, blocked = self.execution.context, self._active.channel.greenlet, self._hosts.blocked_threads
+        if self._interruption is None:
+            threads = {} if self.execution.thread is None else find_threads(context, greenlet, blocked)
+            if not threads:
+                return False
+            stack = format_stack(next(iter(threads.values())))
+            log.error("Workflow %s (%s) does not end after its eviction\n%s", context.handler, context.task, stack)
+            self._interruption = Interruption(context, greenlet=greenlet)
+        if may_interrupt and not context.notifier.is_interrupted:
+            self._interruption.try_from_outside(signals_main_thread=False, ignored=blocked)
+        return True
+
+    def find_busy_task(self) -> "asyncio.Task[Any] | None":
+        """Return the task that keeps the attempt from ending: a branch that never waits, or else the oldest step."""
+        body, thread = self.execution.context.workflow, self.execution.thread
+        assert body is not None
+        if body.loop is not None and thread is not None and thread not in self._hosts.blocked_threads:
+            for branch in body.loop.branches.unfinished.copy():
+                if getattr(branch, "_fut_waiter", None) is None:
+                    return branch
+        return next(iter(self._active.channel.step_tasks.copy()), body.main)
+
     # --- Turns ---
 
     def notify(self) -> None:
@@ -122,7 +200,8 @@ class WorkflowHost:
         self._runner.note_thread(self._active)
         wait = self.execution.run()
         if wait is None:
-            self._hosts.unwinding.pop(self, None)
+            was_evicted = self._hosts.unwinding.pop(self, None) is not None
+            self._hosts.garbage_bytes += self.execution.size_bytes if was_evicted else self.execution.values_bytes
             return
         if wait.timeout_s is not None and (at := time.monotonic() + wait.timeout_s) < self._timer_at:
             self._timer_at = at  # An earlier timer is left alone, because a needless turn is harmless.
@@ -134,10 +213,11 @@ class WorkflowHost:
 
     def block(self, timeout_s: float | None) -> None:
         self._hosts.threads.hand_over()
+        self._hosts.blocked_threads.add(thread := threading.get_ident())
         with self._woken:
-            self.is_blocked = True
             self._woken.wait_for(lambda: self._is_woken, timeout_s)
-            self._is_woken = self.is_blocked = False
+            self._is_woken = False
+        self._hosts.blocked_threads.discard(thread)
         self._runner.note_thread(self._active)
 
     def _set_timer(self, delay_s: float | None) -> None:
@@ -194,7 +274,8 @@ class WorkflowHost:
     def may_cache(self) -> bool:
         runner = self._runner
         is_usable = not (runner.isolated or runner.is_draining or self._hosts.is_closed)
-        return is_usable and runner.settings.cached_workflows > 0
+        has_threads = self.handler.is_async or self._hosts.thread_refused_at is None
+        return is_usable and has_threads and runner.settings.cached_workflows > 0
 
     def finish(self, outcome: AttemptOutcome) -> None:
         execution, context = self.execution, self._active.context
@@ -208,7 +289,7 @@ class WorkflowHost:
         message = AttemptFinished(self._active.slot, outcome, ran_ms, cpu_ms, workflow=report)
         if isinstance(outcome, Suspend) and outcome.is_cached:
             report.cached_bytes = execution.size_bytes + (0 if self.handler.is_async else THREAD_BYTES)
-            self._hosts.parked[context.task] = self
+            self._hosts.park(context.task, self)
         self._runner.finish(message, batch=self._hosts.threads.has_queued)
         if self._hosts.is_closed:
             self._hosts.evict(context.task, self.fence)

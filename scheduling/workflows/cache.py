@@ -12,9 +12,9 @@ from quorate.scheduling.model.types import TaskId
 
 T = TypeVar("T")
 
-EvictionReason = Literal["full", "idle", "memory", "stale", "worker"]
+EvictionReason = Literal["full", "idle", "memory", "stale", "threads", "worker"]
 """Why a workflow left the cache: a limit on its size, a limit on the time, memory pressure on the host, an event after
-which it cannot be continued, or the end of its worker.
+which it cannot be continued, the host's limit on threads, or the end of its worker.
 """
 
 

@@ -151,8 +151,12 @@ class Execution:
     @property
     def size_bytes(self) -> int:
         """An estimate of the memory of the execution, without its thread."""
-        values_bytes = self.driver.journal.page.size_bytes + self.values.loaded_bytes
-        return BASE_BYTES + ENTRY_BYTES * len(self.replay.entries) + VALUE_FACTOR * values_bytes
+        return BASE_BYTES + ENTRY_BYTES * len(self.replay.entries) + VALUE_FACTOR * self.values_bytes
+
+    @property
+    def values_bytes(self) -> int:
+        """The stored size of the journal, and of the large values that the function has read."""
+        return self.driver.journal.page.size_bytes + self.values.loaded_bytes
 
     # --- The interface for the function ---
 

@@ -160,7 +160,7 @@ class _Loop:
         if not self._is_closing and isinstance(error := context.get("exception"), Exception):
             log.error("%s", context["message"], exc_info=error)
 
-    def close(self) -> None:
+    def close(self, run: Callable[[asyncio.Handle], None]) -> None:
         """Unwind the remaining tasks now. The garbage collector would run their cleanup outside the workflow."""
         self._is_closing = True
         unwound: dict[Branch, None] = {}
@@ -170,7 +170,7 @@ class _Loop:
                 task.cancel()
             for _ in range(len(self.ready)):
                 if not (handle := self.ready.popleft()).cancelled():
-                    handle._run()
+                    run(handle)
         for task in self.branches.unfinished:
             with contextlib.suppress(BaseException):
                 task.get_coro().close()

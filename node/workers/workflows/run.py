@@ -162,7 +162,7 @@ def _run_loop(body: Body, context: Context, coroutine: Any) -> Generator[Wait, N
     finally:
         body.has_ended = execution.outcome is None
         coroutines = list(body.coroutines) if execution.outcome is not None else []
-        loop.close()
+        loop.close(lambda handle: call_interruptibly(context, handle._run, (), {}))
         loop.leave_thread()
         body.main = None
         for unused in coroutines:
