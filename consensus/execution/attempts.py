@@ -574,7 +574,7 @@ class AttemptManager(Tickable):
 
     def _operations(self, task: TaskId, result: AttemptOutcome) -> Ops:
         if isinstance(result, Succeeded):
-            return (*result.effects, SetResult(result.result))
+            return (*result.effects, SetResult(result.result, result.final_write))
         if isinstance(result, Returned):
             if result == NO_ROOM:
                 self.planner.avoid(task, self._replica.now())

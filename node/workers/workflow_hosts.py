@@ -22,7 +22,7 @@ from quorate.node.workers.body_threads import MAX_IDLE_THREADS, BodyThreads
 from quorate.node.workers.interruption import Interruption, find_threads, format_stack
 from quorate.node.workers.ipc import AttemptFinished, WorkflowReport
 from quorate.node.workers.workflows.run import create_execution
-from quorate.node.workers.workflows.steps import StepRun
+from quorate.node.workers.workflows.step_runs import StepRun
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.journal import Suspend
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, TaskId

@@ -29,7 +29,7 @@ from quorate.node.workers.output import capture_log_records, copy_printed_lines
 from quorate.node.workers.workflows.development import warn_of_changed_arguments
 from quorate.node.workers.workflows.driver import HANDOVER
 from quorate.node.workers.workflows.run import create_execution
-from quorate.node.workers.workflows.steps import StepRun
+from quorate.node.workers.workflows.step_runs import StepRun
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.journal import AcceptCancel, Ended, JournalPage, Restart, Suspend
 from quorate.scheduling.model.task import (

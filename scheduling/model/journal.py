@@ -194,6 +194,13 @@ class WorkflowStatus(msgspec.Struct, frozen=True, array_like=True, forbid_unknow
     """Whether one of the attempt's first steps is still running. It may have crashed the earlier attempts."""
 
 
+class FinalWrite(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
+    """What a workflow that has returned still has to record. It is committed with the result, which saves an entry."""
+
+    status: WorkflowStatus
+    records: tuple[Observed | SignalSkipped | CallCancelled, ...]
+
+
 class Suspend(_Event, frozen=True, tag="suspend"):
     """The outcome of an attempt that waits. The workflow is ready again once its journal is longer than `seen`."""
 

@@ -17,7 +17,7 @@ from msgspec.structs import force_setattr
 
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.scheduling.model.effects import Effect, SavedCheckpoint
-from quorate.scheduling.model.journal import JournalPage, WorkflowOutcome
+from quorate.scheduling.model.journal import FinalWrite, JournalPage, WorkflowOutcome
 from quorate.scheduling.model.options import HandlerCall, OnPartition, TaskOptions, TaskRuntime, Throttle
 from quorate.scheduling.model.types import (
     ERROR_PATTERN,
@@ -459,6 +459,7 @@ class Succeeded(msgspec.Struct, frozen=True, array_like=True, tag=True):
     staged: tuple[NewTask, ...] = ()
     ran_ms: int = 0
     effects: tuple[Effect, ...] = ()
+    final_write: FinalWrite | None = None
 
 
 class Failed(msgspec.Struct, frozen=True, array_like=True, tag=True):

@@ -454,6 +454,12 @@ class Replay:
             heapq.heappop(self._timers)
         return self._timers[0][0] if self._timers else None
 
+    def drop_unwritten_calls(self) -> None:
+        """Remove the steps and timers from the outbox, because the code has ended and the journal has no room."""
+        kept = [record for record in self.outbox if not isinstance(record, Called)]
+        self.outbox.clear()
+        self.outbox.extend(kept)
+
     def list_retried_steps(self) -> list[Call]:
         """List the steps that wait for their next try, in the order of their requests."""
         waiting = [call for _, _, call in self._timers if call.record.kind == "step" and not call.is_cancelled]

@@ -340,7 +340,10 @@ def test_11_except_clause_matches_before_and_after_a_replay(cluster: Cluster, st
 
     cluster.force_replays = False  # The first attempt must see the error itself.
     cluster.register(charge)
-    cluster.run(style.deploy(flow, flow_async))
+    handle = cluster.submit(style.deploy(flow, flow_async))
+    cluster.run_until(lambda: handle.info().state == "scheduled")
+    cluster.evict_workflows()
+    handle.result()
     first, replayed = caught
     assert first == replayed
     assert "visa was declined with 51" in first

@@ -20,7 +20,7 @@ from quorate.consensus.protocol.commands import AddBlobs, Rejection, ReportBlobs
 from quorate.consensus.protocol.members import majority_of
 from quorate.conversion.blobs import BlobId, find_blobs, namespace_of, size_of
 from quorate.scheduling.model.effects import Checkpoint
-from quorate.scheduling.model.journal import Ended, Observed, Restart
+from quorate.scheduling.model.journal import Ended, FinalWrite, Observed, Restart
 from quorate.scheduling.model.task import NewTask, all_arguments
 
 UPLOAD_MS = 600_000
@@ -30,6 +30,7 @@ _PARTS: dict[type, Callable[[Any], Iterable[object]]] = {
     Checkpoint: lambda checkpoint: [checkpoint.state],
     Ended: lambda ended: [ended.result],
     Observed: lambda observed: [observed.value],
+    FinalWrite: lambda write: write.records,
     Restart: lambda restart: [restart.args],
     commands.AppendJournal: lambda append: [*append.records, append.tasks, *append.effects],
     commands.Finish: lambda finish: finish.ops,
@@ -39,7 +40,7 @@ _PARTS: dict[type, Callable[[Any], Iterable[object]]] = {
     commands.RetryTask: lambda retry: [_read_arguments(retry.record), *retry.found],
     commands.SaveCheckpoint: lambda save: [save.checkpoint],
     commands.SendSignal: lambda signal: [signal.value],
-    commands.SetResult: lambda outcome: [outcome.result],
+    commands.SetResult: lambda outcome: [outcome.result, outcome.final_write],
     commands.SetSchedule: lambda schedule: [schedule.spec.task],
     commands.StageTasks: lambda stage: [*stage.tasks, *stage.found],
     commands.Submit: lambda submit: [*submit.tasks, *submit.found],

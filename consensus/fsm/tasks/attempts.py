@@ -46,6 +46,8 @@ def finish(store: Store, command: Finish) -> Done | None:
         failures.fail_by_policy(store, task, failure)
         return Done(["staged_refused", failure.code])
     if isinstance(outcome, SetResult):
+        if outcome.final_write is not None:
+            workflows.record_final_write(store, task, outcome.final_write)
         failures.succeed(store, task, outcome.result)
     elif isinstance(outcome, SetError):
         failures.fail_attempt(store, task, outcome.error, outcome.retry_ms, outcome.plan)

@@ -20,6 +20,7 @@ from quorate.scheduling.model.journal import (
     CLOCK_RESET_MS,
     TEXT_MAX,
     CancelRequested,
+    FinalWrite,
     Hold,
     JournalEntry,
     Released,
@@ -83,6 +84,14 @@ def record_status(store: Store, task: Task, record: WorkflowRecord, status: Work
         if task.peer_failures and not status.is_suspect:
             store.tasks.touch(task.id)
             task.peer_failures = 0
+
+
+def record_final_write(store: Store, task: Task, write: FinalWrite) -> None:
+    if (record := journals.find_open(store, task.id)) is not None:
+        store.workflows.touch(task.id)
+        for event in write.records:
+            journals.append(store, record, event)
+        record_status(store, task, record, write.status, advanced=True)
 
 
 def suspend(store: Store, task: Task, outcome: Suspend) -> None:

@@ -6,7 +6,7 @@ import msgspec
 
 from quorate.consensus.protocol.commands.entry import AttemptCommand, LogStruct, SessionCommand
 from quorate.scheduling.model.effects import Effect
-from quorate.scheduling.model.journal import Text, WorkflowOutcome
+from quorate.scheduling.model.journal import FinalWrite, Text, WorkflowOutcome
 from quorate.scheduling.model.task import Count, Ms, NewTask, State, TaskError, TaskId
 from quorate.scheduling.policy.recovery import FailureType, RecoveryAction
 
@@ -78,6 +78,7 @@ class WithdrawClaim(AttemptCommand, frozen=True, tag="withdraw_claim"):
 
 class SetResult(LogStruct, frozen=True, tag="result"):
     result: bytes
+    final_write: FinalWrite | None = None
 
 
 class PlannedRecovery(LogStruct, frozen=True):

@@ -31,10 +31,10 @@ from quorate.node.handlers.values import NoRoomError, ValueLostError
 from quorate.node.workers.arguments import stall
 from quorate.node.workers.errors import flatten_group, pass_on_error, to_task_error
 from quorate.node.workers.event_loops import switch_loop
+from quorate.node.workers.workflows.actions import Wait
 from quorate.node.workers.workflows.branches import Branch
 from quorate.node.workers.workflows.children import ChildPayload
 from quorate.node.workers.workflows.closures import find_variables
-from quorate.node.workers.workflows.driver import Wait
 from quorate.node.workers.workflows.execution import Execution
 from quorate.node.workers.workflows.loop import SAGAS, WorkflowLoop, find_source_line, reject_step
 from quorate.node.workers.workflows.races import Race, listening

@@ -22,8 +22,9 @@ from quorate.node.handlers.values import DetachedFiles, ValueLostError
 from quorate.node.workers.arguments import prepare_arguments
 from quorate.node.workers.event_loops import switch_loop
 from quorate.node.workers.invocation import copy_variables
+from quorate.node.workers.workflows.actions import Action, EndAttempt, Proceed
 from quorate.node.workers.workflows.body import Body, ChildHandle
-from quorate.node.workers.workflows.driver import Action, Driver, EndAttempt, Proceed
+from quorate.node.workers.workflows.driver import Driver
 from quorate.node.workers.workflows.execution import Execution
 from quorate.node.workers.workflows.run import run_function
 from quorate.node.workers.workflows.values import RecordedValues

@@ -1,17 +1,27 @@
-"""Turn the calls of a workflow into the tasks that it submits."""
+"""The part of the driver that submits children, and the conversion of their calls into tasks."""
 
 import contextvars
+import itertools
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Any, NamedTuple
 
+from quorate.consensus.protocol.commands import Refused
 from quorate.node.handlers.effects import EffectBuffer
 from quorate.node.workers.errors import to_task_error
-from quorate.scheduling.model.journal import Ended, Record
-from quorate.scheduling.model.task import NewTask
-from quorate.scheduling.workflows.replay import Call
+from quorate.node.workers.workflows.actions import Action, ChildrenStaged, StageChildren
+from quorate.node.workers.workflows.journal import (
+    BATCH_BYTES,
+    BATCH_RECORDS,
+    CAPACITY_DELAY_MS,
+    DELAYING_REJECTIONS,
+    JournalClient,
+    to_staging_error,
+)
+from quorate.scheduling.model.journal import MAX_UNFINISHED_CHILDREN, Ended, Record
+from quorate.scheduling.workflows.replay import Call, Replay
 
-BATCH_BYTES = 1024 * 1024
-"""A write is full when its tasks, or its other records, exceed this size."""
+CAPACITY_DELAY_MAX_MS = 30_000
 
 
 class ChildPayload(NamedTuple):
@@ -20,24 +30,63 @@ class ChildPayload(NamedTuple):
     """The context variables of the call, for the submit middleware."""
 
 
-class StagedChildren(NamedTuple):
-    """The records and tasks with which to submit the first `length` of the queued children."""
+class ChildSubmitter:
+    def __init__(self, replay: Replay, journal: JournalClient) -> None:
+        self.delayed_until_ms: int | None = None
+        """The Unix time until which the queued children wait for capacity."""
+        self.delay_reason = ""
+        self._replay = replay
+        self._journal = journal
+        self._batch_size = BATCH_RECORDS
 
-    length: int
-    records: Sequence[Record]
-    tasks: Sequence[NewTask]
+    def submit(self, room: int) -> Action | None:
+        """Stage as many of the queued children as the limits allow, if any. The journal has `room` for more calls."""
+        if not self._replay.children or (self.delayed_until_ms or 0) > self._journal.now_ms:
+            return None
+        self.delayed_until_ms = None
+        window = MAX_UNFINISHED_CHILDREN - len(self._replay.unfinished_children)
+        calls = []
+        for call in itertools.islice(self._replay.children, max(0, min(room, self._batch_size))):
+            window -= not call.is_cancelled
+            if window < 0:
+                break
+            calls.append(call)
+        if not calls:
+            return None
+        return StageChildren(calls) if self._journal.fits_outbox else self._journal.write()
+
+    def on_staged(self, staged: ChildrenStaged) -> None:
+        self._journal.prepare(staged.records, staged.tasks, on_answer=partial(self._on_answer, staged))
+
+    def _on_answer(self, staged: ChildrenStaged, rejection: Refused | None) -> None:
+        replay = self._replay
+        if rejection is None:
+            self._batch_size = min(2 * self._batch_size, BATCH_RECORDS)
+            for _ in range(staged.count):
+                replay.children.popleft()
+        elif rejection.reason == "journal_full" or not staged.tasks:
+            self._journal.give_up(rejection)
+        elif staged.count > 1:
+            self._batch_size = staged.count // 2  # Find the child that was rejected, or submit as many as fit.
+        elif rejection.reason in DELAYING_REJECTIONS:
+            now_ms = self._journal.now_ms
+            delay_ms = min(max((now_ms - replay.now_ms) // 4, CAPACITY_DELAY_MS), CAPACITY_DELAY_MAX_MS)
+            self.delayed_until_ms, self.delay_reason = now_ms + delay_ms, rejection.detail
+        else:
+            call = replay.children[0]
+            self.on_staged(ChildrenStaged(1, [call.record, Ended(call.id, error=to_staging_error(rejection))], ()))
 
 
-def stage_children(calls: Sequence[Call], buffer: EffectBuffer) -> StagedChildren:
+def stage_children(calls: Sequence[Call], buffer: EffectBuffer) -> ChildrenStaged:
     """Build the tasks of as many calls as fit into one write. This runs the application's middleware, and may block."""
     records: list[Record] = []
-    length = 0
+    count = 0
     for call in calls:
         if buffer.size_bytes > BATCH_BYTES:
             break
-        length += 1
+        count += 1
         records += [call.record, *_stage(call, buffer)]
-    return StagedChildren(length, records, buffer.take_tasks())
+    return ChildrenStaged(count, records, buffer.take_tasks())
 
 
 def _stage(call: Call, buffer: EffectBuffer) -> list[Ended]:

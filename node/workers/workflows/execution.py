@@ -26,23 +26,23 @@ from quorate.node.handlers.effects import EffectBuffer
 from quorate.node.workers.errors import to_task_error
 from quorate.node.workers.invocation import log_failure
 from quorate.node.workers.output import finish_printed_lines
-from quorate.node.workers.workflows.children import stage_children
-from quorate.node.workers.workflows.closures import VariableWatch
-from quorate.node.workers.workflows.driver import (
+from quorate.node.workers.workflows.actions import (
     Answered,
-    BodyReport,
     CancelSteps,
-    Driver,
     EndAttempt,
     Event,
     Proceed,
     Send,
     StageChildren,
     StartSteps,
+    StepEnded,
     StepRejected,
     Wait,
 )
-from quorate.node.workers.workflows.steps import StepEnded, StepRun
+from quorate.node.workers.workflows.children import stage_children
+from quorate.node.workers.workflows.closures import VariableWatch
+from quorate.node.workers.workflows.driver import BodyReport, Driver
+from quorate.node.workers.workflows.step_runs import StepRun
 from quorate.node.workers.workflows.unwinding import Unwinder
 from quorate.scheduling.model.journal import JournalPage, Record, Suspend
 from quorate.scheduling.model.task import AttemptOutcome, Returned
@@ -181,12 +181,16 @@ class Execution:
             self.unwind(Returned("the workflow was evicted from the cache"))
         return Wait()
 
-    def finish(self, records: Sequence[Record] = ()) -> Generator[Wait, None, None]:
-        """Write what the function has left behind when it ended, followed by `records`."""
-        self.driver.finish(records)
-        yield from self.stop_steps()
+    def await_driver(self) -> Generator[Wait, None, None]:
+        """Like `work`, but return only when the function can proceed."""
         while (wait := self.work()) is not None:
             yield wait
+
+    def end_function(self, records: Sequence[Record] = (), *, has_result: bool = False) -> Generator[Wait, None, None]:
+        """Write what the function has left behind when it ended, followed by `records`."""
+        self.driver.on_function_ended(records, has_result=has_result)
+        yield from self.stop_steps()
+        yield from self.await_driver()
 
     def stop_steps(self) -> Generator[Wait, None, None]:
         """Cancel the steps that are still running, and wait for them."""

@@ -1,4 +1,4 @@
-"""The requests with which one attempt reads and writes its journal, without blocking.
+"""The part of the driver that reads and writes the journal.
 
 Invariants:
 - One request is in flight at a time. Entries that the peer pushes meanwhile are loaded when it has been answered.
@@ -17,14 +17,19 @@ from quorate.consensus.protocol.commands.workflows import AppendJournal
 from quorate.consensus.protocol.handler_rpc import ReadJournal, RpcResponse
 from quorate.node.handlers.context import Context
 from quorate.node.handlers.rpc import OperationTimeoutError, to_error
-from quorate.node.workers.workflows.children import BATCH_BYTES
+from quorate.node.workers.workflows.actions import Action, EndAttempt, Send, Wait
 from quorate.scheduling.model.effects import Effect
-from quorate.scheduling.model.journal import JournalPage, Record, WorkflowStatus
-from quorate.scheduling.model.task import NewTask
+from quorate.scheduling.model.journal import Hold, JournalPage, Record, Suspend, WorkflowStatus
+from quorate.scheduling.model.task import NewTask, Returned, TaskError
 from quorate.scheduling.workflows.replay import Replay
 
 BATCH_RECORDS = 256
+BATCH_BYTES = 1024 * 1024
+"""A write is full when its tasks, or its other records, exceed this size."""
 RESEND_MS = 50
+CAPACITY_DELAY_MS = 1_000
+DELAYING_REJECTIONS = ("delayed", "stale_config")
+"""The rejections that never reach the function. After the second, the tasks must be built again."""
 
 OnAnswer = Callable[[Refused | None], None]
 """Receives the rejection of a write, or None if it was committed."""
@@ -33,7 +38,7 @@ OnAnswer = Callable[[Refused | None], None]
 @dataclass(eq=False)
 class Request:
     message: ReadJournal | AppendJournal
-    on_answer: OnAnswer = lambda _rejection: None
+    on_answer: OnAnswer | None = None
     outbox_length: int = 0
     """How many records of the outbox the write contains."""
     created_ms: int = 0
@@ -46,20 +51,20 @@ class Request:
 
 
 class JournalClient:
-    """Keeps a replay up to date with the journal, and appends to it."""
-
-    def __init__(self, replay: Replay, context: Context) -> None:
+    def __init__(self, replay: Replay, context: Context, find_status: Callable[[], WorkflowStatus]) -> None:
         self.page = context.assignment.journal or JournalPage((), 0, 0)
         """The latest state of the journal that the peer has reported."""
         self.request: Request | None = None
-        self.failure = ""
-        """Why the attempt can no longer use the journal."""
+        self.must_flush = False
+        """Whether the outbox must be written before the function sees another entry."""
         self.writes = 0
         self.reported = WorkflowStatus(0)
         self.written_at_ms = 0
         self._replay = replay
         self._context = context
+        self._find_status = find_status
         self._pages = deque([self.page])
+        self._failure: EndAttempt | None = None
         self._lag_ms = 0
         """How far the timestamp of the last write was behind this worker's estimate of the cluster's time."""
 
@@ -73,13 +78,14 @@ class JournalClient:
         """Whether one write can take the whole outbox."""
         return _count_batch(self._replay.outbox) == len(self._replay.outbox)
 
-    def receive(self, page: JournalPage) -> None:
-        self._pages.append(page)
-        if page.length >= self.page.length:
-            self.page = page
+    # --- Actions ---
 
-    def catch_up(self) -> bool:
-        """Load the entries that have arrived. If some are missing, request them and return False."""
+    def synchronize(self) -> Action | None:
+        """Complete the request in flight, and load the whole journal. Return None once both are done."""
+        if self._failure is not None:
+            return self._failure
+        if self.request is not None:
+            return self._follow(self.request)
         entries = self._replay.entries
         while self._pages:
             page = self._pages.popleft()
@@ -87,32 +93,56 @@ class JournalClient:
                 self._replay.load(page.entries[len(entries) - page.start :])
         if len(entries) < self.page.length:
             self.request = Request(ReadJournal(self._context.task, len(entries)))
-        return self.request is None
+            return self._follow(self.request)
+        # The journal has no seed if the claim did not know that the handler is a workflow.
+        return None if self._replay.seed else self.write()
 
-    def write(
+    def write(self, records: Sequence[Record] = ()) -> Action:
+        """Write the outbox followed by `records`, which are omitted until the rest of the outbox fits into a write."""
+        return self._follow(self.prepare(records if records and self.fits_outbox else ()))
+
+    def prepare(
         self,
-        status: WorkflowStatus,
-        on_answer: OnAnswer,
-        records: Sequence[Record] = (),
+        records: Sequence[Record],
         tasks: Sequence[NewTask] = (),
         effects: Sequence[Effect] = (),
-    ) -> None:
-        """Write as much of the outbox as fits, followed by `records`. After a rejection, the outbox is unchanged."""
+        on_answer: OnAnswer | None = None,
+    ) -> Request:
+        """Create the next request, a write. Without `on_answer`, a rejection suspends the workflow."""
         self.writes += 1
         outbox, attempt = self._replay.outbox, self._context.assignment
         batch = list(itertools.islice(outbox, _count_batch(outbox)))
         stage = StageTasks(tuple(tasks)) if tasks else None
         message = AppendJournal(
-            attempt.task, attempt.fence, self.writes, status, (*batch, *records), stage, tuple(effects)
+            attempt.task, attempt.fence, self.writes, self._find_status(), (*batch, *records), stage, tuple(effects)
         )
         self.request = Request(message, on_answer, len(batch), self._context.cluster_time_ms())
+        return self.request
+
+    def _follow(self, request: Request) -> Action:
+        # A request is sent once even if the attempt must stop, because it may carry the outcome of a step.
+        if (request.is_resend or request.send_at_ms is None) and (reason := self._context.find_stop_reason()):
+            return EndAttempt(Returned(reason))
+        if request.send_at_ms is None:
+            return Wait()
+        if request.is_resend and (left_ms := request.send_at_ms - self._context.elapsed_ms) > 0:
+            return Wait(left_ms / 1000)
+        request.send_at_ms = None
+        return Send(request.message)
+
+    # --- Events ---
+
+    def on_page(self, page: JournalPage) -> None:
+        self._pages.append(page)
+        if page.length >= self.page.length:
+            self.page = page
 
     def on_response(self, response: RpcResponse) -> None:
         request = self.request
         assert request is not None
         if isinstance(response, JournalPage):
             self.request = None
-            self.receive(response)
+            self.on_page(response)
             self._on_committed(request, response)
             return
         error = to_error(response)
@@ -122,19 +152,31 @@ class JournalClient:
             return
         self.request = None
         if request.may_be_applied or error.reason == "stale_fence" or isinstance(request.message, ReadJournal):
-            self.failure = error.reason
+            self._failure = EndAttempt(Returned(error.reason))
         else:
-            request.on_answer(Refused(error.reason, str(error)))
+            (request.on_answer or self.give_up)(Refused(error.reason, str(error)))
+
+    def give_up(self, rejection: Refused) -> None:
+        """Suspend the workflow after a rejection that no smaller write would avoid."""
+        hold: Hold = "journal_full" if rejection.reason == "journal_full" else ""
+        wake_at_ms = self.now_ms + CAPACITY_DELAY_MS
+        self._failure = EndAttempt(Suspend(self._find_status(), wake_at_ms, rejection.detail[:1_000], hold))
 
     def _on_committed(self, request: Request, page: JournalPage) -> None:
         if not isinstance(message := request.message, AppendJournal):
             return
         for _ in range(request.outbox_length):
             self._replay.outbox.popleft()
+        self.must_flush &= bool(self._replay.outbox)
         self.reported, self.written_at_ms = message.status, self._context.elapsed_ms
         if message.records and page.entries:
             self._lag_ms = max(0, request.created_ms - page.entries[-1].at_ms)
-        request.on_answer(None)
+        if request.on_answer is not None:
+            request.on_answer(None)
+
+
+def to_staging_error(rejection: Refused) -> TaskError:
+    return TaskError("StagedRefused", f"the cluster rejected the call: {rejection.detail}", rejection.reason)
 
 
 def _count_batch(records: Sequence[Record]) -> int:

@@ -21,8 +21,8 @@ from quorate.node.workers.arguments import encode_result, prepare_arguments, sta
 from quorate.node.workers.errors import flatten_group, pass_on_error, skip_own_frames, to_task_error
 from quorate.node.workers.interruption import call_interruptibly
 from quorate.node.workers.invocation import log_failure
+from quorate.node.workers.workflows.actions import Wait
 from quorate.node.workers.workflows.body import Body, find_causes, find_restart
-from quorate.node.workers.workflows.driver import Wait
 from quorate.node.workers.workflows.execution import Execution, Host, Main
 from quorate.node.workers.workflows.loop import install_guards
 from quorate.node.workers.workflows.unwinding import Unwind, release_frames
@@ -73,8 +73,7 @@ def _describe_crash(context: Context, exception: BaseException) -> AttemptOutcom
 
 
 def _run(body: Body, context: Context) -> Main:
-    while (wait := body.execution.work()) is not None:  # This loads the journal.
-        yield wait
+    yield from body.execution.await_driver()  # This loads the journal.
     body.replay.start()
     problem = _read_arguments(body, context)
     if isinstance(problem, TaskError):
@@ -196,7 +195,7 @@ def _conclude(body: Body, context: Context, value: Any, exception: BaseException
     if body.has_seen_cancellation:
         if error is not None and not all(isinstance(leaf, Cancelled | asyncio.CancelledError) for leaf in leaves):
             log_failure(context, error, exception)
-        yield from execution.finish([body.replay.describe_failure(())])
+        yield from execution.end_function([body.replay.describe_failure(())])
         return AcceptCancel()
     if exception is not None and (restart := find_restart(exception)):
         limit = context.settings.limits.args_bytes
@@ -204,20 +203,20 @@ def _conclude(body: Body, context: Context, value: Any, exception: BaseException
         if size > limit:
             problem = f"the arguments of the restart have {size:,} bytes; the limit is {limit:,}"
             return (yield from _fail(body, context, TaskError("BadArguments", problem)))
-        yield from execution.finish()
+        yield from execution.end_function()
         return Restart(execution.driver.status, args)
     if error is not None:
         return (yield from _fail(body, context, error, exception))
     if isinstance(result := encode_result(value, body.handler, context), TaskError):
         return (yield from _fail(body, context, result))
-    yield from execution.finish()
-    return Succeeded(result, ran_ms=context.elapsed_ms)
+    yield from execution.end_function(has_result=True)
+    return Succeeded(result, ran_ms=context.elapsed_ms, final_write=execution.driver.final_write)
 
 
 def _fail(body: Body, context: Context, error: TaskError, exception: BaseException | None = None) -> Main:
     causes = set() if exception is None else set(find_causes(exception, body.replay.last_expired))
     raised = replace(body.replay.describe_failure(causes), error_type=error.type[:TEXT_MAX])
-    yield from body.execution.finish([raised])
+    yield from body.execution.end_function([raised])
     log_failure(context, error, exception)
     # The cluster never retries a workflow that has raised. Breakers and rollouts count all errors except `Fail`.
     return Failed(error, context.elapsed_ms, "fail" if exception is None or "Fail" in error.kinds else "")

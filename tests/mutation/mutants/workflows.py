@@ -13,8 +13,9 @@ from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import failures, journal_appends, transitions, workflows
 from quorate.consensus.protocol.commands import AppendJournal, Done
 from quorate.consensus.protocol.handler_rpc import RpcResponse
+from quorate.node.workers.workflows.actions import Action, Event, Proceed
 from quorate.node.workers.workflows.body import Body
-from quorate.node.workers.workflows.driver import Action, Driver, Event, Proceed
+from quorate.node.workers.workflows.driver import Driver
 from quorate.node.workers.workflows.journal import JournalClient
 from quorate.scheduling.model.journal import (
     CancelRequested,
@@ -260,7 +261,7 @@ def start_steps_during_replay(patch: Patcher) -> None:
     def mutated(self: Driver) -> Action:
         action = decide(self)
         is_early = isinstance(action, Proceed) and self._final_records is None and self._replay.steps
-        return self._start_steps() if is_early else action
+        return (self.steps.start() if is_early else None) or action
 
     patch.setattr(Driver, "_decide", mutated)
 

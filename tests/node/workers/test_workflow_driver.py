@@ -11,27 +11,30 @@ from quorate.consensus.protocol.commands.workflows import AppendJournal
 from quorate.consensus.protocol.handler_rpc import ReadJournal, RpcResponse
 from quorate.node.handlers.context import Context
 from quorate.node.handlers.effects import DEFAULT_STAGING
-from quorate.node.workers.workflows.driver import (
+from quorate.node.workers.workflows.actions import (
     Action,
     Answered,
-    BodyReport,
-    Driver,
     EndAttempt,
     Proceed,
     Send,
     StartSteps,
+    StepEnded,
     Wait,
 )
-from quorate.node.workers.workflows.steps import StepEnded, StepPayload
+from quorate.node.workers.workflows.driver import BodyReport, Driver
+from quorate.node.workers.workflows.steps import StepPayload
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.journal import (
     Ended,
+    FinalWrite,
     JournalEntry,
     JournalEvent,
     JournalPage,
+    Observed,
     Signalled,
     Started,
     Suspend,
+    WorkflowStatus,
 )
 from quorate.scheduling.model.task import Attempt, Returned, Succeeded, TaskId
 from quorate.scheduling.workflows.arguments import NO_ARGUMENTS
@@ -224,3 +227,13 @@ def test_failed_read_ends_the_attempt(bench: Bench) -> None:
     bench.driver.handle(bench.page(2))
     assert bench.run() == Send(ReadJournal(TASK, 1))
     assert bench.answer(Refused("stale_fence")) == EndAttempt(Returned("stale_fence"), may_cache=False)
+
+
+def test_decision_about_the_last_signal_is_committed_with_the_result(bench: Bench) -> None:
+    bench.driver.handle(bench.commit(signal(b"1")))
+    bench.run()
+    bench.replay.observations.record(decision := Observed("signal", "1"))
+    bench.replay.take_signal("go")
+    bench.driver.on_function_ended((), has_result=True)
+    assert isinstance(bench.driver.next_action(), Proceed)
+    assert bench.driver.final_write == FinalWrite(WorkflowStatus(2, {"go": 1}), (decision,))
