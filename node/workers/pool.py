@@ -5,6 +5,7 @@ Estimates of how long handlers take decide how many attempts to prefetch and whi
 Invariants:
 - Every started attempt is reported exactly once, on the event-loop thread and never from inside `start`.
 - At most `max_threads` synchronous or isolated attempts and `max_async` async attempts run at once, over all workers.
+  For a synchronous workflow, this counts its steps. Those of async workflows share the threads that are left.
 - The end of a worker fails an attempt only if the attempt was isolated. Attempts that ran in a shared worker are
   requeued without using a retry, and run isolated from then on.
 - An outcome is reported only when the handler has stopped, except for an in-process handler at shutdown. Before that, a

@@ -142,8 +142,12 @@ class WorkflowHost:
         self._active = active
         self._was_cached = False
         self._interruption: Interruption | None = None
-        self._woken = threading.Condition(threading.Lock())
+        self._lock = threading.Lock()
         self._is_woken = False
+        self._is_blocked = False
+        """Whether the function's thread waits for `_unblocked`, and no other thread has undertaken to release it."""
+        self._unblocked = threading.Lock()
+        self._unblocked.acquire()
         self._has_turn = False
         """Whether the execution has a thread, is queued for one, or has ended."""
         self._timer: asyncio.TimerHandle | None = None
@@ -188,11 +192,13 @@ class WorkflowHost:
     # --- Turns ---
 
     def notify(self) -> None:
-        with self._woken:
-            self._is_woken = True
-            self._woken.notify()
+        with self._lock:
+            was_blocked, self._is_blocked = self._is_blocked, False
             had_turn, self._has_turn = self._has_turn, True
-        if not had_turn:
+            self._is_woken = not was_blocked
+        if was_blocked:
+            self._unblocked.release()
+        elif not had_turn:
             self._hosts.threads.put(self._take_turn)
 
     def _take_turn(self) -> None:
@@ -206,19 +212,29 @@ class WorkflowHost:
         if wait.timeout_s is not None and (at := time.monotonic() + wait.timeout_s) < self._timer_at:
             self._timer_at = at  # An earlier timer is left alone, because a needless turn is harmless.
             self._runner.loop.call_soon(partial(self._set_timer, wait.timeout_s))
-        with self._woken:
+        with self._lock:
             self._has_turn = has_turn = self._is_woken
         if has_turn:
             self._hosts.threads.put(self._take_turn)
 
     def block(self, timeout_s: float | None) -> None:
+        with self._lock:
+            was_woken, self._is_woken = self._is_woken, False
+            self._is_blocked = not was_woken
+        if was_woken:
+            return
         self._hosts.threads.hand_over()
         self._hosts.blocked_threads.add(thread := threading.get_ident())
-        with self._woken:
-            self._woken.wait_for(lambda: self._is_woken, timeout_s)
-            self._is_woken = False
+        if not self._unblocked.acquire(timeout=-1 if timeout_s is None else timeout_s) and not self._take_over():
+            self._unblocked.acquire()
         self._hosts.blocked_threads.discard(thread)
         self._runner.note_thread(self._active)
+
+    def _take_over(self) -> bool:
+        """Return whether the function was blocked. Only the caller may then use the execution, or unblock it."""
+        with self._lock:
+            was_blocked, self._is_blocked = self._is_blocked, False
+        return was_blocked
 
     def _set_timer(self, delay_s: float | None) -> None:
         if self._timer is not None:
@@ -266,15 +282,36 @@ class WorkflowHost:
         active.channel.thread = None
         self._busy_s += time.monotonic() - started_at
         self._cpu_s += time.thread_time() - cpu_s
+        self._report_step(step, outcome)
+
+    def _report_step(self, step: StepRun, outcome: AttemptOutcome) -> None:
+        """Report an outcome and, if possible, write it from this thread, which saves waking the function's thread."""
+        has_taken_over = self._take_over()
         step.report(outcome)
+        if not has_taken_over:
+            return
+        self._is_woken = is_sent = False
+        try:
+            is_sent = self.execution.send_outcome()
+        finally:
+            with self._lock:
+                self._is_blocked = is_blocked = is_sent and not self._is_woken
+            if not is_blocked:
+                self._unblocked.release()
 
     # --- The end of an attempt ---
+
+    @property
+    def _has_thread(self) -> bool:
+        """Whether the function would keep its thread if it were parked now."""
+        body = self.execution.context.workflow
+        return body is not None and body.is_blocking
 
     @property
     def may_cache(self) -> bool:
         runner = self._runner
         is_usable = not (runner.isolated or runner.is_draining or self._hosts.is_closed)
-        has_threads = self.handler.is_async or self._hosts.thread_refused_at is None
+        has_threads = not self._has_thread or self._hosts.thread_refused_at is None
         return is_usable and has_threads and runner.settings.cached_workflows > 0
 
     def finish(self, outcome: AttemptOutcome) -> None:
@@ -288,7 +325,7 @@ class WorkflowHost:
         ran_ms, cpu_ms = max(MIN_RAN_MS, self._busy_s * 1000 / stretches), self._cpu_s * 1000 / stretches
         message = AttemptFinished(self._active.slot, outcome, ran_ms, cpu_ms, workflow=report)
         if isinstance(outcome, Suspend) and outcome.is_cached:
-            report.cached_bytes = execution.size_bytes + (0 if self.handler.is_async else THREAD_BYTES)
+            report.cached_bytes = execution.size_bytes + (THREAD_BYTES if self._has_thread else 0)
             self._hosts.park(context.task, self)
         self._runner.finish(message, batch=self._hosts.threads.has_queued)
         if self._hosts.is_closed:

@@ -188,6 +188,8 @@ class Body:
         """The event loop, once the function has returned a coroutine."""
         self.is_in_body = False
         """Whether the application's code is running, and not the driver."""
+        self.is_blocking = False
+        """Whether the function waits in a synchronous call."""
         self.main: asyncio.Task[Any] | None = None
         self.has_ended = False
         self.has_seen_cancellation = False
@@ -270,9 +272,13 @@ class Body:
 
     def _advance_on_thread(self) -> None:
         """Deliver the next event. The function is in a synchronous call, so it keeps its thread until then."""
-        while (wait := self.advance()) is not None:
-            with self.outside_body():
-                self.execution.host.block(wait.timeout_s)
+        self.is_blocking = True
+        try:
+            while (wait := self.advance()) is not None:
+                with self.outside_body():
+                    self.execution.host.block(wait.timeout_s)
+        finally:
+            self.is_blocking = False
 
     def count_poll(self, subject: str) -> None:
         """Raise an error in a busy wait, which would never end."""

@@ -83,6 +83,10 @@ class VariableWatch:
     def __init__(self) -> None:
         self._values: dict[Call, list[tuple[Variable, object]]] = {}
 
+    @property
+    def is_active(self) -> bool:
+        return bool(self._values)
+
     def add(self, call: Call, variables: Sequence[Variable]) -> None:
         if variables:
             self._values[call] = [(variable, variable.read()) for variable in variables]

@@ -135,6 +135,16 @@ class Execution:
         self._inbox.append(event)
         self.host.notify()
 
+    def send_outcome(self) -> bool:
+        """Write the outcome of a synchronous step while the function is blocked. Return False if it must be woken."""
+        if self._watch.is_active:
+            return False
+        self._handle_events()
+        action = self.driver.complete_work()
+        if isinstance(action, Send):
+            self._perform(action)
+        return isinstance(action, Send)
+
     def resume(self) -> None:
         """Continue a parked execution, whose context has begun the next attempt."""
         self.driver = Driver(self.replay, self.context, self.report)
