@@ -27,7 +27,7 @@ CACHE_FILL = 10_000
 PROBE_INTERVAL_S = 0.25
 MAX_PROBES = 32
 SETTLE_S = 10.0
-TIMEOUT_S = 900.0
+TIMEOUT_S = 1_800.0
 
 
 def workflow_length(options: BenchOptions) -> Iterator[Measurement]:

@@ -7,8 +7,8 @@ Invariants:
 - The placement strategy ranks the peers for each task. The peer at rank k may claim it after k times `steal_delay_s`,
   so a frozen peer delays tasks only briefly.
 - The `spread` strategy ranks the least loaded peers first. Sync and async handlers have separate slots and loads.
-- The peer that has cached a workflow ranks first for it. It keeps that rank while its slots are full, because a slot
-  is usually free sooner than another peer could replay the journal.
+- The peer that has cached a workflow ranks first for it. The others wait longer for it, even while its slots are
+  full, because a replay would add to the load that has made it late.
 - Workflows that their timers have woken are claimed in small batches, and leave a tenth of each peer's workers.
   Thousands of them would otherwise fill all async slots at once, and a new task would wait until the first had ended.
 - A task that fits nowhere is skipped at first. One peer later reserves capacity for it, so it does not starve.
@@ -99,6 +99,8 @@ NO_RESOURCES: Mapping[str, int] = {}
 AVOID_S = 30.0
 LOOK_AHEAD = 64
 """How many more ready tasks a peer inspects than it has free slots, since some will be left to other peers."""
+STICKY_RANKS = 4
+"""The peer that has cached a workflow is ahead of the next one by this many further ranks."""
 MAX_WOKEN_PER_CLAIM = 32
 SPARED_SHARE = 10
 """Workflows that their timers have woken leave one in this many workers to other tasks."""
@@ -122,6 +124,11 @@ class ObservedTask(msgspec.Struct, frozen=True, gc=False):
         """Return some of the ranked peers in the order in which they may claim the task."""
         ordered = slots.by_load(eligible) if self.spread else eligible
         return sorted(ordered, key=lambda peer: peer != self.sticky) if self.sticky else ordered
+
+    def rank_of(self, peer: PeerId, ordered: list[PeerId]) -> int:
+        """Return the number of steal delays that a peer must wait, given the result of `order`."""
+        position = ordered.index(peer)
+        return position + STICKY_RANKS if position and ordered[0] == self.sticky else position
 
 
 class SlotLedger:
@@ -336,7 +343,7 @@ class Planner:
             if me not in eligible:
                 continue  # Earlier tasks in this pass used up the resources.
             eligible = observed.order(eligible, slots)
-            open_at = observed.since + self._steal_delay_s * eligible.index(me)
+            open_at = observed.since + self._steal_delay_s * observed.rank_of(me, eligible)
             if now < open_at:
                 slots.assign(eligible[0])
                 capacity.hold(eligible[0], requires)

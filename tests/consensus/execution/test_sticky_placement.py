@@ -12,6 +12,7 @@ from tests.consensus.fsm.harness import id_of, new
 from tests.consensus.fsm.tasks.workflow_harness import WorkflowHarness
 
 STEAL_DELAY_S = 0.05
+PATIENCE_S = 0.25
 COUNT = 6
 
 
@@ -36,15 +37,15 @@ def test_only_cached_workflows_stay_on_their_peer(is_cached: bool, expected: lis
     assert [count_chosen(log, peer) for peer in "ab"] == expected
 
 
-def test_full_caching_peer_has_one_steal_delay_to_free_a_slot() -> None:
+def test_full_caching_peer_has_a_moment_to_free_a_slot() -> None:
     log = woken_workflows()
     for number in range(101, 111):
         log.submit(new(number))
         log.claim(number)
     planner = make_planner("b", STEAL_DELAY_S)
     assert planner.choose(log.machine, (), 10, 0.0) == []
-    assert planner.due == STEAL_DELAY_S
-    assert len(planner.choose(log.machine, (), 10, STEAL_DELAY_S)) == COUNT
+    assert planner.due == PATIENCE_S
+    assert len(planner.choose(log.machine, (), 10, PATIENCE_S)) == COUNT
 
 
 @pytest.mark.parametrize(
@@ -76,7 +77,7 @@ def test_steal_delay_starts_again_for_each_wakeup() -> None:
     assert planner.choose(log.machine, (), 10, 0.0) == []
     log.claim(1)
     log.suspend(1, wake_at_ms=0, is_cached=True)
-    chosen = [task.id for task in planner.choose(log.machine, (), 10, STEAL_DELAY_S)]
+    chosen = [task.id for task in planner.choose(log.machine, (), 10, PATIENCE_S)]
     assert chosen == [id_of(number) for number in range(2, COUNT + 1)]
 
 

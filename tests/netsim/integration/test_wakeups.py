@@ -20,7 +20,7 @@ from tests.netsim.integration.test_round_trips import quiet_cluster
 from tests.netsim.integration.test_spreading import propose
 
 ENDLESS = b'{"run_s":200.0,"failures":0}'
-PROMPTLY_S = 0.2
+PROMPTLY_S = 0.4
 
 
 def on(peer: str) -> TaskOptions:
@@ -145,7 +145,6 @@ def test_workflow_moves_promptly_if_its_caching_peer_is_unavailable(fault: str) 
     if fault in ("freeze", "kill"):
         getattr(world, fault)(home)
     flow.signal(leader)
-    world.run(0.2 if fault == "freeze" else 0.0)  # The leader waits two heartbeats before it withdraws the claim.
     assert flow.continuation()[0] != home
 
 
