@@ -27,6 +27,7 @@ from quorate.netsim.world.workers import HANDLER, SimWorkers
 from quorate.netsim.world.world import World
 from quorate.scheduling.model.shards import ShardMap
 from quorate.scheduling.model.task import TERMINAL_STATES, NewTask, Task, TaskId
+from quorate.testing.scripted import serve_scripts
 
 STARTUP_TIMEOUT_S = 15.0
 SETUP = "directed"
@@ -253,5 +254,5 @@ class ScenarioCluster:
 
 
 def play_or_raise(scenario: Scenario) -> None:
-    if (violation := play(scenario).violation) is not None:
+    if (violation := play(scenario, runtime=serve_scripts).violation) is not None:
         raise violation
