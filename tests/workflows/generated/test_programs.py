@@ -153,7 +153,8 @@ def compensate_on_eviction(monkeypatch: pytest.MonkeyPatch) -> None:
     def compensate_and_leave(saga: Saga, error: BaseException | None) -> Any:
         body = quorate.current().workflow
         if body is not None and body.execution._is_evicted and saga in latest:
-            latest[saga]()
+            with body.outside_body():
+                latest[saga]()
         return leave(saga, error)
 
     monkeypatch.setattr(Saga, "__call__", register_and_note)
