@@ -53,6 +53,7 @@ VIRTUAL_SLEEPS: dict[str, str] = {
     "tests/quorate/testing/test_locks.py": "handlers of a simulated cluster",
     "tests/quorate/testing/test_workflows.py": "handlers of a simulated cluster",
     "tests/workflows/test_branches.py": "handlers of a simulated cluster",
+    "tests/workflows/test_cache.py": "handlers of a simulated cluster",
     "tests/workflows/test_closures.py": "handlers of a simulated cluster",
     "tests/workflows/test_endings.py": "handlers of a simulated cluster",
     "tests/workflows/test_races.py": "handlers of a simulated cluster",
