@@ -3,7 +3,9 @@
 Such a turn is normally short, and the GIL makes it fastest to take the turns on one thread. A turn may also compute for
 long, or block for months in a synchronous function. One more thread therefore stands by while turns are queued.
 
-Invariant: a queued turn waits at most `PATIENCE_S` for each turn ahead of it, and not at all for one that blocks.
+Invariant: a queued turn waits a limited time for each turn ahead of it, and not at all for one that blocks. The limit is
+`PATIENCE_S` times the square of the number of running turns. Hundreds of long replays would otherwise get a thread
+each, and the worker's heartbeat would wait behind all of them for the GIL.
 """
 
 import threading
@@ -31,6 +33,8 @@ class BodyThreads:
         """At most one turn for each workflow in memory."""
         self._idle_count = 0
         self._has_standby = False
+        self._running: set[int] = set()
+        """The threads whose turns have neither ended nor blocked."""
         self._latest: tuple[int, float] | None = None
         """The thread and the start time of the latest turn, until it ends or blocks."""
         self._max_idle = MAX_IDLE_THREADS
@@ -107,17 +111,22 @@ class BodyThreads:
     def _stand_by(self) -> bool:
         """Wait until the latest turn has blocked or is overdue. Return False if the queue has been emptied instead."""
         self._has_standby = True
-        while self._queue and self._latest and (left_s := self._latest[1] + PATIENCE_S - time.monotonic()) > 0:
+        while self._queue and self._latest:
+            left_s = self._latest[1] + PATIENCE_S * len(self._running) ** 2 - time.monotonic()
+            if left_s <= 0:
+                break
             self._standby.wait(left_s)
         self._has_standby = False
         return bool(self._queue)
 
     def _begin_turn(self) -> Turn:
+        self._running.add(threading.get_ident())
         self._latest = threading.get_ident(), time.monotonic()
         return self._queue.popleft()
 
     def _end_turn(self) -> bool:
         """Return whether the calling thread was running the latest turn."""
+        self._running.discard(threading.get_ident())
         if self._latest is None or self._latest[0] != threading.get_ident():
             return False
         self._latest = None
