@@ -9,6 +9,7 @@ Invariants:
 import contextlib
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Protocol
 
 import msgspec
@@ -23,6 +24,9 @@ from quorate.node.handlers.rpc import OperationFailedError, OperationTimeoutErro
 
 FETCH_TRIES = 30
 """The number of requests for a blob, each of which waits up to `RPC_TIMEOUT_S` for a peer that has it."""
+ITEM_BYTES = 64
+OBJECT_BYTES = 384
+"""The memory that decoding adds for each item of an array or object, and for an object that may become a model."""
 
 
 class ValueLostError(QuorateError):
@@ -65,8 +69,9 @@ class ValueStore:
     namespace: str
     call_peer: Callable[[RpcRequest], RpcResponse]
     find_stop_reason: Callable[[], str]
+    is_measured = False
     loaded_bytes = 0
-    """The total size of the blobs that have been read."""
+    """If `is_measured`, an estimate of the memory of all values that have been loaded."""
     _latest = ("", b"")
     """The blob that was read last. The results of many dependencies can share it."""
 
@@ -80,7 +85,15 @@ class ValueStore:
 
     def load(self, stored: bytes, decode: Callable[[bytes], Any] = msgspec.json.decode) -> Any:
         """Return the JSON data of a stored value, or raise `ValueLostError`."""
+        if self.is_measured:
+            decode = partial(self._measure, decode)
         return blobs.unpack(stored, self._read, decode) if blobs.REFERENCE_MARKER in stored else decode(stored)
+
+    def _measure(self, decode: Callable[[bytes], Any], text: bytes) -> Any:
+        characters_bytes = len(text) if text.isascii() else 4 * len(text)  # One emoji widens its whole string.
+        items = text.count(b",") + text.count(b"[")
+        self.loaded_bytes += characters_bytes + ITEM_BYTES * items + OBJECT_BYTES * text.count(b"{")
+        return decode(text)
 
     def _read(self, blob: BlobId) -> bytes:
         if self._latest[0] == blob:

@@ -50,14 +50,14 @@ ArgumentReader = Callable[[Argument, bool], Any]
 
 
 def prepare_arguments(
-    handler: Handler, context: Context, read: ArgumentReader | None = None
+    handler: Handler, context: Context, read: ArgumentReader | None = None, values: ValueStore | None = None
 ) -> TaskError | Suspend | None:
     """Set the context's handler, and the arguments with which to call it. Return why the attempt ends instead."""
     context.definition = handler
     if context.assignment.needs_replay and not handler.is_workflow and not context.origin and context.phase == "main":
         problem = f"{handler.name} started as a workflow, but is now a plain task; restore @quorate.workflow"
         return _make_error("UnknownHandler", problem)  # The workflow diverges, as if its code were missing.
-    attempt, values = context.assignment, context.open_values()
+    attempt, values = context.assignment, values or context.open_values()
     try:
         context.args = _decode_arguments(attempt, handler, values, context.find_handler, read)
     except ValueLostError as error:

@@ -3,8 +3,8 @@
 Such a turn is normally short, and the GIL makes it fastest to take the turns on one thread. A turn may also compute for
 long, or block for months in a synchronous function. One more thread therefore stands by while turns are queued.
 
-Invariant: a queued turn waits a limited time for each turn ahead of it, and not at all for one that blocks. The limit is
-`PATIENCE_S` times the square of the number of running turns. Hundreds of long replays would otherwise get a thread
+Invariant: a queued turn waits a limited time for each turn ahead of it, and not at all for one that blocks. The limit
+is `PATIENCE_S` times the square of the number of running turns. Hundreds of long replays would otherwise get a thread
 each, and the worker's heartbeat would wait behind all of them for the GIL.
 """
 

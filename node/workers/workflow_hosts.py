@@ -31,7 +31,10 @@ if TYPE_CHECKING:
     from quorate.node.workers.runner import ActiveAttempt, AttemptRunner
 
 THREAD_BYTES = 256 * 1024
-"""What the thread of a parked synchronous function counts for in the size of the cache."""
+"""What the thread of a parked synchronous function counts for in the size of the cache.
+
+Its resident memory is a tenth of this, but the higher figure keeps the default cache below common limits on threads.
+"""
 MIN_RAN_MS = 0.5
 """About what the runtime itself needs for each write."""
 UNWIND_S = 10.0

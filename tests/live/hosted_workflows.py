@@ -146,6 +146,18 @@ def spin_at_the_end() -> None:
             _ends.append("spin")
 
 
+@quorate.step("hosted.fetch_rows")
+def fetch_rows(count: int) -> list[dict[str, Any]]:
+    return [{"id": 1_000 + number, "name": f"row {number}"} for number in range(count)]
+
+
+@quorate.workflow("hosted.keep")
+async def keep(given: Any, fetched: int) -> int:
+    rows = fetch_rows(fetched)
+    await resume
+    return len(given) + len(rows)
+
+
 # --- Functions and steps that compute or hang ---
 
 
@@ -155,10 +167,10 @@ def _spin() -> None:
 
 
 @quorate.workflow("hosted.compute")
-async def compute(seconds: float) -> int:
+async def compute(seconds: float, gate: str) -> int:
     _inside.append("compute")
     until = time.monotonic() + seconds
-    while time.monotonic() < until:
+    while time.monotonic() < until or gate not in _gates:
         pass
     _inside.remove("compute")
     return await say_async("computed")

@@ -2,6 +2,7 @@
 
 import os
 import signal
+import sys
 import threading
 from collections import Counter
 from collections.abc import Iterator, Sequence
@@ -15,6 +16,7 @@ from prometheus_client.parser import text_string_to_metric_families
 import quorate
 from quorate.node.workers import workflow_hosts
 from quorate.node.workers.interruption import STACK_HEADER
+from quorate.node.workers.workflows.execution import BASE_BYTES
 from tests.live import hosted_workflows as flows
 from tests.live.processes import LiveCluster
 from tests.polling import eventually
@@ -151,10 +153,10 @@ def test_parked_functions_occupy_no_slot(site: Site) -> None:
 def test_computing_bodies_neither_stall_others_nor_get_the_worker_killed(tmp_path: Path) -> None:
     with run_peer(tmp_path, "processes: 1, unresponsive_s: 1") as site:
         pid = site.probe()["pid"]
-        computing = [site.client.submit(flows.compute, 5.0) for _ in range(2)]
+        computing = [site.client.submit(flows.compute, 3.0, "computed") for _ in range(2)]
         site.wait_until_inside({"compute": 2})
         site.converse(site.client.submit(flows.talk_async, 1), 1)
-        assert site.probe()["inside"] == ["compute", "compute"]
+        site.open("computed")
         assert quorate.gather(computing, timeout=30) == [pid, pid]
 
 
@@ -226,6 +228,16 @@ def test_full_cache_evicts_the_oldest_workflows(tmp_path: Path, handler: str, li
         assert site.metric("workflow_replay_seconds_count") == evicted
         assert site.metric("workflow_cache_hits_total") == 10 - evicted
         assert site.metric("workflows_cached") == site.metric("workflow_cache_bytes") == 0
+
+
+@pytest.mark.parametrize(("given", "fetched"), [(5_000, 0), (0, 5_000), (0, 50)])
+def test_estimate_covers_the_values_that_a_function_keeps(site: Site, given: int, fetched: int) -> None:
+    before = site.metric("workflow_cache_bytes")
+    (handle,) = site.park("hosted.keep", flows.fetch_rows(given), fetched)
+    estimate = site.metric("workflow_cache_bytes") - before - BASE_BYTES
+    size = sum([sys.getsizeof(part) for row in flows.fetch_rows(given + fetched) for part in (row, *row.values())])
+    assert size < estimate < 4 * size
+    site.converse(handle, 1)
 
 
 def test_idle_workflows_are_evicted_and_freed(tmp_path: Path) -> None:

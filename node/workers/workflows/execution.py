@@ -48,10 +48,9 @@ from quorate.scheduling.model.journal import JournalPage, Record, Suspend
 from quorate.scheduling.model.task import AttemptOutcome, Returned
 from quorate.scheduling.workflows.replay import Call, Replay
 
-BASE_BYTES = 32 * 1024
-ENTRY_BYTES = 768
-VALUE_FACTOR = 4
-"""An execution is estimated to take `BASE_BYTES`, `ENTRY_BYTES` per entry, and this multiple of its JSON values."""
+BASE_BYTES = 40 * 1024
+ENTRY_BYTES = 1_280
+"""The memory of an execution and of each entry, without values. An async one was measured at 32 KiB and 1,150 bytes."""
 
 Main = Generator[Wait, None, AttemptOutcome]
 """Runs the function to its end. It yields whenever it can wait without a thread."""
@@ -91,6 +90,7 @@ class Execution:
         self.replay = Replay(context.task)
         self.report = BodyReport()
         self.values = context.open_values()
+        self.values.is_measured = True
         self.driver = Driver(self.replay, context, self.report)
         self.outcome: AttemptOutcome | None = None
         """Set when the function starts to unwind."""
@@ -161,12 +161,12 @@ class Execution:
     @property
     def size_bytes(self) -> int:
         """An estimate of the memory of the execution, without its thread."""
-        return BASE_BYTES + ENTRY_BYTES * len(self.replay.entries) + VALUE_FACTOR * self.values_bytes
+        return BASE_BYTES + ENTRY_BYTES * len(self.replay.entries) + self.values_bytes
 
     @property
     def values_bytes(self) -> int:
-        """The stored size of the journal, and of the large values that the function has read."""
-        return self.driver.journal.page.size_bytes + self.values.loaded_bytes
+        """An estimate of the memory of the stored values, and of those that the function has read and may keep."""
+        return self.driver.journal.page.size_bytes + len(self.context.assignment.args) + self.values.loaded_bytes
 
     # --- The interface for the function ---
 

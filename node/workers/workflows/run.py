@@ -88,7 +88,8 @@ def _run(body: Body, context: Context) -> Main:
 def _read_arguments(body: Body, context: Context) -> Suspend | TaskError | None:
     """Set the context's arguments, or return why the workflow is held or fails."""
     handler = body.handler
-    problem = prepare_arguments(handler, context, functools.partial(body.values.read_argument, handler.converter))
+    read = functools.partial(body.values.read_argument, handler.converter)
+    problem = prepare_arguments(handler, context, read, body.execution.values)
     if problem is None:
         with body.outside_body():
             context.args = body.values.add_defaults(handler.converter, context.args)
