@@ -126,6 +126,21 @@ def test_steps_and_tasks_share_the_threads(site: Site) -> None:
     quorate.gather([*workflows, *tasks], timeout=30)
 
 
+def test_steps_leave_the_threads_that_another_worker_uses(tmp_path: Path) -> None:
+    with run_peer(tmp_path, "processes: 1, max: 3") as site:
+        site.probe()  # This reserves the first worker for the default namespace.
+        south = site.client.options(namespace="south")
+        tasks = [south.submit(flows.gated_task, "x") for _ in range(2)]
+        eventually(lambda: len(south.submit(flows.probe).result(30)["inside"]) == 2, 30, "the second worker is busy")
+        workflows = [site.client.submit(flows.call_step, "y") for _ in range(3)]
+        site.converse(site.client.submit(flows.talk_async, 1), 1)
+        site.wait_until_inside({"step y": 1})
+        south.submit(flows.open_gate, "x")
+        site.wait_until_inside({"step y": 3})
+        site.open("y")
+        quorate.gather([*tasks, *workflows], timeout=30)
+
+
 def test_step_that_waits_for_a_thread_neither_times_out_nor_delays_a_cancellation(site: Site) -> None:
     tasks = [site.client.submit(flows.gated_task, "busy") for _ in range(2)]
     site.wait_until_inside({"task busy": 2})
@@ -368,7 +383,7 @@ def test_async_workflows_survive_the_loss_of_the_leader(tmp_path: Path) -> None:
 
     cluster = LiveCluster(tmp_path, more=f"modules: [{flows.__name__}]\n")
     with cluster.running(), quorate.Client([cluster.url(peer) for peer in cluster.ids]) as client:
-        handles = [client.submit(flows.two_steps, str(tmp_path), number) for number in range(count)]
+        handles = client.submit_many(flows.two_steps.request(str(tmp_path), number) for number in range(count))
         eventually(lambda: len(read_runs("second")) == count, 120, "all workflows are in their second step")
         first_runs, leader = read_runs("first"), cluster.leader()
         assert leader is not None

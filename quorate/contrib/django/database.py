@@ -3,6 +3,7 @@
 Invariants:
 - An attempt never starts with a connection that the server has closed, even without `CONN_HEALTH_CHECKS`.
 - A worker's async handlers use at most `DATABASE_THREADS` connections per database, however many of them run.
+- A cached workflow has no connection.
 """
 
 import sys
@@ -35,6 +36,11 @@ _threads = [_DatabaseThread() for _ in range(DATABASE_THREADS)]
 @attempt_middleware
 def manage_connections(context: Context) -> Iterator[None]:
     """Close broken and expired connections before and after a synchronous attempt."""
+    if context.workflow is not None:
+        # A validator or `atomic` can connect in a workflow's function, whose thread may then wait in the cache.
+        yield
+        connections.close_all()
+        return
     if context.definition is not None and context.definition.is_async:
         yield
         return
@@ -43,6 +49,9 @@ def manage_connections(context: Context) -> Iterator[None]:
         yield
     finally:
         close_old_connections()
+
+
+manage_connections.wraps_workflows = True
 
 
 @attempt_middleware

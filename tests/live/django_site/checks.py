@@ -333,6 +333,15 @@ def test_database_restart_between_the_steps_of_a_workflow_fails_none(tasks, post
     assert counting.result()[1] == 2
 
 
+def test_database_connection_is_closed_when_a_workflow_waits(tasks, postgres):
+    postgres.restart()
+    handle = get_client().submit(tasks.connect)
+    eventually(lambda: handle.state == "blocked", 30, "the workflow waits")
+    eventually(lambda: count_connections(postgres) == 0, 30, "its thread has closed the connection")
+    handle.signal(tasks.resume, True)
+    handle.result(60)
+
+
 def test_database_query_in_the_body_of_a_workflow_is_rejected(tasks):
     with pytest.raises(RuntimeError, match=r"move it into a @quorate\.step"):
         get_client().run(tasks.peek)

@@ -149,6 +149,12 @@ async def add_twice(name: str) -> None:
     await add_order(name)
 
 
+@quorate.workflow("shop.connect")
+def connect() -> None:
+    connection.ensure_connection()
+    resume.get()
+
+
 @quorate.workflow("shop.peek")
 def peek() -> int:
     return Order.objects.count()
