@@ -80,11 +80,14 @@ class JournalsFenced(LedgerChecker):
 
 class JournalsConsistent(Checker):
     name = "journals_consistent"
+    trigger = CheckTrigger.STATE_CHANGE
+
+    def step(self, _host: SimHost) -> None:
+        for task in self.world.workflows.rewritten:
+            raise self.violation(f"an entry in the journal of workflow {task} has changed or disappeared")
 
     def end(self) -> None:
         log = self.world.workflows
-        for task in log.rewritten:
-            raise self.violation(f"an entry in the journal of workflow {task} has changed or disappeared")
         for task, journal in log.list_journals():
             for problem in _find_problems(journal):
                 raise self.violation(f"the journal of workflow {task} {problem}")

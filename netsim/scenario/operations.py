@@ -252,7 +252,7 @@ WorkflowAction = Literal[
     "step", "stage", "child", "spawn", "parallel", "nested", "sleep", "signal", "race", "restart", "fail", "hang",
     "long_sleep",
 ]  # fmt: skip
-WorkflowStop = Literal["", "cancel", "force", "deadline", "total_timeout", "retry"]
+WorkflowStop = Literal["", "cancel", "force", "deadline", "total_timeout", "retry", "revive"]
 
 
 class WorkflowParams(StrictSpec, frozen=True, tag="workflow"):
@@ -269,6 +269,7 @@ class WorkflowParams(StrictSpec, frozen=True, tag="workflow"):
         run_s: The duration of each step, child and sleep.
         signals: The number of signals that the client sends. It must cover the `signal` and `race` actions.
         stop: How the workflow is stopped `stop_s` after its submission. With `retry`, it is retried if it has failed.
+            With `revive`, it fails at its total timeout, and is then retried and cancelled.
         stop_at: The index of an action. If set, the time until a `cancel` or `force` counts from its start instead.
         change_s: The time after the submission at which incompatible code is deployed for two seconds.
     """

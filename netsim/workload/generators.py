@@ -171,6 +171,7 @@ ACTIONS: tuple[tuple[float, WorkflowAction], ...] = (
 ENDLESS_ACTIONS: tuple[WorkflowAction, ...] = ("hang", "hang", "long_sleep")
 STOPS: tuple[tuple[float, WorkflowStop], ...] = (
     (3, ""), (4, "cancel"), (1, "force"), (0.7, "deadline"), (0.7, "total_timeout"), (1.5, "retry"),
+    (1.5, "revive"),
 )  # fmt: skip
 MAX_PAUSE_S = 1.5
 """The maximum duration of a generated pause."""
@@ -325,7 +326,7 @@ def generate_workflow(rng: SeededEntropy, longest_s: float) -> WorkflowParams:
     is_aimed = stop in ("cancel", "force") and rng.with_probability(0.8)
     stop_s = rng.rounded(0.0, rng.choice((0, 2, 6)) * run_s, 3) if is_aimed else rng.rounded(0.01, 10 * longest_s, 3)
     stop_at = rng.choice((rng.below(len(actions)), len(actions) - 1))
-    is_saga = rng.with_probability(0.2 if stop == "retry" else 0.6)
+    is_saga = rng.with_probability(0.2 if stop in ("retry", "revive") else 0.6)
     return WorkflowParams(
         actions=tuple(actions),
         is_async=rng.with_probability(0.5),

@@ -79,6 +79,7 @@ class WorkflowClient(SimClient):
         changed_at = self._started_at + params.change_s if params.change_s else -CHANGE_S
         deadline_ms = WALL_START_MS + round((self._started_at + params.stop_s) * 1000)
         script = WorkflowScript(params.actions, params.is_saga, params.run_s, changed_at, params.needs_operator)
+        total_timeout_ms = stop_ms if params.stop in ("total_timeout", "revive") else 0
         task = NewTask(
             connection.peer.new_id(),
             ASYNC_WORKFLOW if params.is_async else SYNC_WORKFLOW,
@@ -86,7 +87,7 @@ class WorkflowClient(SimClient):
             key=self.key,
             timeout_ms=TIMEOUT_MS,
             deadline_ms=deadline_ms * (params.stop == "deadline"),
-            options=TaskOptions(at_deadline="cancel", total_timeout_ms=stop_ms * (params.stop == "total_timeout")),
+            options=TaskOptions(at_deadline="cancel", total_timeout_ms=total_timeout_ms),
         )
         connection.peer.submit(connection.upload_arguments([task]), connection.deadline, reply)
 
@@ -99,9 +100,13 @@ class WorkflowClient(SimClient):
             self.world.workflows.watch(self._task, params.stop_at, self._cancel)
         elif params.stop in ("cancel", "force"):
             self._cancel()
-        elif params.stop == "retry":
-            # The failed workflow may have rejected a signal, so the client sends all of them again.
-            self._request(self._params.stop_s, self._retry, lambda _done: self._signal_after(0))
+        elif params.stop in ("retry", "revive"):
+            self._request(params.stop_s, self._retry, self._on_retried)
+
+    def _on_retried(self, _done: Done) -> None:
+        self._signal_after(0)  # The failed workflow may have rejected a signal, so the client sends all of them again.
+        if self._params.stop == "revive":
+            self._cancel()
 
     def _cancel(self) -> None:
         self._request(self._params.stop_s, partial(_propose, Cancel(self._task, force=self._params.stop == "force")))

@@ -199,11 +199,11 @@ class WorkflowLog:
             journal = journals.setdefault(record.restarts, [])
             if record.length == len(journal):
                 continue
-            events = _read_journal(host, task)
-            if events[: len(journal)] != journal:
+            new = _read_journal(host, task, len(journal))
+            self.appended += [(task, journal, event) for event in new]
+            journal += new
+            if len(journal) != record.length or journal != _read_journal(host, task):
                 self.rewritten.append(task)
-            self.appended += [(task, journal, event) for event in events[len(journal) :]]
-            journal[:] = events
 
     def list_journals(self) -> Iterator[tuple[TaskId, list[JournalEvent]]]:
         return ((task, journal) for task, journals in self.journals.items() for journal in journals.values())
@@ -229,8 +229,8 @@ class WorkflowLog:
             self.watch(task, *watcher)
 
 
-def _read_journal(host: SimHost, task: TaskId) -> list[JournalEvent]:
-    return [entry.event for entry in host.live_peer.machine.workflows.read(task, 0, WHOLE_JOURNAL_BYTES).entries]
+def _read_journal(host: SimHost, task: TaskId, start: int = 0) -> list[JournalEvent]:
+    return [entry.event for entry in host.live_peer.machine.workflows.read(task, start, WHOLE_JOURNAL_BYTES).entries]
 
 
 @dataclass(eq=False)

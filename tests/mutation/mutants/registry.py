@@ -379,7 +379,7 @@ _ALL = (
     Mutant(blobs.promote_peer_without_blobs, "", (), (("wiped", 1),)),
     Mutant(blobs.keep_unregistered_blob_files, "", (), (("wiped", 0),)),
     Mutant(blobs.keep_blobs_of_purged_tasks, "", (), (("wiped", 0),)),
-    Mutant(workflows.append_without_fence_check, "", (), (("workflows", 3),)),
+    Mutant(workflows.append_without_fence_check, "", (), (("workflows", 4),)),
     Mutant(workflows.ignore_divergence, "", (), (("workflows", 2),)),
     Mutant(workflows.forget_observations, "", (), (("workflows", 0),)),
     Mutant(workflows.fail_child_after_deploy, "", (), (("workflows", 2),)),
@@ -402,6 +402,7 @@ _ALL = (
     Mutant(workflows.resend_write_with_new_number, "", (), (("workflows", 0),)),
     Mutant(workflows.start_steps_during_replay, "", (), (("workflows", 0),)),
     Mutant(workflows.ignore_pushed_entries, "", (), (("workflows", 3),)),
+    Mutant(workflows.keep_cancellation_on_retry, "", (), (("workflows", 7),)),
 )
 
 MUTANTS: dict[str, Mutant] = {mutant.name: mutant for mutant in _ALL}

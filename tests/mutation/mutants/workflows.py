@@ -276,3 +276,17 @@ def ignore_pushed_entries(patch: Patcher) -> None:
         handle(self, event)
 
     patch.setattr(Driver, "handle", mutated)
+
+
+def keep_cancellation_on_retry(patch: Patcher) -> None:
+    """Remember the cancellation of a workflow that is retried, so that the next one is ignored."""
+    reopen = workflows.reopen
+
+    def mutated(store: Store, task: Task) -> None:
+        record = store.workflows.records.get(task.id)
+        cancellation = None if record is None else record.cancellation
+        reopen(store, task)
+        if record is not None:
+            record.cancellation = cancellation
+
+    patch.setattr(workflows, "reopen", mutated)

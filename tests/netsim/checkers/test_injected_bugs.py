@@ -97,6 +97,10 @@ CANCELLED_AT_RESTART = one_workflow(
     "a workflow is cancelled as it restarts",
     WorkflowParams(actions=("restart", "restart", "restart", "restart", "hang"), stop="cancel", stop_s=0.0, stop_at=1),
 )
+REVIVED = one_workflow(
+    "a workflow is retried after its total timeout, and then cancelled",
+    WorkflowParams(actions=("long_sleep",), stop="revive", stop_s=0.2),
+)
 CANCELLED_SAGA = one_workflow(
     "a saga is cancelled while its children run",
     WorkflowParams(actions=("step", "spawn", "spawn", "hang"), is_saga=True, run_s=0.5, stop="cancel", stop_s=1.0),
@@ -379,6 +383,7 @@ SCENARIOS = (
     LATE_WRITES_OF_ONE_ATTEMPT,
     UNCACHED,
     CANCELLED_AT_RESTART,
+    REVIVED,
     CANCELLED_SAGA,
     EVICTED_SAGA,
     SPAWNS,
@@ -539,6 +544,7 @@ INJECTED_BUGS = [
     InjectedBug("cache_is_current", workflows.resume_after_any_attempt, RESTARTED),
     InjectedBug("cache_is_current", workflows.continue_stale_cached_function, DEPLOYED),
     InjectedBug("cache_is_current", workflows.compensate_on_eviction, EVICTED_SAGA),
+    InjectedBug("deadlines_enforced", workflows.keep_cancellation_on_retry, REVIVED),
     InjectedBug("journals_consistent", workflows.resend_write_with_new_number, LATE_WRITES),
 ]
 
