@@ -191,7 +191,7 @@ def test_computing_bodies_neither_stall_others_nor_get_the_worker_killed(tmp_pat
 )
 def test_timeout_shows_where_a_body_or_step_hangs(site: Site, handler: str, culprit: str) -> None:
     (bystander,) = site.park("hosted.talk_async", 1)
-    handle = site.client.options(timeout=1).submit(f"hosted.{handler}")
+    handle = site.client.options(timeout=3).submit(f"hosted.{handler}")  # The attempt may start a new worker.
     error = handle.exception(40)
     assert isinstance(error, quorate.TaskFailedError)
     assert error.type == "TimeoutError"
@@ -317,7 +317,7 @@ def test_workflows_run_under_gevent(tmp_path: Path) -> None:
         site.open("gevent")
         waiting.result(30)
         assert site.metric("workflow_cache_hits_total") == 8
-        assert isinstance(site.client.options(timeout=1).submit(flows.sync_in_sync).exception(30), TimeoutError)
+        assert isinstance(site.client.options(timeout=3).submit(flows.sync_in_sync).exception(30), TimeoutError)
         assert site.metric("worker_restarts_total", reason="killed") == 0
 
 
