@@ -401,7 +401,7 @@ _ALL = (
     Mutant(workflows.compensate_on_eviction, "", (), (("workflows", 11),)),
     Mutant(workflows.resend_write_with_new_number, "", (), (("workflows", 0),)),
     Mutant(workflows.start_steps_during_replay, "", (), (("workflows", 0),)),
-    Mutant(workflows.ignore_pushed_entries, "", (), (("workflows", 3),)),
+    Mutant(workflows.ignore_pushed_entries, "", (), (("workflows", 0),)),
     Mutant(workflows.keep_cancellation_on_retry, "", (), (("workflows", 7),)),
 )
 

@@ -16,6 +16,7 @@ from quorate.consensus.protocol.handler_rpc import RpcResponse
 from quorate.node.workers.workflows.actions import Action, Event, Proceed
 from quorate.node.workers.workflows.body import Body
 from quorate.node.workers.workflows.driver import Driver
+from quorate.node.workers.workflows.execution import Execution
 from quorate.node.workers.workflows.journal import JournalClient
 from quorate.scheduling.model.journal import (
     CancelRequested,
@@ -230,15 +231,16 @@ def continue_stale_cached_function(patch: Patcher) -> None:
 
 def compensate_on_eviction(patch: Patcher) -> None:
     """Unwind an evicted function with a cancellation, and let it start its cleanup."""
+    evict = Execution.evict
 
-    def mutated(self: _WorkflowRun) -> None:
-        replay = self.execution.replay
-        replay.load([JournalEntry(replay.now_ms, CancelRequested())])
-        self.execution.resume()
+    def mutated(self: Execution) -> None:
+        if not self._is_parked or any(isinstance(entry.event, CancelRequested) for entry in self.replay.entries):
+            evict(self)
+            return
+        self.replay.load([JournalEntry(self.replay.now_ms, CancelRequested())])
         self.resume()
-        self.kill()
 
-    patch.setattr(_WorkflowRun, "unwind", mutated)
+    patch.setattr(Execution, "evict", mutated)
 
 
 def resend_write_with_new_number(patch: Patcher) -> None:
