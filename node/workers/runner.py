@@ -484,10 +484,6 @@ class AttemptRunner:
         active.context.started_at = time.monotonic()
         return True
 
-    @property
-    def attempt_count(self) -> int:
-        return len(self._active)
-
     def exit_if_forked(self) -> None:
         if self.is_forked:
             os._exit(0)  # The handler called `os.fork()` and returned in the child as well.

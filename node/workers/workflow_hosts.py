@@ -228,16 +228,11 @@ class WorkflowHost:
             return
         self._hosts.threads.hand_over()
         self._hosts.blocked_threads.add(thread := threading.get_ident())
-        if not self._unblocked.acquire(timeout=-1 if timeout_s is None else timeout_s) and not self._take_over():
+        if not self._unblocked.acquire(timeout=-1 if timeout_s is None else timeout_s):
+            self.notify()
             self._unblocked.acquire()
         self._hosts.blocked_threads.discard(thread)
         self._runner.note_thread(self._active)
-
-    def _take_over(self) -> bool:
-        """Return whether the function was blocked. Only the caller may then use the execution, or unblock it."""
-        with self._lock:
-            was_blocked, self._is_blocked = self._is_blocked, False
-        return was_blocked
 
     def _set_timer(self, delay_s: float | None) -> None:
         if self._timer is not None:
@@ -251,7 +246,8 @@ class WorkflowHost:
     # --- Requests and steps ---
 
     def send(self, request: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
-        self._active.channel.send(request, reply, batch=self._runner.attempt_count > 1)
+        is_busy = self._hosts.threads.has_queued or self._runner.threads.has_queued
+        self._active.channel.send(request, reply, batch=is_busy)
 
     def start_step(self, step: StepRun) -> None:
         active = self._active
@@ -263,14 +259,15 @@ class WorkflowHost:
             self._runner.threads.put(job, priority, is_extra=self.handler.is_async)
 
     def _start_task(self, active: "ActiveAttempt", step: StepRun) -> None:
-        task, started_at = step.start_task(), time.monotonic()
-        active.channel.step_tasks[task] = None
+        started_at = time.monotonic()
 
-        def on_done(_task: object) -> None:
+        def on_end(outcome: AttemptOutcome) -> None:
             del active.channel.step_tasks[task]
             self._busy_s += time.monotonic() - started_at
+            self._report_step(step, outcome)
 
-        task.add_done_callback(on_done)
+        task = step.start_task(on_end)
+        active.channel.step_tasks[task] = None
 
     def cancel_step(self, step: StepRun) -> None:
         self._runner.loop.call_soon(step.cancel_task)
@@ -288,19 +285,21 @@ class WorkflowHost:
         self._report_step(step, outcome)
 
     def _report_step(self, step: StepRun, outcome: AttemptOutcome) -> None:
-        """Report an outcome and, if possible, write it from this thread, which saves waking the function's thread."""
-        has_taken_over = self._take_over()
+        """Report an outcome and, if possible, write it from this thread, which saves waking the function."""
+        with self._lock:
+            was_blocked, self._is_blocked = self._is_blocked, False
+            had_turn, self._has_turn = self._has_turn, True
         step.report(outcome)
-        if not has_taken_over:
+        if had_turn and not was_blocked:
             return
         self._is_woken = is_sent = False
         try:
             is_sent = self.execution.send_outcome()
         finally:
             with self._lock:
-                self._is_blocked = is_blocked = is_sent and not self._is_woken
-            if not is_blocked:
-                self._unblocked.release()
+                self._is_blocked, self._has_turn, must_wake = was_blocked, had_turn, self._is_woken or not is_sent
+            if must_wake:
+                self.notify()
 
     # --- The end of an attempt ---
 

@@ -373,7 +373,7 @@ class _WorkflowRun(_Run):
             self._blocking_step = step
 
     def _start_task(self, step: StepRun) -> None:
-        self._tasks.add(task := step.start_task())
+        self._tasks.add(task := step.start_task(step.report))
         task.add_done_callback(self._tasks.discard)
 
     def cancel_step(self, step: StepRun) -> None:

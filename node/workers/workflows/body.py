@@ -189,7 +189,7 @@ class Body:
         self.is_in_body = False
         """Whether the application's code is running, and not the driver."""
         self.is_blocking = False
-        """Whether the function waits in a synchronous call."""
+        """Whether the latest wait of the function was in a synchronous call."""
         self.main: asyncio.Task[Any] | None = None
         self.has_ended = False
         self.has_seen_cancellation = False
@@ -260,25 +260,22 @@ class Body:
 
     # --- Waiting ---
 
-    def advance(self) -> Wait | None:
-        """Deliver the next event and return None, or return how long to wait before the next try."""
+    def advance(self, *, is_blocking: bool = False) -> Wait | None:
+        """Deliver the next event and return None, or return how long to wait before the next try.
+
+        With `is_blocking`, the function is in a synchronous call, so it waits on its thread instead.
+        """
         self.check_active()
         self._polls.clear()
+        self.is_blocking = is_blocking
         with self.outside_body():
             self.check_reads()
-            if (wait := self.execution.work()) is None:
-                self.replay.advance()
-        return wait
-
-    def _advance_on_thread(self) -> None:
-        """Deliver the next event. The function is in a synchronous call, so it keeps its thread until then."""
-        self.is_blocking = True
-        try:
-            while (wait := self.advance()) is not None:
-                with self.outside_body():
-                    self.execution.host.block(wait.timeout_s)
-        finally:
-            self.is_blocking = False
+            while (wait := self.execution.work()) is not None:
+                if not is_blocking:
+                    return wait
+                self.execution.host.block(wait.timeout_s)
+            self.replay.advance()
+        return None
 
     def count_poll(self, subject: str) -> None:
         """Raise an error in a busy wait, which would never end."""
@@ -336,7 +333,7 @@ class Body:
         while not any(trigger.has_fired for trigger in triggers):
             if not is_shielded:
                 self._check_cancellation()
-            self._advance_on_thread()
+            self.advance(is_blocking=True)
 
     def _check_cancellation(self) -> None:
         is_due = self.replay.cancellation.has_fired and not self.has_seen_cancellation

@@ -136,8 +136,8 @@ class Execution:
         self.host.notify()
 
     def send_outcome(self) -> bool:
-        """Write the outcome of a synchronous step while the function is blocked. Return False if it must be woken."""
-        if self._watch.is_active:
+        """Write the outcome of a step while the function waits. Return False if the function must be woken instead."""
+        if self._watch.is_active or self.outcome is not None:
             return False
         self._handle_events()
         action = self.driver.complete_work()

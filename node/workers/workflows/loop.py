@@ -165,6 +165,8 @@ class _Loop:
         self._is_closing = True
         unwound: dict[Branch, None] = {}
         for _ in range(CLOSE_ROUNDS):
+            if not self.branches.unfinished and not self.ready:
+                break
             unwound |= self.branches.unfinished
             for task in list(self.branches.unfinished):
                 task.cancel()

@@ -6,6 +6,7 @@ Invariant: a step that was given to a host reports its end exactly once.
 import asyncio
 import threading
 from collections.abc import Callable
+from functools import partial
 
 from quorate.node.handlers.context import Context
 from quorate.node.workers.invocation import CoroutineRunner, invoke_async_handler, invoke_handler
@@ -48,9 +49,10 @@ class StepRun:
 
     # --- An async step. These methods run on the event loop. ---
 
-    def start_task(self) -> asyncio.Task[AttemptOutcome]:
+    def start_task(self, on_end: Callable[[AttemptOutcome], None]) -> asyncio.Task[AttemptOutcome]:
+        """Start the step. `on_end` must pass its outcome to `report`."""
         self._task = asyncio.create_task(invoke_async_handler(self._handler, self.context), context=self._variables)
-        self._task.add_done_callback(self._on_task_done)
+        self._task.add_done_callback(partial(self._on_task_done, on_end))
         return self._task
 
     def cancel_task(self) -> None:
@@ -61,6 +63,6 @@ class StepRun:
         if self.context.find_stop_reason():
             self.context.notifier.is_interrupted = True
 
-    def _on_task_done(self, task: asyncio.Task[AttemptOutcome]) -> None:
+    def _on_task_done(self, on_end: Callable[[AttemptOutcome], None], task: asyncio.Task[AttemptOutcome]) -> None:
         self._task = None
-        self.report(Returned("cancelled") if task.cancelled() else task.result())
+        on_end(Returned("cancelled") if task.cancelled() else task.result())
