@@ -43,6 +43,7 @@ DYNAMIC_CALLS = {"eval", "exec"}
 VIRTUAL_SLEEPS: dict[str, str] = {
     "tests/workflows/generated/oracle.py": "programs on an event loop with virtual time",
     "tests/workflows/generated/system.py": "handlers of a simulated cluster",
+    "tests/live/hosted_workflows.py": "a slow step, of which 2,000 wait at once",
     "tests/workflows/test_calls.py": "handlers of a simulated cluster",
     "tests/quorate/testing/test_cluster.py": "handlers of a simulated cluster",
     "tests/quorate/testing/test_effects.py": "handlers of a simulated cluster",

@@ -327,14 +327,15 @@ async def _race_async(performer: _Performer) -> None:
 
 
 class _ReplayPolicy(WorkflowMonitor):
-    """Only decides about forced replays. The checkers judge the outcomes, and a scenario diverges on purpose."""
+    """Forgets each divergence, because a scenario diverges on purpose and the checkers judge the outcomes."""
 
     def __init__(self, *, forces_replays: bool) -> None:
         super().__init__(lambda _task: None, set, lambda _task: [])
         self.forces_replays = forces_replays
 
     def record(self, attempt: Attempt, outcome: AttemptOutcome) -> None:
-        pass
+        super().record(attempt, outcome)
+        self.diverged.clear()
 
 
 def _is_unrelated_to_scripts(record: logging.LogRecord) -> bool:

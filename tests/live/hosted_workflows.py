@@ -77,7 +77,7 @@ def say(text: str) -> int:
 
 @quorate.step("hosted.say_async")
 async def say_async(text: str) -> int:
-    await asyncio.sleep(0.001)
+    await asyncio.sleep(0)
     print(f"step {text}")
     return os.getpid()
 
@@ -212,7 +212,7 @@ async def yield_in_branch() -> None:
 @quorate.step("hosted.hang")
 def hang() -> None:
     while True:
-        time.sleep(0.01)
+        threading.Event().wait(0.01)
 
 
 @quorate.step("hosted.hang_async")

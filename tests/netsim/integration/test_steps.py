@@ -14,6 +14,7 @@ from quorate.netsim.runner.loader import load_scenario
 from quorate.netsim.runner.play import play
 from quorate.netsim.runner.profiles import PROFILES
 from quorate.netsim.runner.swarm import generate_scenario
+from quorate.testing.scripted import serve_scripts
 from tests.mutation.patch import Patcher
 from tests.mutation.scenarios.harness import ScenarioCluster
 from tests.mutation.scenarios.interceptor import MessageInterceptor
@@ -67,7 +68,7 @@ def ignore(_outcome: Outcome, _index: int) -> None:
 
 def digest_of(profile: str) -> str:
     """Run a short simulation with the given profile and return the hash of its event trace."""
-    outcome = play(generate_scenario(1, replace(PROFILES[profile], seconds=2.0)))
+    outcome = play(generate_scenario(1, replace(PROFILES[profile], seconds=2.0)), runtime=serve_scripts)
     assert outcome.violation is None
     return outcome.digest
 

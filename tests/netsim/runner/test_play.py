@@ -17,6 +17,7 @@ from quorate.netsim.scenario.trace import Trace
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.world import World
+from quorate.testing.scripted import serve_scripts
 from tests.consensus.fsm.store.test_task_records import pack_after_every_entry
 from tests.netsim.cluster import run
 
@@ -111,7 +112,7 @@ def test_simulation_stops_with_the_invariant_violation_that_an_observer_callback
 
         world.watchers.append(watch)
 
-    outcome = play(generate_scenario(1, SHORT), observers=(observe,))
+    outcome = play(generate_scenario(1, SHORT), observers=(observe,), runtime=serve_scripts)
     assert outcome.violation is not None
     assert outcome.violation.check == "injected"
     assert outcome.violation.at > 1.0
@@ -127,7 +128,7 @@ def test_exception_in_peer_is_reported_as_invariant_violation_with_traceback() -
 
         world.after(1.0, break_peer)
 
-    outcome = play(generate_scenario(1, SHORT), observers=(observe,))
+    outcome = play(generate_scenario(1, SHORT), observers=(observe,), runtime=serve_scripts)
     assert outcome.violation is not None
     assert outcome.violation.check == "no_exception"
     assert "AttributeError" in outcome.violation.text

@@ -10,6 +10,7 @@ from quorate.netsim.scenario.streams import FAILPOINT_ORDER
 from quorate.netsim.world.cluster import SimProcess
 from quorate.netsim.world.failpoints import ALL_FAILPOINTS, DISK_FAILPOINTS, Killed
 from quorate.netsim.world.world import World
+from quorate.testing.scripted import serve_scripts
 from tests.netsim.soak import table as soak
 
 
@@ -58,7 +59,7 @@ def test_scenario_files_reach_every_failpoint() -> None:
     """Random simulations are too short to reach some failpoints, such as those that need 1,000 log entries."""
     reached: Counter[str] = Counter()
     for job in soak.scenario_jobs(0):
-        outcome = play(job.build_scenario())
+        outcome = play(job.build_scenario(), runtime=serve_scripts)
         assert outcome.violation is None
         reached.update(outcome.failpoints)
     assert [point for point in sorted(ALL_FAILPOINTS) if not reached[point]] == []
