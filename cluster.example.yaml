@@ -56,7 +56,7 @@ workers:
   min: 1                           # Idle threads that each worker keeps.
   max: 16                          # Synchronous attempts at once. Defaults to 8 per CPU and at least 16.
   #max_async: 1000                 # Attempts of `async def` tasks and workflows at once.
-  #cached_workflows: 2000          # Waiting workflows that stay in memory and need no replay. 0 disables the cache.
+  #cached_workflows: 1000          # Waiting workflows that stay in memory and need no replay. 0 disables the cache.
   #cache_bytes: 134217728          # The estimated memory of those workflows, over all workers.
   #cache_idle_s: 900               # Evict a cached workflow after it has waited for this long.
   #processes: 4                    # Shared worker processes under CPU load. Defaults to the number of CPUs.

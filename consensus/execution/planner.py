@@ -9,7 +9,7 @@ Invariants:
 - The `spread` strategy ranks the least loaded peers first. Sync and async handlers have separate slots and loads.
 - The peer that has cached a workflow ranks first for it. The others wait longer for it, even while its slots are
   full, because a replay would add to the load that has made it late.
-- Workflows that their timers have woken are claimed in small batches, and leave a tenth of each peer's workers.
+- Workflows that their timers have woken are claimed as fast as they wake, and leave a tenth of each peer's workers.
   Thousands of them would otherwise fill all async slots at once, and a new task would wait until the first had ended.
 - A task that fits nowhere is skipped at first. One peer later reserves capacity for it, so it does not starve.
 """
@@ -101,7 +101,8 @@ LOOK_AHEAD = 64
 """How many more ready tasks a peer inspects than it has free slots, since some will be left to other peers."""
 STICKY_RANKS = 4
 """The peer that has cached a workflow is ahead of the next one by this many further ranks."""
-MAX_WOKEN_PER_CLAIM = 32
+MAX_WAKING = 32
+"""How many workflows that their timers have woken may be on a peer before they have recorded that."""
 SPARED_SHARE = 10
 """Workflows that their timers have woken leave one in this many workers to other tasks."""
 
@@ -409,8 +410,9 @@ class Planner:
         """Return how many workflows of one kind that their timers have woken this peer may add to the `held` tasks."""
         usage, names = machine.slot_usage(session, kind), self._kinds[kind]
         running = filter(None, map(machine.tasks.get, held))
-        woken = sum([task.is_woken_by_timer and task.handler in names for task in running])
-        return min(MAX_WOKEN_PER_CLAIM, usage.total - usage.workers // SPARED_SHARE - woken)
+        woken = [task for task in running if task.is_woken_by_timer and task.handler in names]
+        waking = sum([not machine.workflows.has_written(task.id) for task in woken])
+        return min(MAX_WAKING - waking, usage.total - usage.workers // SPARED_SHARE - len(woken))
 
     def free_slots_for(self, machine: StateMachine, free: int, handler: str) -> int:
         """Return how many of this peer's `free` slots a task of `handler` can use."""

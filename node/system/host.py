@@ -30,7 +30,7 @@ _get_cpu_clock: Final = getattr(ctypes.pythonapi, "clock_getcpuclockid", None)
 
 Threads = Annotated[int, Meta(ge=1, le=1_024, description="a whole number from 1 to 1,024")]
 AsyncAttempts = Annotated[int, Meta(ge=1, le=5_000, description="a whole number from 1 to 5,000")]
-CachedWorkflows = Annotated[int, Meta(ge=0, le=100_000, description="a whole number from 0 to 100,000")]
+WorkflowCount = Annotated[int, Meta(ge=0, le=100_000, description="a whole number from 0 to 100,000")]
 
 
 class WorkersConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -45,7 +45,7 @@ class WorkersConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """
     max_async: AsyncAttempts = 1_000
     """Maximum number of attempts of `async def` tasks and workflows that the peer runs at once."""
-    cached_workflows: CachedWorkflows = 2_000
+    cached_workflows: WorkflowCount = 1_000
     """Maximum number of waiting workflows that the peer keeps in memory, to continue them without a replay.
 
     With 0, every wait is followed by a replay.

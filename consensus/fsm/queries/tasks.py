@@ -255,6 +255,10 @@ class WorkflowQueries:
         has_journal = task.runtime is not None and task.runtime.has_journal
         return has_journal or task.id in self._store.workflows.records or self._store.is_workflow(task.handler)
 
+    def has_written(self, task: TaskId) -> bool:
+        """Return whether the latest attempt of a workflow has appended to its journal."""
+        return (record := self.get(task)) is not None and record.next_number > 0
+
     def is_declared(self, handler: str) -> bool:
         return self._store.is_workflow(handler)
 

@@ -6,6 +6,7 @@ import pytest
 
 from quorate.consensus.execution.placement import explain_placement
 from quorate.consensus.protocol.commands import Claim, CloseSession, Pause, UpdateSession
+from quorate.scheduling.model.journal import Tick
 from quorate.scheduling.model.task import Task
 from tests.consensus.execution.support import BUILT_IN, make_planner
 from tests.consensus.fsm.harness import id_of, new
@@ -116,9 +117,15 @@ def claim_next(log: WorkflowHarness) -> list[Task]:
     return chosen
 
 
-def test_storm_of_timers_is_claimed_in_batches_and_leaves_slots_for_new_tasks() -> None:
+def test_storm_of_timers_is_claimed_as_fast_as_it_wakes_and_leaves_slots_for_new_tasks() -> None:
     log = storm_of_timers()
-    assert [len(claim_next(log)) for _ in range(4)] == [32, 32, 26, 0]
+    numbers = {id_of(number): number for number in range(1, 121)}
+    for expected in (32, 32, 26):
+        claimed = claim_next(log)
+        assert (len(claimed), claim_next(log)) == (expected, [])
+        for task in claimed:
+            log.done(log.writing(numbers[task.id], Tick()))
+    assert claim_next(log) == []
     log.submit(*map(new, range(201, 221)))
     assert [task.id for task in claim_next(log)] == list(map(id_of, range(201, 211)))
 
