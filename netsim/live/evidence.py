@@ -50,6 +50,7 @@ class HandlerRun(msgspec.Struct, frozen=True):
     task: str
     attempt: int
     fence: int
+    """The fencing token of the attempt. For a workflow's function that has ended, it is that of its last attempt."""
     at_ns: int
     ended_ns: int = 0
     """The time at which the handler finished, or 0 if no exit was recorded."""

@@ -54,7 +54,9 @@ def _logged(label: str = "", seen: Sequence[str] = ()) -> Iterator[str]:
         yield run
         outcome = "succeeded"
     finally:
-        _append(msgspec.structs.replace(start, ended_ns=time.monotonic_ns(), outcome=outcome, seen=tuple(seen)))
+        # A cached workflow ends in a later attempt, and only that attempt may commit its result.
+        last = msgspec.structs.replace(start, attempt=context.attempt, fence=context.raw_fence)
+        _append(msgspec.structs.replace(last, ended_ns=time.monotonic_ns(), outcome=outcome, seen=tuple(seen)))
 
 
 @quorate.task("chaos.record")
