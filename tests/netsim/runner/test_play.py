@@ -65,9 +65,9 @@ def test_simulation_trace_is_independent_of_python_version(python: str) -> None:
 
 @pytest.mark.slow
 def test_trace_hash_is_the_same_whether_or_not_events_are_stored() -> None:
-    quiet = play(generate_scenario(3, SHORT)).digest
+    quiet = play(generate_scenario(3, SHORT), runtime=serve_scripts).digest
     trace = Trace(keep=True, messages=True)
-    assert play(generate_scenario(3, SHORT), trace=trace).digest == quiet
+    assert play(generate_scenario(3, SHORT), trace=trace, runtime=serve_scripts).digest == quiet
     assert {"start", "role", "commit", "fault", "invoke", "response", "attempt", "message"} <= {
         e.kind for e in trace.events
     }
@@ -79,7 +79,8 @@ def test_replacing_random_workload_with_the_requests_it_generates_does_not_chang
     scenario = generate_scenario(4, SHORT)
     assert expand_load(scenario) == expand_load(scenario)
     assert expand_load(expand_load(scenario)) == expand_load(scenario)
-    assert play(scenario).digest == play(expand_load(scenario)).digest
+    expanded = play(expand_load(scenario), runtime=serve_scripts)
+    assert play(scenario, runtime=serve_scripts).digest == expanded.digest
 
 
 def test_seeds_generate_different_fault_mixes() -> None:
