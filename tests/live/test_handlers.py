@@ -72,9 +72,9 @@ def test_isolated_handler_is_killed_on_timeout(peers: LiveCluster, tmp_path: Pat
 def alive(pid: int) -> bool:
     try:
         os.kill(pid, 0)
-    except ProcessLookupError:
+        return "zombie" not in Path(f"/proc/{pid}/status").read_text()
+    except (ProcessLookupError, FileNotFoundError):  # The process may be reaped between the two calls.
         return False
-    return "zombie" not in Path(f"/proc/{pid}/status").read_text()
 
 
 def test_task_fails_when_the_process_running_its_handler_exits(peers: LiveCluster) -> None:
