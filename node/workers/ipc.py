@@ -183,6 +183,8 @@ class WorkflowReport(msgspec.Struct, array_like=True):
     """The duration of the replay, or None if the attempt needed none or did not complete it."""
     cached_bytes: int = 0
     """The estimated size of the function that stays in memory, or 0."""
+    has_thread: bool = False
+    """Whether that function keeps a thread, as an async one also does inside a synchronous call."""
 
 
 class AttemptFinished(_Message):

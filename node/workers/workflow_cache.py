@@ -49,7 +49,7 @@ class CachedWorkflows:
             self.replays += 1
             self.replay_s += report.replay_ms / 1000
         if report.cached_bytes:
-            task, location = job.attempt.task, Location(worker, job.attempt.fence, has_thread=not job.is_async)
+            task, location = job.attempt.task, Location(worker, job.attempt.fence, report.has_thread)
             self.cache.add(task, location, report.cached_bytes, time.monotonic())
             if self._is_memory_low:
                 self.cache.evict(task, "memory")

@@ -327,7 +327,8 @@ class WorkflowHost:
         ran_ms, cpu_ms = max(MIN_RAN_MS, self._busy_s * 1000 / stretches), self._cpu_s * 1000 / stretches
         message = AttemptFinished(self._active.slot, outcome, ran_ms, cpu_ms, workflow=report)
         if isinstance(outcome, Suspend) and outcome.is_cached:
-            report.cached_bytes = execution.size_bytes + (THREAD_BYTES if self._has_thread else 0)
+            report.has_thread = self._has_thread
+            report.cached_bytes = execution.size_bytes + (THREAD_BYTES if report.has_thread else 0)
             self._hosts.park(context.task, self)
         self._runner.finish(message, batch=self._hosts.threads.has_queued)
         if self._hosts.is_closed:

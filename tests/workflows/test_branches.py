@@ -15,7 +15,7 @@ from tests.workflows.test_scenarios import HOUR, Outside, Style, approval, inlin
 __all__ = ["style"]
 
 
-@pytest.fixture(params=[False, True], ids=["lingering", "replaying"])
+@pytest.fixture(params=[False, True], ids=["cached", "replaying"])
 def start(request: pytest.FixtureRequest, cluster: Cluster) -> Any:
     Outside.cluster, Outside.broken, cluster.force_replays = cluster, set(), request.param
     cluster.register(work, work_async)
