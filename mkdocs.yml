@@ -56,6 +56,7 @@ nav:
       - Essentials:
           - guide/client.md
           - guide/workflows.md
+          - guide/workflow-messages.md
           - guide/retries.md
           - guide/schedules.md
           - guide/workers.md
