@@ -586,12 +586,7 @@ class AttemptRunner:
                 for key, value in progress.items():  # Without a lease, the peer may be frozen and not read them.
                     self.send(ProgressUpdate(*key, value), True)
             else:
-                is_overdue = self.isolated or time.monotonic() - valid_at >= LOST_GRACE_S
-                for active in list(self._active.values()):
-                    if active.context.fence:
-                        active.context.lost.set("lost")
-                        if is_overdue and active.context.assignment.on_partition == "stop":
-                            self._stop(active, "lost")
+                self._signal_lost_lease(is_overdue=self.isolated or time.monotonic() - valid_at >= LOST_GRACE_S)
             self._interrupt_overdue()
             self._retry_refused_threads()
             self.workflows.check()
@@ -604,6 +599,13 @@ class AttemptRunner:
             wait_s = self._next_heartbeat_s()
             if not self._stopped.is_set():
                 self._wake_monitor.wait(remaining_s if 0 < remaining_s < wait_s else wait_s)
+
+    def _signal_lost_lease(self, *, is_overdue: bool) -> None:
+        for active in list(self._active.values()):
+            if active.context.fence:
+                active.context.lost.set("lost")
+                if is_overdue and active.context.assignment.on_partition == "stop":
+                    self._stop(active, "lost")
 
     def _retry_refused_threads(self) -> None:
         has_threads = [self.loop.ensure_thread(), self.threads.ensure_thread(), self.workflows.threads.ensure_standby()]

@@ -7,6 +7,7 @@ import gc
 import os
 import threading
 import time
+import weakref
 from pathlib import Path
 from typing import Any
 
@@ -22,6 +23,8 @@ _inside: list[str] = []
 _starts: list[str] = []
 """The workflow's ID for each time that a function has started from its beginning."""
 _ends: list[str] = []
+_executions = weakref.WeakSet[Execution]()
+"""A search of the heap would keep these alive during a collection that runs on another thread."""
 
 
 @quorate.task("hosted.probe")
@@ -32,8 +35,10 @@ async def probe() -> dict[str, Any]:
 
 
 @quorate.task("hosted.count_executions")
-async def count_executions() -> int:
-    return sum([type(each) is Execution for each in gc.get_objects()])
+async def count_executions(*, collect: bool = False) -> int:
+    if collect:
+        gc.collect()
+    return len(_executions)
 
 
 @quorate.task("hosted.open")
@@ -95,8 +100,16 @@ async def call_step(gate: str) -> None:
 # --- Waiting ---
 
 
+def _record_start() -> str:
+    context = quorate.current()
+    assert context.workflow is not None
+    _executions.add(context.workflow.execution)
+    _starts.append(context.task)
+    return context.task
+
+
 def _talk(rounds: int) -> list[int]:
-    _starts.append(task := quorate.current().task)
+    task = _record_start()
     pids = []
     try:
         for number in range(rounds):
@@ -109,7 +122,7 @@ def _talk(rounds: int) -> list[int]:
 
 
 async def _talk_async(rounds: int) -> list[int]:
-    _starts.append(task := quorate.current().task)
+    task = _record_start()
     pids = []
     try:
         for number in range(rounds):

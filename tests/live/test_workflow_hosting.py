@@ -263,7 +263,9 @@ def test_idle_workflows_are_evicted_and_freed(tmp_path: Path) -> None:
             for handle in site.park(handler, 2, count=20):
                 handle.signal(flows.resume, True)
         eventually(lambda: not site.metric("workflows_cached") and site.evictions("idle") >= 40, 30, "all are evicted")
-        eventually(lambda: not site.client.submit(flows.count_executions).result(30), 10, "their memory is freed")
+        # The last collection misses a function whose thread is still returning from it.
+        eventually(lambda: site.client.run(flows.count_executions) < 10, 60, "the worker has freed their memory")
+        eventually(lambda: not site.client.run(flows.count_executions, collect=True), 60, "none is still referenced")
         assert site.count_body_threads() <= 16
 
 
