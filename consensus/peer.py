@@ -434,6 +434,8 @@ class Peer:
                 self.ports.failpoints.hit("batch.reply")
                 replica.proposer.on_applied(number, outcome, index)
         replica.reactor.publish(index, applied.events)
+        if applied.published:
+            replica.reactor.wake_readers(applied.published)
         self.ports.history.advance(index)
         replica.divergence.on_applied(before, index, machine)
         replica.compact_if_state_shrank()

@@ -45,9 +45,11 @@ from quorate.scheduling.model.outcomes import (
     RetryAfter as RetryAfter,
     Snooze as Snooze,
 )
+from quorate.scheduling.model.published import PublishedValue as PublishedValue
 from quorate.scheduling.model.task import Retry as Retry, State as State
 from quorate.tasks import TaskFunction as TaskFunction, task as task
 from quorate.workflows import (
+    Published as Published,
     Signal as Signal,
     patched as patched,
     restart as restart,

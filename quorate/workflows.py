@@ -10,12 +10,13 @@ from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, Protocol, S
 
 from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration
-from quorate.conversion.plain import encode_json
+from quorate.conversion.plain import ConversionError, convert_named, encode_json
 from quorate.conversion.requests import normalize_request
 from quorate.conversion.restoration import restoring
 from quorate.scheduling.model.handler import Handler, describe_wrapper
 from quorate.scheduling.model.journal import SIGNAL_NAME_PATTERN, TEXT_MAX
 from quorate.scheduling.model.outcomes import RestartRequested
+from quorate.scheduling.model.published import PublishedValue
 from quorate.scheduling.model.task import Retry
 from quorate.tasks import (
     ConfiguredTask,
@@ -31,6 +32,7 @@ from quorate.tasks import (
 )
 
 if TYPE_CHECKING:
+    from quorate.api.tasks import TaskInfo
     from quorate.node.workers.workflows.body import Body
     from quorate.scheduling.workflows.replay import Trigger
 
@@ -246,6 +248,82 @@ class Signal(Generic[T]):
     @property
     def _workflow(self) -> "Body":
         return _require_workflow(f"waiting for the signal {self.name}")
+
+
+class Published(Generic[T]):
+    """A named, typed value that a workflow sets and that clients read with `Handle.read`.
+
+    Each workflow has its own value, which survives `quorate.restart` and is kept for as long as the task is.
+
+    Args:
+        name: 1 to 128 letters, digits and `_.:-`.
+        kind: Type of the value, as for a task's result.
+
+    Raises:
+        TypeError: The type is not supported.
+        ValueError: The name is invalid.
+    """
+
+    @overload
+    def __init__(self, name: str, kind: type[T]) -> None: ...
+    @overload
+    def __init__(self: "Published[Any]", name: str, kind: Any = ...) -> None: ...
+    def __init__(self, name: str, kind: Any = Any) -> None:
+        if not re.fullmatch(SIGNAL_NAME_PATTERN, name):
+            raise ValueError(f"published name {name!r}: expected 1 to 128 letters, digits or `_.:-`")
+        self.name = name
+        self._converter = Converter(name, Published, inspect.Signature(return_annotation=kind), {})
+
+    def __repr__(self) -> str:
+        return f"<published {self.name}>"
+
+    def set(self, value: T) -> None:
+        """Publish a copy of a value from the body of a workflow. The call does not block, and is not awaited.
+
+        Clients see the value before the workflow's next step or child starts, and when the workflow waits or ends.
+
+        Args:
+            value: The new value. If it has the same JSON form as the current one, the version does not change.
+
+        Raises:
+            TypeError: The value has another type.
+            ValueError: Its JSON form exceeds 32 KiB, or the workflow has already published 16 other names.
+            RuntimeError: The caller is not the body of a workflow.
+        """
+        body = _require_workflow(f"publishing {self.name}")
+        body.check_active()
+        with restoring():  # A validator could otherwise reject in a replay what it has accepted before.
+            data = convert_named(self.name, self._converter.codecs.result.encode, value, False)
+        body.replay.publish(self.name, encode_json(data))
+
+    def from_task(self, task: "TaskInfo") -> PublishedValue[T]:
+        """Take the value from the details of a workflow, without a request.
+
+        Args:
+            task: The result of `Handle.info`, or an item of `Client.tasks`.
+
+        Returns:
+            The value with its version and the workflow's state, as from `Handle.read`.
+
+        Raises:
+            ConversionError: The workflow has published a value of another type.
+        """
+        found = None if task.workflow is None else task.workflow.published.get(self.name)
+        if found is None:
+            return PublishedValue(None, 0, task.state)
+        return PublishedValue(self.decode(found.value), found.version, task.state)
+
+    def decode(self, data: Any) -> T:
+        """Return the value that has a JSON form. Raises `ConversionError` if the data has another type."""
+        decode = functools.partial(convert_named, self.name, self._converter.codecs.result.decode, data)
+        with contextlib.suppress(ConversionError), restoring():
+            return cast(T, decode())
+        try:
+            with restoring(is_exact=False):
+                return cast(T, decode())
+        except ConversionError as error:
+            advice = f"other code may have published the value, and `handle.read({self.name!r})` returns its JSON"
+            raise ConversionError(f"{error.problem}; {advice}", error.path) from None
 
 
 class Saga:

@@ -124,6 +124,7 @@ def build_attempt(machine: StateMachine, task: Task, fence: int, now: float) -> 
         needs_replay=workflow is not None and workflow.seen > 0,
         journal=None if workflow is None else _read_first_page(machine, workflow),
         defaults_index=machine.defaults_index,
+        published_moments=None if workflow is None else workflow.published_moments,
         resumed_fence=0 if workflow is None else workflow.resumed_fence,
         has_recorded_arguments=task.has_recorded_arguments and not is_failing,
         types_digest=b"" if is_failing else machine.find_expected_types(task),

@@ -95,6 +95,8 @@ class Reactor:
         self.waiters: Waiters[TaskId, Task | None] = Waiters()
         self.wait = self.waiters.add
         """Invokes a callback when a task ends, and returns a function that cancels the wait."""
+        self.readers: Waiters[TaskId, None] = Waiters()
+        """The callbacks that wait for a workflow to publish a value."""
         self.streams: set[Subscription] = set()
         """The subscriptions on which a client waits."""
         self._complete_since = (0, 0)
@@ -158,8 +160,15 @@ class Reactor:
         for callback in self.waiters.pop(task, ()):
             callback(record)
 
+    def wake_readers(self, tasks: Sequence[TaskId]) -> None:
+        """Wake the readers of workflows whose published values may have changed."""
+        for task in tasks:
+            for callback in self.readers.pop(task, ()):
+                callback(None)
+
     def restart(self, index: int) -> None:
         """Clear the buffer after a snapshot install at `index`, and notify subscribers of the gap."""
+        self.wake_readers(list(self.readers))
         self._tail.clear()
         self._large.clear()
         self._unstripped = self.buffered_bytes = 0

@@ -267,6 +267,19 @@ class WaiterPool:
 
         await self._wait(done, [self.peer.wait(task, on_ended) for task in tasks], seconds)
 
+    async def wait_for_publication(self, task: TaskId, seconds: float) -> bool:
+        """Wait until a workflow has ended or may have published a value. Return False on timeout or shutdown."""
+        future: asyncio.Future[bool | None] = self.loop.create_future()
+
+        def wake(_task: Task | None) -> None:
+            _resolve(future, True)
+
+        stop_reading = self.peer.replica.reactor.readers.add(task, wake)
+        try:
+            return bool(await self._wait(future, [self.peer.wait(task, wake)], seconds))
+        finally:
+            stop_reading()
+
     async def wait_for_result(self, request: int, seconds: float) -> WaitResult | None:
         """Wait for the result of a lock request, barrier or vote. Return None on timeout or shutdown."""
         future: asyncio.Future[WaitResult | None] = self.loop.create_future()

@@ -13,6 +13,7 @@ from quorate.api.task_options import render_options
 from quorate.api.tasks import (
     ErrorInfo,
     HandlerCallInfo,
+    PublishedValueInfo,
     RecoveryPlanInfo,
     RetryInfo,
     TaskInfo,
@@ -129,7 +130,7 @@ def render_workflow(task: Task, machine: StateMachine) -> WorkflowInfo | None:
         return None
     runtime, record = task.runtime or TaskRuntime(), machine.workflows.get(task.id)
     if record is None:
-        return WorkflowInfo(unread_signals=runtime.unread_signals)
+        return WorkflowInfo(unread_signals=runtime.unread_signals, published=render_published(task))
     return WorkflowInfo(
         None if task.state is State.READY else record.waiting_for,
         record.length,
@@ -137,7 +138,15 @@ def render_workflow(task: Task, machine: StateMachine) -> WorkflowInfo | None:
         record.progress and WorkflowProgressInfo(*record.progress),
         record.cancellation is not None and not has_ended(task),
         runtime.rollouts,
+        published=render_published(task),
     )
+
+
+def render_published(task: Task) -> dict[str, PublishedValueInfo]:
+    if task.runtime is None or task.runtime.published is None:
+        return {}
+    values = sorted(task.runtime.published.items())
+    return {name: PublishedValueInfo(msgspec.Raw(each.value), each.version) for name, each in values}
 
 
 def _redact(task: Task, *, is_own: bool) -> Task:

@@ -454,6 +454,18 @@ class WorkflowProgressInfo(msgspec.Struct):
     message: str = ""
 
 
+class PublishedValueInfo(msgspec.Struct):
+    """A value that a workflow has published.
+
+    Attributes:
+        value: The latest value.
+        version: Increases whenever the value changes. The values of a workflow share one sequence of versions.
+    """
+
+    value: Any
+    version: int
+
+
 class WorkflowInfo(msgspec.Struct):
     """The details that only a workflow has.
 
@@ -464,6 +476,7 @@ class WorkflowInfo(msgspec.Struct):
         progress: The latest progress that the workflow reported, if any.
         cancel_requested: Whether the workflow has been asked to cancel, and has not finished its cleanup.
         rollouts: The rollouts that give the workflow their new variant, including the feature flags that are on.
+        published: The values that the workflow has published, by name.
     """
 
     waiting_for: str | None = None
@@ -472,6 +485,7 @@ class WorkflowInfo(msgspec.Struct):
     progress: WorkflowProgressInfo | None = None
     cancel_requested: bool = False
     rollouts: tuple[str, ...] = ()
+    published: dict[str, PublishedValueInfo] = {}
 
 
 class TaskInfo(msgspec.Struct):

@@ -1,13 +1,15 @@
-"""Schemas and endpoints for signalling a workflow and reading its journal."""
+"""Schemas and endpoints for signalling a workflow and reading its journal and its published values."""
 
 from datetime import datetime
 from typing import Any, Final, Literal
 
 import msgspec
 
-from quorate.api.endpoint import KEY_HEADERS, post
-from quorate.api.parameters import PageQuery
-from quorate.api.tasks import TASK, ErrorInfo, TaskInfo
+from quorate.api.endpoint import KEY_HEADERS, WAIT_HEADERS, post, read
+from quorate.api.parameters import PageQuery, ReadQuery, RecordNumber, SignalName
+from quorate.api.tasks import TASK, ErrorInfo, PublishedValueInfo, TaskInfo
+from quorate.api.types import WaitSeconds
+from quorate.scheduling.model.task import TERMINAL_STATES, State
 
 
 class SignalRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -111,6 +113,41 @@ class JournalInfo(msgspec.Struct):
     cursor: str | None = None
 
 
+class PublishedQuery(ReadQuery, kw_only=True):
+    """The options of a request for the published values of a workflow.
+
+    Attributes:
+        name: Return and wait for only the value of this name.
+        after: The version that the caller has seen. A wait ends when a higher one exists or the workflow has ended.
+        wait: Seconds to wait. After that time, the response has the current values.
+    """
+
+    name: SignalName | None = None
+    after: RecordNumber = 0
+    wait: WaitSeconds | None = None
+
+
+class PublishedInfo(msgspec.Struct):
+    """The published values of a workflow, and its state at the same moment.
+
+    Attributes:
+        id: Task ID.
+        state: Lifecycle state. A workflow that has failed or was cancelled keeps its last values.
+        version: The highest version among `values`, or 0 if there are none.
+        values: The values by name.
+    """
+
+    id: str
+    state: State
+    version: int
+    values: dict[str, PublishedValueInfo]
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether the workflow has succeeded, failed or been cancelled."""
+        return self.state in TERMINAL_STATES
+
+
 SIGNAL: Final = post(
     "/v1/tasks/{id}/signals/{name}",
     "signal",
@@ -122,3 +159,12 @@ SIGNAL: Final = post(
     namespaced=True,
 )
 JOURNAL: Final = TASK.view("journal", "Get the journal of a workflow", JournalInfo, PageQuery)
+PUBLISHED: Final = read(
+    "/v1/tasks/{id}/published",
+    "published",
+    "Get the published values of a workflow, optionally waiting for a change",
+    PublishedInfo,
+    PublishedQuery,
+    headers=WAIT_HEADERS,
+    namespaced=True,
+)

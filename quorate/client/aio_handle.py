@@ -3,7 +3,7 @@
 import asyncio
 import os
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
-from typing import Any, TypeVar, cast
+from typing import Any, TypeVar, cast, overload
 
 from quorate.api.tasks import TaskInfo
 from quorate.client.base import HandleBase
@@ -12,9 +12,11 @@ from quorate.client.core import ClientCore, FutureListener
 from quorate.client.protocol.filters import Consistency
 from quorate.client.protocol.responses import task_error, task_result
 from quorate.client.protocol.tasks import TypedSignal, V_contra
+from quorate.client.published import TypedPublished, read_value
 from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.errors import TaskCancelledError, TaskFailedError
+from quorate.scheduling.model.published import PublishedValue
 from quorate.scheduling.model.task import State
 
 R = TypeVar("R")
@@ -71,6 +73,32 @@ class AsyncHandle(HandleBase[R]):
     ) -> None:
         """Send a signal to the workflow. See `Client.signal`."""
         await self._call(lambda core, task: core.signal(task, signal, value, key))
+
+    @overload
+    async def read(
+        self,
+        published: TypedPublished[T],
+        *,
+        after: int | None = None,
+        timeout: Duration | None = None,  # noqa: ASYNC109
+    ) -> PublishedValue[T]: ...
+    @overload
+    async def read(
+        self,
+        published: str,
+        *,
+        after: int | None = None,
+        timeout: Duration | None = None,  # noqa: ASYNC109
+    ) -> PublishedValue[Any]: ...
+    async def read(
+        self,
+        published: TypedPublished[T] | str,
+        *,
+        after: int | None = None,
+        timeout: Duration | None = None,  # noqa: ASYNC109
+    ) -> PublishedValue[T]:
+        """Read a value that the workflow has published, or wait until it changes. See `Handle.read`."""
+        return await self._call(lambda core, task: read_value(core, task, published, after, to_seconds(timeout)))
 
     def future(self) -> "asyncio.Future[TaskInfo]":
         """Return a future that resolves to the task's final details. See `Handle.future`."""

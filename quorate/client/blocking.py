@@ -242,6 +242,7 @@ class Resources(BlockingWrapper[AsyncResources]):
     logs = iterating(AsyncResources.logs)
     why = blocking(AsyncResources.why)
     signal = blocking(AsyncResources.signal)
+    published = blocking(AsyncResources.published)
     journal = iterating(AsyncResources.journal)
     ready = blocking(AsyncResources.ready)
     cancel = blocking(AsyncResources.cancel)

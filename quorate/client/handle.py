@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Itera
 from concurrent.futures import Future
 from concurrent.futures import as_completed as futures_as_completed
 from functools import partial
-from typing import Any, Generic, Self, TypeVar, cast
+from typing import Any, Generic, Self, TypeVar, cast, overload
 
 from quorate.api.tasks import TaskInfo
 from quorate.client.base import HandleBase
@@ -21,6 +21,7 @@ from quorate.client.pipelining import PendingTask
 from quorate.client.protocol.filters import Consistency
 from quorate.client.protocol.responses import task_error, task_result
 from quorate.client.protocol.tasks import TypedSignal, V_contra
+from quorate.client.published import TypedPublished, read_value
 from quorate.client.runner import BlockingRunner, Run
 from quorate.client.threads import call_cancellably, call_in_thread
 from quorate.client.transport.waiter import WaitOutcome
@@ -28,6 +29,7 @@ from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.conversion.references import HasOutput
 from quorate.errors import TaskCancelledError, TaskFailedError
+from quorate.scheduling.model.published import PublishedValue
 from quorate.scheduling.model.task import State
 
 R = TypeVar("R")
@@ -124,6 +126,37 @@ class Handle(HandleBase[R]):
     def signal(self, signal: TypedSignal[V_contra] | str, value: V_contra | None = None, *, key: str = "") -> None:
         """Send a signal to the workflow. See `Client.signal`."""
         self._call(lambda core, task: core.signal(task, signal, value, key))
+
+    @overload
+    def read(
+        self, published: TypedPublished[T], *, after: int | None = None, timeout: Duration | None = None
+    ) -> PublishedValue[T]: ...
+    @overload
+    def read(
+        self, published: str, *, after: int | None = None, timeout: Duration | None = None
+    ) -> PublishedValue[Any]: ...
+    def read(
+        self, published: TypedPublished[T] | str, *, after: int | None = None, timeout: Duration | None = None
+    ) -> PublishedValue[T]:
+        """Read a value that the workflow has published, or wait until it changes.
+
+        The read is linearizable, and needs no worker. A wait also returns when the workflow has ended.
+
+        Args:
+            published: A `quorate.Published`, or its name to get the JSON form of the value.
+            after: Wait until the version is higher than this one. 0 waits for the first value.
+            timeout: Seconds to wait, or None to wait indefinitely. A timeout without `after` implies `after=0`.
+
+        Returns:
+            The latest value with its version and the workflow's state. If there is none, the version is 0.
+
+        Raises:
+            TimeoutError: The value did not change in time.
+            NotFoundError: The task does not exist or has expired from history.
+            ConflictError: The task is not a workflow.
+            ConversionError: The workflow has published a value of another type.
+        """
+        return self._call(lambda core, task: read_value(core, task, published, after, to_seconds(timeout)))
 
     def future(self) -> "Future[TaskInfo]":
         """Return a future that resolves to the task's final details.

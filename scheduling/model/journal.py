@@ -7,6 +7,7 @@ from typing import Annotated, Literal
 
 import msgspec
 
+from quorate.scheduling.model.published import Publication
 from quorate.scheduling.model.types import Count, Ms, TaskError, TaskId
 
 MAX_UNFINISHED_CHILDREN = 1_000
@@ -192,6 +193,8 @@ class WorkflowStatus(msgspec.Struct, frozen=True, array_like=True, forbid_unknow
     """The arguments of the body's latest call of `Context.progress`."""
     is_suspect: bool = False
     """Whether one of the attempt's first steps is still running. It may have crashed the earlier attempts."""
+    published: dict[Text, Publication] = {}
+    """The values that the body has set since they were last reported, by name."""
 
 
 class FinalWrite(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):

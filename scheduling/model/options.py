@@ -12,6 +12,7 @@ from typing import Annotated, Any, Literal
 import msgspec
 from msgspec.structs import astuple
 
+from quorate.scheduling.model.published import VersionedValue
 from quorate.scheduling.model.types import Count, HlcTimestamp, Instant, Ms, Priority, TaskError, TaskId
 
 Amount = Annotated[int, msgspec.Meta(ge=0, le=1 << 56)]
@@ -241,3 +242,9 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False):
     """The ID, result and producer of a failed task's dependencies, for a retry after they have left the history."""
     is_woken_by_timer: bool = False
     """Whether the task is a workflow that last became ready because its timer was due."""
+    published: dict[str, VersionedValue] | None = None
+    """The values that the workflow has published, by name. They stay with the task in the history."""
+
+    @property
+    def published_bytes(self) -> int:
+        return sum([len(name) + len(each.value) for name, each in (self.published or {}).items()])

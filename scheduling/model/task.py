@@ -19,6 +19,7 @@ from quorate.conversion.durations import Duration, to_seconds
 from quorate.scheduling.model.effects import Effect, SavedCheckpoint
 from quorate.scheduling.model.journal import FinalWrite, JournalPage, WorkflowOutcome
 from quorate.scheduling.model.options import HandlerCall, OnPartition, TaskOptions, TaskRuntime, Throttle
+from quorate.scheduling.model.published import Moment
 from quorate.scheduling.model.types import (
     ERROR_PATTERN,
     MAX_DURATION_S,
@@ -436,6 +437,8 @@ class Attempt(msgspec.Struct, frozen=True):
     """For a workflow, the first entries that the worker needs. The peer pushes those that are appended later."""
     defaults_index: Count = 0
     """Task defaults that a worker has read during an attempt with the same value are still current."""
+    published_moments: dict[str, Moment] | None = None
+    """For a workflow, the moment at which it set each of its published values."""
 
     @property
     def owner_id(self) -> str:

@@ -44,6 +44,7 @@ from quorate.scheduling.model.journal import (
 from quorate.scheduling.model.types import MAX_MS, TaskId
 from quorate.scheduling.workflows.arguments import NO_ARGUMENTS, CallArguments, FingerprintIndex
 from quorate.scheduling.workflows.observations import Observations
+from quorate.scheduling.workflows.published import Publications
 
 
 class DivergenceError(Exception):
@@ -106,7 +107,7 @@ class Call(Trigger):
 class Replay:
     """The progress of one attempt through the journal of its workflow."""
 
-    def __init__(self, task: TaskId) -> None:
+    def __init__(self, task: TaskId) -> None:  # noqa: PLR0915 - it only assigns and documents the fields
         self.entries: list[JournalEntry] = []
         self.cursor = 0
         """The number of entries that have been delivered."""
@@ -116,6 +117,7 @@ class Replay:
         self.calls: dict[TaskId, Call] = {}
         self.outbox: deque[Record] = deque()
         self.observations = Observations(self.outbox.append)
+        self.publications = Publications()
         self.children: deque[Call] = deque()
         """The tasks to submit. Their `Called` records are not in `outbox`, because they may have to wait."""
         self.steps: dict[TaskId, Call] = {}
@@ -133,6 +135,7 @@ class Replay:
         """The timer that has fired last, if any."""
         self._task = task
         self._waits: dict[TaskId, Called] = {}
+        self._retries = 0
         self._retried_ms = 0
         """The time of the latest retry, until its entry is delivered."""
         self._timer_starts_ms: dict[TaskId, int] = {}
@@ -186,6 +189,7 @@ class Replay:
                 case Patched():
                     self._patches[event.name] = True
                 case Retried():
+                    self._retries += 1
                     self._void_failure(entry.at_ms)
 
     def _void_failure(self, retried_ms: int) -> None:
@@ -267,6 +271,10 @@ class Replay:
     def moment(self) -> str:
         """A name for the latest event, which is the same in every replay."""
         return f"{self.cursor}.{self._timers_fired}"
+
+    def publish(self, name: str, value: bytes) -> None:
+        """Set a published value. After a retry, the code may go further at the moment at which it failed."""
+        self.publications.set(name, value, (self.cursor, self._timers_fired, self._retries))
 
     def _deliver(self, entry: JournalEntry) -> None:
         match event := entry.event:

@@ -48,6 +48,7 @@ RECORD(Order)
     lines: list[Line]
 
 payment = quorate.Signal("payment", Order)
+latest = quorate.Published("latest", Order)
 
 def act(name, **data):
     cluster.effect(name, key=quorate.current().call_id, **data)
@@ -99,6 +100,7 @@ def sale(order: Order, days: int = 3) -> list[float]:
         send("offer")
         quorate.sleep(10)
         charged = charge.options(delay=10)(reserved)
+        latest.set(charged)
         quorate.sleep(20)
         send("confirm")
         quorate.current().submit("deploy.notify", order.name).result()
@@ -213,6 +215,8 @@ CHANGES = [
         "Rename a step or task", Verdict.PATCHED, {"@quorate.step\ndef reserve": '@quorate.step("hold")\ndef reserve'}
     ),
     guard("Use `random` or `uuid()` more or less often", REFERENCE, f"    quorate.current().uuid()\n{REFERENCE}"),
+    Change("Add or remove a call of `Published.set`", Verdict.SAFE, {OFFER: f"        latest.set(reserved)\n{OFFER}"}),
+    Change("Add or remove a call of `Published.set`", Verdict.SAFE, {"        latest.set(charged)\n": ""}),
 ]
 
 

@@ -4,6 +4,7 @@ import msgspec
 
 from quorate.consensus.fsm.records.sorted_index import SortedIndex
 from quorate.scheduling.model.journal import Ended, Hold
+from quorate.scheduling.model.published import Moment
 from quorate.scheduling.model.types import Count, FencingToken, Instant, TaskError, TaskId
 
 RECORD_BYTES = 512
@@ -63,6 +64,8 @@ class WorkflowRecord(msgspec.Struct, array_like=True, gc=False):
     """`Raised.error_type`, if `obstacle` is set."""
     cached_on: tuple[str, Count] | None = None
     """The ID and incarnation of the peer that ran the attempt `cached_fence`. It means nothing while that is 0."""
+    published_moments: dict[str, Moment] | None = None
+    """The moment at which the code set each value in `TaskRuntime.published`."""
 
     @property
     def unread_signals(self) -> int:

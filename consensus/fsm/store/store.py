@@ -134,6 +134,8 @@ class ApplyResult(msgspec.Struct):
     """The running workflows that have received events from outside, each with the position of the first."""
     uncached: list[TaskId] = []
     """The workflows whose `cached_fence` was cleared."""
+    published: list[TaskId] = []
+    """The workflows whose published values have changed."""
 
 
 class Store(Tables):
@@ -422,13 +424,15 @@ class Store(Tables):
             counts = self.namespace_counts[task.namespace] = NamespaceCounts()
         counts.live += change
         counts.workflows += change * (task.runtime is not None and task.runtime.has_journal)
+        published_bytes = 0 if task.runtime is None else task.runtime.published_bytes
         if not counts.live:
             del self.namespace_counts[task.namespace]
         if task.key and change > 0:
             self.keys[task.namespace, task.key] = task.id
         elif task.key:
             self.keys.discard_hash(task)
-        self.live_bytes += change * (live_bytes_of(task) if task.options or task.labels else len(task.args))
+        request_bytes = live_bytes_of(task) if task.options or task.labels else len(task.args)
+        self.live_bytes += change * (request_bytes + published_bytes)
         if task.options is not None or REFERENCE_MARKER in task.args:
             self.blob_index.count(all_arguments(task), change)
         if task.options is not None:

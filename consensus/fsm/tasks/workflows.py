@@ -34,6 +34,7 @@ from quorate.scheduling.model.journal import (
     WorkflowStatus,
 )
 from quorate.scheduling.model.lifecycle import DIVERGED, RETRIED_HOLDS, is_held
+from quorate.scheduling.model.published import BEFORE_START, MAX_PUBLISHED_NAMES, Publication, VersionedValue
 from quorate.scheduling.model.rollout import FIRST_VERSION, oldest_version
 from quorate.scheduling.model.task import State, Task, TaskError
 from quorate.scheduling.model.types import MAX_MS
@@ -78,12 +79,33 @@ def record_status(store: Store, task: Task, record: WorkflowRecord, status: Work
     if status.seen >= record.seen:
         record.seen, record.progress = min(status.seen, record.length), status.progress or record.progress
         record.signals_read = min(record.signals, sum(status.signals_read.values()))
+    if status.published and record.version:
+        publish(store, task, record, status.published)
     if advanced:
         record.timed_out, record.hold = False, ""
         end_stall(store, task)
         if task.peer_failures and not status.is_suspect:
             store.tasks.touch(task.id)
             task.peer_failures = 0
+
+
+def publish(store: Store, task: Task, record: WorkflowRecord, publications: dict[str, Publication]) -> None:
+    """Store published values. Those that have changed receive the workflow's next version."""
+    store.tasks.touch(task.id)
+    runtime = runtime_of(task)
+    values, moments = dict(runtime.published or {}), dict(record.published_moments or {})
+    version = 1 + max([each.version for each in values.values()], default=0)
+    for name, publication in sorted(publications.items()):
+        if name not in values and len(values) >= MAX_PUBLISHED_NAMES:
+            continue  # Only a faulty worker sends this, because the runtime raises an error in the body.
+        moments[name] = publication.moment
+        if name not in values or values[name].value != publication.value:
+            values[name] = VersionedValue(publication.value, version)
+    if values != runtime.published:
+        store.output.published.append(task.id)
+    store.live_bytes -= runtime.published_bytes
+    runtime.published, record.published_moments = values, moments
+    store.live_bytes += runtime.published_bytes
 
 
 def record_final_write(store: Store, task: Task, write: FinalWrite) -> None:
@@ -184,6 +206,8 @@ def restart(store: Store, task: Task, outcome: Restart) -> None:
     if record.cancellation is not None:
         journals.append(store, record, CancelRequested(record.cancellation))
     record.restarts += 1
+    if record.published_moments:
+        record.published_moments = dict.fromkeys(record.published_moments, BEFORE_START)
     record.version, record.children, record.progress, record.obstacle = "", [], None, None
     record.seen, record.signals_read, record.awaited = 0, 0, ()
     transitions.stop(store, task)

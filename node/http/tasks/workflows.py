@@ -1,21 +1,23 @@
-"""HTTP handlers that send a signal to a workflow and read its journal."""
+"""HTTP handlers that send a signal to a workflow and read its journal and its published values."""
 
 import msgspec
 
 from quorate.api import workflows as api
 from quorate.api.parameters import PageQuery
 from quorate.api.tasks import TaskInfo
-from quorate.api.workflows import JournalEntryInfo, JournalInfo, SignalRequest
+from quorate.api.workflows import JournalEntryInfo, JournalInfo, PublishedInfo, PublishedQuery, SignalRequest
 from quorate.consensus.protocol.commands import SendSignal
+from quorate.consensus.protocol.commands.outcomes import reject
 from quorate.node.admission.decode import decode
 from quorate.node.admission.documents import StoredValue
+from quorate.node.admission.errors import problem_from_outcome
 from quorate.node.admission.tasks import encode_signal
 from quorate.node.http.parameters import decode_number_cursor
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import format_optional_time, format_time, render_value
 from quorate.node.http.service import HttpService
-from quorate.node.http.task_info import render_error
+from quorate.node.http.task_info import render_error, render_published
 from quorate.node.http.tasks.actions import propose_change
 from quorate.node.http.tasks.large_values import admit_blobs, read_large_body
 from quorate.scheduling.model.journal import Called, Ended, JournalEntry, Observed, Signalled
@@ -33,6 +35,31 @@ async def send_signal(service: HttpService, request: HttpRequest) -> TaskInfo:
     # The key is scoped to the task, so that the ID of one event can be the key of its signals to many workflows.
     await propose_change(service, request, command, key_scope=request.task_id)
     return service.render_task(request)
+
+
+@route(api.PUBLISHED)
+async def get_published(service: HttpService, request: HttpRequest, query: PublishedQuery) -> PublishedInfo:
+    waiters = service.waiters
+    wait_s = request.clamp_wait_s(request.preferred_wait_s() if query.wait is None else query.wait)
+    deadline = waiters.loop.time() + wait_s
+    info = _read_published(service, request, query.name)
+    while wait_s > 0 and info.version <= query.after and not info.has_ended:
+        waiters.require_capacity(1)
+        was_woken = await waiters.wait_for_publication(request.task_id, wait_s)
+        wait_s = deadline - waiters.loop.time() if was_woken else 0.0
+        info = _read_published(service, request, query.name)
+    request.index = service.peer.machine.index
+    return info
+
+
+def _read_published(service: HttpService, request: HttpRequest, selected: str | None) -> PublishedInfo:
+    task = service.require_task(request)
+    declared = service.find_declaration(task.handler)
+    if declared is not None and not declared.is_workflow and not service.peer.machine.workflows.is_workflow(task):
+        raise problem_from_outcome(reject("not_a_workflow", task=task.id, handler=task.handler))
+    values = {name: each for name, each in render_published(task).items() if selected in (None, name)}
+    version = max([each.version for each in values.values()], default=0)
+    return PublishedInfo(task.id, task.state, version, values)
 
 
 @route(api.JOURNAL)

@@ -70,7 +70,7 @@ class _HandleInBody(HasOutput[Any]):
             "pass `handle.id` to a @quorate.step that uses a client"
         )
 
-    signal = info = state = future = property(_reject_request)
+    signal = info = read = state = future = property(_reject_request)
 
 
 class ChildHandle(_HandleInBody):

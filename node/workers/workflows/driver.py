@@ -142,7 +142,9 @@ class Driver:
         may_start = not (is_full or self._is_leaving)
         if may_start and (action := self.children.submit(room)):
             return action
-        if any(map(self._is_urgent, replay.outbox)):
+        # Without steps, the published values wait for the next write or the suspension, which follows at once.
+        must_publish = replay.publications.pending and (self.steps.running or (may_start and replay.steps))
+        if must_publish or any(map(self._is_urgent, replay.outbox)):
             return journal.write()
         if due_ms is not None and due_ms <= journal.now_ms and not is_full:
             return journal.write([Tick()])
@@ -185,13 +187,13 @@ class Driver:
         # Only a replay needs the types of values, and none follows unless the function has failed.
         has_news = any(not isinstance(record, Observed) or record.kind != "types" for record in outbox)
         is_reported = (status.signals_read, status.progress) == (reported.signals_read, reported.progress)
-        if not records and not has_news and is_reported:
+        if not records and not has_news and is_reported and not self._replay.publications.pending:
             return Proceed()
         self._has_sent_final_records = self.journal.fits_outbox
         notes = [each for each in outbox if isinstance(each, Observed | SignalSkipped | CallCancelled)]
         has_only_notes = len(notes) == len(outbox) and not any(map(self._is_urgent, notes))
         if self._has_result and self._has_sent_final_records and has_only_notes:
-            self.final_write = FinalWrite(status, tuple(notes))
+            self.final_write = FinalWrite(self.journal.report(len(outbox)), tuple(notes))
             return Proceed()
         return self.journal.write(records)
 
@@ -207,7 +209,7 @@ class Driver:
 
     def _suspend(self, wake_at_ms: int | None, reason: str, hold: Hold = "") -> EndAttempt:
         may_cache = not hold and not self.journal.page.is_draining and self._final_records is None
-        return EndAttempt(Suspend(self.status, wake_at_ms, reason[:1_000], hold), may_cache)
+        return EndAttempt(Suspend(self.journal.report(), wake_at_ms, reason[:1_000], hold), may_cache)
 
     def _find_wake_time(self, *, may_start: bool) -> int | None:
         """Return the Unix time of the next timer, or that at which delayed children are submitted again."""

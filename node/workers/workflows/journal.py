@@ -11,6 +11,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 import msgspec
+from msgspec.structs import replace
 
 from quorate.consensus.protocol.commands import Refused, StageTasks
 from quorate.consensus.protocol.commands.workflows import AppendJournal
@@ -19,7 +20,7 @@ from quorate.node.handlers.context import Context
 from quorate.node.handlers.rpc import OperationTimeoutError, to_error
 from quorate.node.workers.workflows.actions import Action, EndAttempt, Send, Wait
 from quorate.scheduling.model.effects import Effect
-from quorate.scheduling.model.journal import Hold, JournalPage, Record, Suspend, WorkflowStatus
+from quorate.scheduling.model.journal import Called, Hold, JournalPage, Record, Suspend, WorkflowStatus
 from quorate.scheduling.model.task import NewTask, Returned, TaskError
 from quorate.scheduling.workflows.replay import Replay
 
@@ -67,6 +68,7 @@ class JournalClient:
         self._failure: EndAttempt | None = None
         self._lag_ms = 0
         """How far the timestamp of the last write was behind this worker's estimate of the cluster's time."""
+        replay.publications.on_committed(context.assignment.published_moments or {})
 
     @property
     def now_ms(self) -> int:
@@ -77,6 +79,17 @@ class JournalClient:
     def fits_outbox(self) -> bool:
         """Whether one write can take the whole outbox."""
         return _count_batch(self._replay.outbox) == len(self._replay.outbox)
+
+    def report(self, written: int = 0) -> WorkflowStatus:
+        """Return the status for a command that has the first `written` records of the outbox.
+
+        It has the published values, unless they may depend on a decision that a crash could still change.
+        """
+        status, pending = self._find_status(), self._replay.publications.pending
+        unwritten = itertools.islice(self._replay.outbox, written, None)
+        if pending and all(isinstance(record, Called) for record in unwritten):
+            return replace(status, published=dict(pending))
+        return status
 
     # --- Actions ---
 
@@ -114,7 +127,7 @@ class JournalClient:
         batch = list(itertools.islice(outbox, _count_batch(outbox)))
         stage = StageTasks(tuple(tasks)) if tasks else None
         message = AppendJournal(
-            attempt.task, attempt.fence, self.writes, self._find_status(), (*batch, *records), stage, tuple(effects)
+            attempt.task, attempt.fence, self.writes, self.report(len(batch)), (*batch, *records), stage, tuple(effects)
         )
         self.request = Request(message, on_answer, len(batch), self._context.cluster_time_ms())
         return self.request
@@ -160,7 +173,7 @@ class JournalClient:
         """Suspend the workflow after a rejection that no smaller write would avoid."""
         hold: Hold = "journal_full" if rejection.reason == "journal_full" else ""
         wake_at_ms = self.now_ms + CAPACITY_DELAY_MS
-        self._failure = EndAttempt(Suspend(self._find_status(), wake_at_ms, rejection.detail[:1_000], hold))
+        self._failure = EndAttempt(Suspend(self.report(), wake_at_ms, rejection.detail[:1_000], hold))
 
     def _on_committed(self, request: Request, page: JournalPage) -> None:
         if not isinstance(message := request.message, AppendJournal):
@@ -168,6 +181,7 @@ class JournalClient:
         for _ in range(request.outbox_length):
             self._replay.outbox.popleft()
         self.must_flush &= bool(self._replay.outbox)
+        self._replay.publications.on_committed({name: each.moment for name, each in message.status.published.items()})
         self.reported, self.written_at_ms = message.status, self._context.elapsed_ms
         if message.records and page.entries:
             self._lag_ms = max(0, request.created_ms - page.entries[-1].at_ms)

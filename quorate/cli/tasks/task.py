@@ -11,12 +11,13 @@ from quorate.api.explain import ProgressInfo
 from quorate.api.tasks import TaskInfo
 from quorate.cli.common.arguments import parse_argument
 from quorate.cli.common.connection import CliConnection, ClientCommand, ClientGroup
+from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import CONSISTENCY, FILTERS, KEY, LIMIT, REASON, with_options
-from quorate.cli.common.output import format_field, format_value, to_dict, warn
+from quorate.cli.common.output import format_field, format_result, format_value, to_dict, warn
 from quorate.cli.tasks.bulk import bulk
 from quorate.cli.tasks.replay import replay
-from quorate.cli.tasks.wait import wait
+from quorate.cli.tasks.wait import WAIT_TIMEOUT, wait
 
 CHECKPOINT_COLUMNS = ("checkpoint", "at", "attempt", "size_bytes", "valid", "rejected", "selected")
 
@@ -205,6 +206,37 @@ def signal(connection: CliConnection, task_id: str, name: str, value: str, key: 
     VALUE is parsed as JSON if possible and is otherwise a string. @PATH sends a file. It defaults to null.
     """
     _print_task(connection, connection.client().signal(task_id, _JsonSignal(name), value, key=key or ""))
+
+
+@task.command(epilog=examples("task read 01JD2X5Q8ZK4M7N9P3R6T1V0WB", "task read $TASK_ID status --after 3"))
+@click.argument("task_id", metavar="ID")
+@click.argument("name", required=False)
+@click.option("--after", type=click.IntRange(0), metavar="VERSION", help="Wait for a higher version than this one.")
+@WAIT_TIMEOUT
+def read(
+    connection: CliConnection, task_id: str, name: str | None, after: int | None, wait_timeout: float | None
+) -> None:
+    """Show the values that a workflow has published.
+
+    With NAME, show only that value, and exit with code 3 if the workflow has not set it. A wait also ends when the
+    workflow does.
+    """
+    try:
+        info = connection.client().published(task_id, name, after=after, timeout=wait_timeout)
+    except TimeoutError:
+        problem = f"The workflow has published nothing new within {wait_timeout:g} s."
+        raise CommandError(problem, "Try again, or increase --wait-timeout.", ExitCode.FAILED) from None
+    if name is not None and not info.values:
+        hint = f"Run `quorate task read {info.id}` to see its state and its other values."
+        raise CommandError(f"The workflow has not published {name}.", hint, ExitCode.NOT_FOUND)
+    if connection.output.is_json:
+        connection.output.document(info)
+        return
+    connection.output.record({"id": info.id, "state": info.state})
+    rows = [
+        {"name": key, "version": each.version, "value": format_result(each.value)} for key, each in info.values.items()
+    ]
+    connection.output.rows(("name", "version", "value"), rows)
 
 
 @task.command(epilog=examples("task ready 01JD2X5Q8ZK4M7N9P3R6T1V0WB"))

@@ -16,14 +16,16 @@ from quorate.api.endpoint import Endpoint, RetrySafety
 from quorate.api.explain import AttemptLogInfo, ExplanationInfo, PlacementInfo, ProgressInfo, TaskLogsInfo
 from quorate.api.tasks import CheckpointInfo, CheckpointRestoreRequest, TaskCancelRequest, TaskInfo, TimelineEventInfo
 from quorate.api.types import MAX_PAGE_SIZE
-from quorate.api.workflows import JournalEntryInfo
+from quorate.api.workflows import JournalEntryInfo, PublishedInfo
 from quorate.client.core import AsyncResource
 from quorate.client.protocol.bulk import BulkFilters, BulkReport, build_bulk_request, decode_bulk_line
 from quorate.client.protocol.filters import Consistency, StreamFilters, TaskFilters, build_query
 from quorate.client.protocol.messages import ClientRequest, Query, build_request
 from quorate.client.protocol.sse import Event
 from quorate.client.protocol.tasks import TypedSignal, V_contra
+from quorate.client.published import read_values
 from quorate.client.transport.http import REOPEN_PAUSE_S
+from quorate.conversion.durations import Duration, to_seconds
 
 MAX_PROBLEMS = 100
 HISTORY_BYTES = 1024 * 1024 * 1024
@@ -254,6 +256,32 @@ class AsyncTaskMethods(AsyncResource):
             RequestRejectedError: The value is too large, or the journal is full.
         """
         return await self._core.signal(task, signal, value, key)
+
+    async def published(
+        self,
+        task: str,
+        name: str | None = None,
+        *,
+        after: int | None = None,
+        timeout: Duration | None = None,  # noqa: ASYNC109
+    ) -> PublishedInfo:
+        """Read all values that a workflow has published, or wait until one changes. `Handle.read` converts a value.
+
+        Args:
+            task: Task ID of the workflow.
+            name: Read and wait for only the value of this name.
+            after: Wait until a version is higher than this one, or the workflow has ended.
+            timeout: Seconds to wait, or None to wait indefinitely. A timeout without `after` implies `after=0`.
+
+        Returns:
+            The JSON form of the values, their versions and the workflow's state.
+
+        Raises:
+            TimeoutError: No value changed in time.
+            NotFoundError: The task does not exist or has expired from history.
+            ConflictError: The task is not a workflow.
+        """
+        return await read_values(self._core, task, name, after, to_seconds(timeout))
 
     def journal(self, task: str, consistency: Consistency = "linearizable") -> AsyncGenerator[JournalEntryInfo, None]:
         """Read the calls that a workflow has made and the events that it has received.

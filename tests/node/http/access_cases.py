@@ -224,6 +224,7 @@ CASES: dict[str, Case] = {
     "restore": by_id(task_with_checkpoint, {"checkpoint": 1}),
     "signal": signal_task,
     "journal": by_id(signalled_task),
+    "published": by_id(signalled_task),
     "wait": wait_for_task,
     "bulk": cancel_in_bulk,
     **dict.fromkeys(["outbox", "outbox_entry", "outbox_delete"], by_id(outbox_entry)),

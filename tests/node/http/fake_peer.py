@@ -540,6 +540,7 @@ class FakePeer:
         self.leases.on_applied(self.machine, change)
         self.history.update((row.id, row) for row in change.ended)
         self.reactor.publish(self._index, change.events)
+        self.reactor.wake_readers(change.published)
         self.waiters.on_events(change.events)
         ((_, _, _, outcome),) = change.results
         return outcome

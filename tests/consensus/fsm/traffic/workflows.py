@@ -35,6 +35,7 @@ from quorate.scheduling.model.journal import (
     Tick,
     WorkflowStatus,
 )
+from quorate.scheduling.model.published import Publication
 from quorate.scheduling.model.task import NewTask, State, Task, TaskError, TaskId
 
 
@@ -47,6 +48,9 @@ def workflow_command(rng: Random, machine: StateMachine, new_task: Callable[[], 
         task = rng.choice([task for task in running if task.id in known] or running)
         length = machine.workflows.read(task.id, 1 << 20).length
         status = WorkflowStatus(rng.choice((length, length, 0)), {"go": rng.randrange(3)})
+        if machine.index % 3:
+            publication = Publication(b"1" * (1 + machine.index % 4), (length, 0, 0))
+            status = replace(status, published={f"value-{machine.index % 2}": publication})
         if rng.random() < 0.6:
             return _append(rng, machine, task, status, new_task)
         return Finish(task.id, task.fence, (_outcome(rng, machine, status),))

@@ -1,0 +1,45 @@
+"""Decide which of the values that a workflow's code sets must be written.
+
+Invariants:
+- A value is written only if the code has set it at a later moment than the committed value of its name.
+- A name is never removed, so every replay accepts and rejects the same names.
+"""
+
+from collections.abc import Mapping
+
+from quorate.scheduling.model.published import (
+    BEFORE_START,
+    MAX_PUBLISHED_BYTES,
+    MAX_PUBLISHED_NAMES,
+    Moment,
+    Publication,
+)
+
+
+class Publications:
+    def __init__(self) -> None:
+        self.pending: dict[str, Publication] = {}
+        """The latest value of each name, if it has yet to be committed."""
+        self._committed: dict[str, Moment] = {}
+
+    def set(self, name: str, value: bytes, moment: Moment) -> None:
+        """Queue a JSON value, unless a replay has repeated it. Raise `ValueError` if it exceeds a limit."""
+        if len(value) > MAX_PUBLISHED_BYTES:
+            raise ValueError(
+                f"the published value {name} is too large: got {len(value):,} bytes of JSON, expected at most "
+                f"{MAX_PUBLISHED_BYTES:,}; publish a summary, and let a step store the rest"
+            )
+        if len({name, *self._committed, *self.pending}) > MAX_PUBLISHED_NAMES:
+            raise ValueError(
+                f"cannot publish {name}: a workflow can publish at most {MAX_PUBLISHED_NAMES} names, including those "
+                "from before a restart; combine several values in a dataclass or a dictionary"
+            )
+        if moment > self._committed.get(name, BEFORE_START):
+            self.pending[name] = Publication(value, moment)
+
+    def on_committed(self, moments: Mapping[str, Moment]) -> None:
+        """Take note of the moments of committed values."""
+        self._committed.update(moments)
+        for name, moment in moments.items():
+            if name in self.pending and self.pending[name].moment <= moment:
+                del self.pending[name]
