@@ -13,7 +13,7 @@ from quorate.conversion.durations import Duration
 from quorate.conversion.plain import ConversionError, convert_named, encode_json
 from quorate.conversion.requests import normalize_request
 from quorate.conversion.restoration import restoring
-from quorate.scheduling.model.handler import Handler, describe_wrapper
+from quorate.scheduling.model.handler import Handler, SignalDefinition, describe_wrapper, record_in_module
 from quorate.scheduling.model.journal import SIGNAL_NAME_PATTERN, TEXT_MAX
 from quorate.scheduling.model.outcomes import RestartRequested
 from quorate.scheduling.model.published import PublishedValue
@@ -189,7 +189,7 @@ def restart(*args: Any, **kwargs: Any) -> NoReturn:
     raise RestartRequested(encode_json(normalize_request(request)["args"]))
 
 
-class Signal(Generic[T]):
+class Signal(SignalDefinition, Generic[T]):
     """A named, typed message that clients send to a workflow. Each value is read once, in the order of sending.
 
     A synchronous workflow calls `get`, and an async workflow awaits the signal. Values are buffered until then.
@@ -197,7 +197,7 @@ class Signal(Generic[T]):
 
     Args:
         name: 1 to 128 letters, digits and `_.:-`.
-        kind: Type of the values, as for a task's parameter. A value that does not convert is skipped.
+        kind: Type of the values, as for a task's parameter. A value of another type is rejected or skipped.
 
     Raises:
         TypeError: The type is not supported.
@@ -215,6 +215,7 @@ class Signal(Generic[T]):
         parameter = inspect.Parameter("value", inspect.Parameter.POSITIONAL_OR_KEYWORD, annotation=kind)
         self.converter = Converter(name, Signal, inspect.Signature([parameter]), {})
         """Converts a value as the argument `value`. For internal use."""
+        record_in_module(self)
 
     def __repr__(self) -> str:
         return f"<signal {self.name}>"

@@ -257,6 +257,10 @@ class StateMachine:
         """Return the tasks that are running on a peer."""
         return self._store.running.get(peer, {}).values()
 
+    def has_applied(self, idempotency_key: str) -> bool:
+        """Return whether the result of an `IdempotentCommand` with this key is retained."""
+        return idempotency_key in self._store.idempotency.records
+
     def by_key(self, namespace: str, key: str) -> TaskId | None:
         """Return the ID of the unfinished or recently ended task that has this idempotency key, or None."""
         return self._store.keys.get((namespace, key))

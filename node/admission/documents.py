@@ -29,6 +29,7 @@ from quorate.node.admission.tasks import check_argument_tags
 from quorate.node.disk.blobs import BlobDirectory
 from quorate.node.system.host import child_environment
 from quorate.scheduling.model.declaration import Signature, find_mismatch
+from quorate.scheduling.model.signals import SignalType, find_signal_mismatch
 
 CHECK_STEPS: Final = 2_000_000
 """Limit for the type checks of one value, which covers a million items. Workers check the remaining values."""
@@ -53,12 +54,20 @@ def check_signatures(
     return first
 
 
+def check_signal_value(types: Sequence[SignalType], data: Any, budget: Budget, field: str) -> None:
+    """Raise `ProblemError` if there are types, and all of them reject the value of a signal."""
+    mismatch = find_signal_mismatch(types, data, budget)
+    if mismatch is not None:
+        raise invalid_field(field + mismatch.path, mismatch.problem)
+
+
 class StoredValue(msgspec.Struct):
-    """The arguments in a request's `field`. A signal has no handler."""
+    """The arguments in a request's `field`. A signal has no handler, but may have types."""
 
     field: str
     stored: bytes
     handler: str = ""
+    signal_types: list[SignalType] = []
 
 
 class JobResult(msgspec.Struct):
@@ -81,7 +90,7 @@ class CheckJob(msgspec.Struct, tag=True):
     signatures: list[Signature | None]
 
     def run(self, files: BlobFiles) -> JobResult:
-        field, stored, handler = msgspec.structs.astuple(self.value)
+        field, stored, handler, signal_types = msgspec.structs.astuple(self.value)
         documents = {blob: files.read(blob) for blob in set(find_documents(stored))}
         try:
             data = unpack(stored, lambda blob: documents.get(blob, b""))
@@ -96,6 +105,7 @@ class CheckJob(msgspec.Struct, tag=True):
                 raise invalid_field(field, "an uploaded document cannot contain a reference to another upload")
             check_argument_tags(*((data, field) if handler else ({field: data}, "")))
         budget = Budget(CHECK_STEPS)
+        check_signal_value(signal_types, data, budget, field)
         check_ready_made(handler, data, budget, field)
         if mismatch := check_signatures(handler, self.signatures, data, budget):
             raise invalid_field(field + mismatch[0], mismatch[1])

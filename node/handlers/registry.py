@@ -24,6 +24,7 @@ from quorate.scheduling.model.handler import Handler, HandlerDefinition, describ
 from quorate.scheduling.model.hooks import Hook, Hooks
 from quorate.scheduling.model.rollout import FIRST_VERSION, oldest_version
 from quorate.scheduling.model.schedules import MAX_DECLARED
+from quorate.scheduling.model.signals import SignalFinder, SignalTypes, describe_signals
 
 T = TypeVar("T")
 
@@ -197,15 +198,17 @@ class HandlerRegistry:
 
     def declarations(self) -> tuple[Declaration, ...]:
         """Return the `@quorate.task` options that the peer advertises, from the oldest version of each handler."""
-        return tuple(map(self._declare, self.names()))
+        finder = SignalFinder()
+        return tuple(self._declare(name, finder) for name in self.names())
 
-    def _declare(self, name: str) -> Declaration:
+    def _declare(self, name: str, finder: SignalFinder) -> Declaration:
         """Declare the oldest version of a handler, and add the schedules that only its other versions declare."""
         versions = self._handlers[name]
         oldest = versions[oldest_version(versions)]
         handlers = [*(versions[version] for version in sorted(versions)), oldest]
         schedules = {schedule.full_name: schedule for handler in handlers for schedule in handler.schedules}
-        return replace(declare(oldest, versions.values()), schedules=tuple(schedules.values()))
+        signals = _declare_signals([versions[version] for version in sorted(versions)], finder)
+        return replace(declare(oldest, versions.values(), signals), schedules=tuple(schedules.values()))
 
     def manifest(self) -> HandlerManifest:
         traits: dict[str, dict[str, HandlerTraits]] = {name: {} for name in self._handlers}
@@ -216,6 +219,15 @@ class HandlerRegistry:
 
     def __iter__(self) -> Iterator[Handler]:
         return (handler for versions in self._handlers.values() for handler in versions.values())
+
+
+def _declare_signals(versions: Iterable[Handler], finder: SignalFinder) -> SignalTypes | None:
+    """Describe the signals of all versions of a workflow, and let each version know which of them are published."""
+    workflows = [handler for handler in versions if handler.is_workflow]
+    signals = [signal for handler in workflows for group in finder.search_workflow(handler) for signal in group]
+    for handler in workflows:
+        handler.declared_signals = frozenset(signals)
+    return describe_signals(signals) if workflows else None
 
 
 def find_reference(definition: Definition) -> tuple[str, str]:

@@ -139,6 +139,7 @@ def render_workflow(task: Task, machine: StateMachine) -> WorkflowInfo | None:
         record.cancellation is not None and not has_ended(task),
         runtime.rollouts,
         published=render_published(task),
+        awaited_signals=record.awaited_signals,
     )
 
 

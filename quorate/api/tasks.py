@@ -477,6 +477,7 @@ class WorkflowInfo(msgspec.Struct):
         cancel_requested: Whether the workflow has been asked to cancel, and has not finished its cleanup.
         rollouts: The rollouts that give the workflow their new variant, including the feature flags that are on.
         published: The values that the workflow has published, by name.
+        awaited_signals: The names of the signals for which the body is waiting, even while it also runs a step.
     """
 
     waiting_for: str | None = None
@@ -486,6 +487,7 @@ class WorkflowInfo(msgspec.Struct):
     cancel_requested: bool = False
     rollouts: tuple[str, ...] = ()
     published: dict[str, PublishedValueInfo] = {}
+    awaited_signals: tuple[str, ...] = ()
 
 
 class TaskInfo(msgspec.Struct):
@@ -543,6 +545,7 @@ class TaskInfo(msgspec.Struct):
         workflow: The wait, journal and progress of a workflow. Null for other tasks.
         has_recorded_arguments: Whether a workflow has produced the arguments, by a call or a restart. The task is then
             held instead of failed if its handler no longer accepts them.
+        warnings: Possible mistakes in the request that this object answers, such as a signal with an unknown name.
     """
 
     id: str
@@ -596,6 +599,7 @@ class TaskInfo(msgspec.Struct):
     root: str | None = None
     workflow: WorkflowInfo | None = None
     has_recorded_arguments: bool = False
+    warnings: tuple[str, ...] = ()
 
     @property
     def has_ended(self) -> bool:

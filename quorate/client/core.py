@@ -5,6 +5,7 @@ Every task is sent with an idempotency key, so a retried submission never create
 
 import asyncio
 import itertools
+import logging
 import os
 import weakref
 from collections import defaultdict
@@ -239,7 +240,11 @@ class ClientCore:
                 body = blobs.pack_request(body, (await self.transport.call(tasks_api.GET, task)).namespace)
         # The key is chosen here, because `send` is repeated if a blob is missing.
         send = partial(self.transport.call, SIGNAL, (task, name), body=body, key=key or self.backend.new_key())
-        return await send_with_blobs(self.transport, blobs, send)
+        info = await send_with_blobs(self.transport, blobs, send)
+        if isinstance(signal, str):  # The sender of a `Signal` object has not misspelled its name.
+            for warning in info.warnings:
+                logging.getLogger("quorate").warning("Sent a signal to task %s, but %s", info.id, warning)
+        return info
 
     async def cancel(self, task: str, reason: str, force: bool) -> bool:
         """Cancel a task, and return False if it has already succeeded or failed."""

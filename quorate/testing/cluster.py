@@ -160,7 +160,8 @@ class Cluster(SimulatedClient):
         self.register(*handlers)
 
     def _advertise_handlers(self) -> None:
-        declared = self._registry.declarations()
+        manifest = self._registry.manifest()
+        declared = manifest.declarations
         needs = [each.options for each in declared if each.options is not None]
         wanted = [
             (constraint.attribute, constraint.values[0])
@@ -178,7 +179,7 @@ class Cluster(SimulatedClient):
             slots=SLOTS,
             handlers=self._registry.names(),
             declared=declared,
-            versions=self._registry.manifest().versions(),
+            versions=manifest.versions(),
         )
         self._servers.declarations.update((each.name, each) for each in declared)
         for host in self._world.hosts.values():

@@ -23,6 +23,7 @@ from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.islands import EMPTY_PARTITION_RULE, PartitionRule
 from quorate.scheduling.model.options import Constraint, TaskOptions, non_default_fields
 from quorate.scheduling.model.schedules import ScheduleDeclaration
+from quorate.scheduling.model.signals import SignalTypes
 from quorate.scheduling.model.task import NewTask, Retry
 from quorate.scheduling.model.types import Ms, Priority
 
@@ -80,6 +81,8 @@ class Declaration(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
     is_workflow: bool = False
     types_digest: Annotated[bytes, msgspec.Meta(max_length=TYPES_DIGEST_BYTES)] = b""
     """The result of `digest_types`."""
+    signals: SignalTypes | None = None
+    """The signals that any version of a workflow declares, or None if they are unknown."""
 
     def of_version(self, version: str) -> "Declaration":
         """Return the declaration with the signature of one version. "" selects the oldest version."""
@@ -96,13 +99,14 @@ class ClusterDefaults(msgspec.Struct, frozen=True):
     queues: dict[str, PartitionRule] = {}
 
 
-def declare(handler: Handler, versions: Iterable[Handler] = ()) -> Declaration:
+def declare(handler: Handler, versions: Iterable[Handler] = (), signals: SignalTypes | None = None) -> Declaration:
     """Build the declaration that a peer publishes for `handler`, the oldest of the peer's `versions` of it."""
     signature = _convert_signature(handler)
     others = {other.version: _convert_signature(other) for other in versions if other is not handler}
     derived: dict[str, Any] = {
         "signature": signature,
         "signatures": {version: found for version, found in sorted(others.items()) if found != signature},
+        "signals": signals,
         "types_digest": digest_types(handler),
         "timeout_ms": None if handler.timeout_s is None else round(handler.timeout_s * 1000),
     }

@@ -46,6 +46,13 @@ class BadArguments(ConversionError):
     """A task's arguments do not match its handler's signature or annotations."""
 
 
+class SignalDefinition:
+    """Base class of signals. A peer finds them by this type. `converter` has the one parameter `value`."""
+
+    name: str
+    converter: Converter
+
+
 @dataclass(eq=False)
 class Handler:
     """A task function and its default options. None means that an option is unset.
@@ -109,6 +116,8 @@ class Handler:
             raise ValueError(f"partition.{error.field} of handler {self.name!r}: {error}") from None
         self.is_async = returns_coroutine(self.function)
         """Whether a caller awaits the function, which may be an `async def` function under a regular decorator."""
+        self.declared_signals: frozenset[SignalDefinition] = frozenset()
+        """The signals whose types the registry has published for this workflow."""
         self.signature = signature_of(self.function)
         self.converter = Converter(
             self.name, self.function, self.signature, self.local_types, compare_arguments=self.compare_arguments
@@ -182,7 +191,7 @@ class HandlerDefinition:
 
 
 def record_in_module(definition: object) -> None:
-    """Record a handler or hook in the module that is being imported, even if a class or a factory declares it."""
+    """Record a handler, hook or signal in the module that is being imported, even if a class or factory creates it."""
     frame: FrameType | None = sys._getframe()
     while frame is not None:
         scope = frame.f_globals
@@ -196,13 +205,18 @@ def record_in_module(definition: object) -> None:
         frame = frame.f_back
 
 
+def list_recorded(scope: Mapping[str, Any]) -> list[Any]:
+    """Return what `record_in_module` has recorded in the module with these globals."""
+    return list(scope.get(_DECLARED, (None, ()))[1])
+
+
 def module_members(module: ModuleType) -> list[Any]:
     """Return the attributes of a module, and the handlers and hooks that were declared while it was imported.
 
     Warn about each of those that has another decorator above Quorate's, because a peer does not call that decorator.
     """
     scope = vars(module)
-    declared = scope.get(_DECLARED, (None, []))[1]
+    declared = [each for each in list_recorded(scope) if not isinstance(each, SignalDefinition)]
     for definition in declared:
         _warn_if_wrapped(definition, scope)
     own = set(map(id, declared))

@@ -13,6 +13,7 @@ from quorate.scheduling.model.types import Count, Ms, TaskError, TaskId
 MAX_UNFINISHED_CHILDREN = 1_000
 MAX_DEPTH = 32
 """The maximum number of workflows in a chain of parents and children."""
+MAX_REPORTED_SIGNALS = 1_000
 TEXT_MAX = 200
 FINGERPRINT_MAX = 4_096
 CLOCK_RESET_MS = 10_000
@@ -20,6 +21,7 @@ CLOCK_RESET_MS = 10_000
 SIGNAL_NAME_PATTERN = r"[A-Za-z0-9_][A-Za-z0-9_.:-]{0,127}"
 
 Text = Annotated[str, msgspec.Meta(max_length=TEXT_MAX)]
+SignalNames = Annotated[tuple[Text, ...], msgspec.Meta(max_length=MAX_REPORTED_SIGNALS)]
 CallKind = Literal["task", "detached", "step", "timer", "signal"]
 ObservedKind = Literal["argument", "defaults", "result", "signal", "types", "random", "uuid", "difference"]
 Hold = Literal["", "diverged", "value_lost", "journal_full", "needs_intervention"]
@@ -180,6 +182,8 @@ class JournalPage(msgspec.Struct, frozen=True, array_like=True, tag="journal"):
     size_bytes: Count = 0
     is_draining: bool = False
     """Whether the peer is draining or stopping, so that the workflow should start nothing more on it."""
+    awaited: SignalNames = ()
+    """The signals for which the cluster believes the body to be waiting."""
 
 
 class WorkflowStatus(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
@@ -195,6 +199,10 @@ class WorkflowStatus(msgspec.Struct, frozen=True, array_like=True, forbid_unknow
     """Whether one of the attempt's first steps is still running. It may have crashed the earlier attempts."""
     published: dict[Text, Publication] = {}
     """The values that the body has set since they were last reported, by name."""
+    awaited: SignalNames = ()
+    """The signals for which the body is waiting, sorted by name."""
+    undeclared_signals: SignalNames = ()
+    """The latest signals that the body has used although its peer has not published their types."""
 
 
 class FinalWrite(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):

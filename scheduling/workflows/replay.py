@@ -510,9 +510,12 @@ class Replay:
         self._waits[wait] = Called(wait, "signal", name, line=line[-TEXT_MAX:])
         return self.arrivals[name]
 
+    def list_awaited_signals(self) -> list[str]:
+        return [name for name, arrival in self.arrivals.items() if arrival.callbacks]
+
     def list_unrecorded_waits(self) -> list[Called]:
         """List the current waits for signals. Once they are recorded, code that does not reach them has diverged."""
-        waits = [self._identify_wait(name) for name, arrival in self.arrivals.items() if arrival.callbacks]
+        waits = [self._identify_wait(name) for name in self.list_awaited_signals()]
         return [self._waits[wait] for wait in waits if wait in self._waits and wait not in self._last_rounds]
 
     def _identify_wait(self, name: str) -> TaskId:

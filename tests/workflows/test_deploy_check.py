@@ -364,6 +364,7 @@ def test_signal_that_the_replay_has_read_takes_precedence_over_others_of_its_nam
             await amount
     """
     handle = app.deploy(source).add.submit()
+    app.cluster.run(5)
     for value in ("skipped by the old code", 1, None):
         handle.signal("amount", value)
     app.cluster.run(5)

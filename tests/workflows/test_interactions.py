@@ -116,6 +116,7 @@ def test_signal_that_was_committed_before_the_timeout_wins_however_late_the_repl
     assert getattr(late.info().workflow, "unread_signals", None) == 1
 
 
+@pytest.mark.usefixtures("unchecked_signals")
 def test_signal_of_the_wrong_type_is_skipped(cluster: Cluster, style: Style) -> None:
     def flow() -> bool:
         return approval.get()

@@ -330,6 +330,7 @@ def test_rejected_child_is_an_error_of_that_call_only(cluster: Cluster) -> None:
     assert run(cluster, body) == ["", "StagedRefused", "InvalidEffectError"]
 
 
+@pytest.mark.usefixtures("unchecked_signals")
 def test_sync_body_races_a_signal_against_a_task(cluster: Cluster) -> None:
     @quorate.workflow("natural.race")
     def race() -> list[Any]:
@@ -431,6 +432,7 @@ def test_traceback_of_an_async_workflow_starts_in_its_function(cluster: Cluster)
     assert __file__ in failure.value.traceback.splitlines()[1]
 
 
+@pytest.mark.usefixtures("unchecked_signals")
 def test_signal_of_the_wrong_type_is_rejected_by_the_sender_or_logged_once(
     cluster: Cluster, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -304,6 +304,7 @@ def send_payments(cluster: Cluster, task: str, *values: object) -> None:
     cluster.run(1)
 
 
+@pytest.mark.usefixtures("unchecked_signals")
 def test_skipped_signal_stays_skipped_when_its_type_becomes_wider(cluster: Cluster) -> None:
     handle = deploy_tab(cluster, int).submit()
     send_payments(cluster, handle.id, 1, "two")

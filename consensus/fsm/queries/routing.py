@@ -61,13 +61,18 @@ class ArgumentRouter:
             for other in record.differing.values()
         )
 
+    def declarations(self, handler: str, local: Declaration | None) -> list[Declaration]:
+        """List the `local` declaration of a handler, the latest one, and those of the live peers that differ."""
+        record = self._store.handlers.records.get(handler)
+        found = (local,) if record is None else (local, record.declared, *record.differing.values())
+        return [declaration for declaration in found if declaration is not None]
+
     def signatures(self, handler: str, local: Declaration | None) -> Iterator[Signature | None]:
         """Yield each signature with which a new task could run, starting with that of the `local` declaration."""
-        record, rollout = self._store.handlers.records.get(handler), handler_rollout(self._store, handler)
+        rollout = handler_rollout(self._store, handler)
         versions = ("",) if rollout is None else active_variants(rollout)
-        for declaration in (local,) if record is None else (local, record.declared, *record.differing.values()):
-            if declaration is not None:
-                yield from (declaration.of_version(version).signature for version in versions)
+        for declaration in self.declarations(handler, local):
+            yield from (declaration.of_version(version).signature for version in versions)
 
     def prefers_other_peer(self, handler: str, args: bytes, peer: str) -> bool:
         """Return whether a peer's oldest version of a handler rejects arguments that another peer accepts."""

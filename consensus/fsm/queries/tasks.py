@@ -272,7 +272,7 @@ class WorkflowQueries:
         is_full = journals.used_fraction(store, record) >= 1
         room = 0 if is_full else store.bounds.journal_entries - record.length + record.signals + record.observations
         entries = tuple(journals.read(store, record, start, limit_bytes))
-        return JournalPage(entries, record.length, room, record.seen, start, record.size_bytes)
+        return JournalPage(entries, record.length, room, record.seen, start, record.size_bytes, awaited=record.awaited)
 
     def wakeable(self, task: TaskId) -> Task | None:
         """Return a workflow if a new journal entry would wake it, either at once or when its attempt suspends."""

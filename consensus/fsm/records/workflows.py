@@ -52,7 +52,7 @@ class WorkflowRecord(msgspec.Struct, array_like=True, gc=False):
     signal_bytes: Count = 0
     """The part of `size_bytes` that the signals take."""
     awaited: tuple[str, ...] = ()
-    """The names of the signals for which the workflow has recorded a wait, and which have not arrived since."""
+    """The names of the signals for which the body last reported a wait, and which have not arrived since."""
     observations: Count = 0
     """The number of `Observed` entries."""
     observation_bytes: Count = 0
@@ -66,6 +66,13 @@ class WorkflowRecord(msgspec.Struct, array_like=True, gc=False):
     """The ID and incarnation of the peer that ran the attempt `cached_fence`. It means nothing while that is 0."""
     published_moments: dict[str, Moment] | None = None
     """The moment at which the code set each value in `TaskRuntime.published`."""
+    undeclared_signals: tuple[str, ...] = ()
+    """`WorkflowStatus.undeclared_signals`. Peers accept any value for these names."""
+
+    @property
+    def awaited_signals(self) -> tuple[str, ...]:
+        """The signals that would let the workflow continue. It has none while it needs an operator."""
+        return () if self.hold else self.awaited
 
     @property
     def unread_signals(self) -> int:

@@ -139,6 +139,7 @@ def close(store: Store, task: Task, *, has_succeeded: bool) -> None:
         runtime_of(task).unread_signals = record.unread_signals
     with store.workflows.edit(record):
         record.children, record.waiting_for, record.hold, record.has_succeeded = [], None, "", has_succeeded
+        record.awaited = ()
         record.until_elapsed = ((store.now.elapsed + store.bounds.history_ms) // EXPIRY_STEP_MS + 1) * EXPIRY_STEP_MS
 
 

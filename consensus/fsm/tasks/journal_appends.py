@@ -37,8 +37,6 @@ from quorate.scheduling.model.task import NewTask, State, Task, TaskId, unique_k
 CALL_CANCELLED = "cancelled_by_parent"
 """The `reason` of a child whose call was cancelled by its workflow."""
 NO_TASKS = StageTasks(())
-MAX_AWAITED = 32
-"""How many earlier waits for signals a workflow's record keeps."""
 
 
 def append(store: Store, command: AppendJournal) -> Done:
@@ -152,8 +150,6 @@ def _append_records(store: Store, task: Task, record: WorkflowRecord, command: A
             record.obstacle, record.raised_type = event.obstacle, event.error_type
         elif isinstance(event, Called):
             record.obstacle = None
-        if isinstance(event, Called) and event.kind == "signal":
-            record.awaited = (*[name for name in record.awaited if name != event.name][-MAX_AWAITED:], event.name)
     record.next_number = min(command.number + 1, 1 << 48)
     # Every replay can write these again, so they must not excuse the next timeout.
     advanced = any(not isinstance(event, Tick | Raised) for event in command.records)

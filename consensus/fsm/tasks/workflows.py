@@ -79,6 +79,8 @@ def record_status(store: Store, task: Task, record: WorkflowRecord, status: Work
     if status.seen >= record.seen:
         record.seen, record.progress = min(status.seen, record.length), status.progress or record.progress
         record.signals_read = min(record.signals, sum(status.signals_read.values()))
+        record.awaited = _find_awaited(store, record, status)
+        record.undeclared_signals = status.undeclared_signals or record.undeclared_signals
     if status.published and record.version:
         publish(store, task, record, status.published)
     if advanced:
@@ -106,6 +108,15 @@ def publish(store: Store, task: Task, record: WorkflowRecord, publications: dict
     store.live_bytes -= runtime.published_bytes
     runtime.published, record.published_moments = values, moments
     store.live_bytes += runtime.published_bytes
+
+
+def _find_awaited(store: Store, record: WorkflowRecord, status: WorkflowStatus) -> tuple[str, ...]:
+    """Return the awaited signals of a report, without those that have arrived while it was on its way."""
+    if not status.awaited or not record.unread_signals:
+        return status.awaited
+    unseen = journals.read(store, record, status.seen, record.size_bytes)
+    arrived = {entry.event.name for entry in unseen if isinstance(entry.event, Signalled)}
+    return tuple([name for name in status.awaited if name not in arrived])
 
 
 def record_final_write(store: Store, task: Task, write: FinalWrite) -> None:

@@ -1,5 +1,7 @@
 """HTTP handlers that send a signal to a workflow and read its journal and its published values."""
 
+from functools import partial
+
 import msgspec
 
 from quorate.api import workflows as api
@@ -9,17 +11,17 @@ from quorate.api.workflows import JournalEntryInfo, JournalInfo, PublishedInfo, 
 from quorate.consensus.protocol.commands import SendSignal
 from quorate.consensus.protocol.commands.outcomes import reject
 from quorate.node.admission.decode import decode
-from quorate.node.admission.documents import StoredValue
 from quorate.node.admission.errors import problem_from_outcome
 from quorate.node.admission.tasks import encode_signal
 from quorate.node.http.parameters import decode_number_cursor
-from quorate.node.http.request import HttpRequest
+from quorate.node.http.request import HttpRequest, scoped_idempotency_key
 from quorate.node.http.route import route
-from quorate.node.http.serialization import format_optional_time, format_time, render_value
+from quorate.node.http.serialization import OMITTED, format_optional_time, format_time, render_value
 from quorate.node.http.service import HttpService
 from quorate.node.http.task_info import render_error, render_published
 from quorate.node.http.tasks.actions import propose_change
-from quorate.node.http.tasks.large_values import admit_blobs, read_large_body
+from quorate.node.http.tasks.large_values import read_large_body
+from quorate.node.http.tasks.signal_admission import IncomingSignal, admit_signal
 from quorate.scheduling.model.journal import Called, Ended, JournalEntry, Observed, Signalled
 
 
@@ -27,14 +29,19 @@ from quorate.scheduling.model.journal import Called, Ended, JournalEntry, Observ
 async def send_signal(service: HttpService, request: HttpRequest) -> TaskInfo:
     if service.peer.find(request.task_id) is None:
         await service.gateway.read_index(request.timeout_s())
-    namespace = service.require_task(request).namespace
+    task = service.require_task(request)
+    namespace, name = task.namespace, request.path_params[1]
     body = decode(await read_large_body(service, request, namespace, is_optional=True), SignalRequest)
     value = encode_signal(body.value, service.settings.limits.args_bytes, namespace, request.blobs.add)
-    await admit_blobs(service, request, [StoredValue("value", value)])
-    command = SendSignal(request.task_id, request.path_params[1], value)
+    signal = IncomingSignal(task.handler, task.id, name, body.value, value)
+    is_repeated = partial(service.peer.machine.has_applied, scoped_idempotency_key(request) + task.id)
+    warnings = await admit_signal(service, request, signal, is_repeated)
+    command = SendSignal(task.id, name, value)
     # The key is scoped to the task, so that the ID of one event can be the key of its signals to many workflows.
     await propose_change(service, request, command, key_scope=request.task_id)
-    return service.render_task(request)
+    info = service.render_task(request)
+    info.warnings = warnings or OMITTED
+    return info
 
 
 @route(api.PUBLISHED)

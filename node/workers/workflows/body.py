@@ -496,6 +496,8 @@ class Body:
     def _find_signal(self, signal: "Signal[Any]") -> list[Any]:
         """Return a list with the next value of a signal, or an empty one. Skip the values that do not convert."""
         self.check_active()
+        if signal not in self.handler.declared_signals:
+            self.execution.report.undeclared_signals[signal.name] = None
         if not self.replay.signals[signal.name]:
             return []
         with self.outside_body():

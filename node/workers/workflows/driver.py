@@ -29,6 +29,7 @@ from quorate.node.workers.workflows.journal import JournalClient
 from quorate.node.workers.workflows.steps import StepScheduler
 from quorate.scheduling.model.hlc import to_datetime
 from quorate.scheduling.model.journal import (
+    MAX_REPORTED_SIGNALS,
     CallCancelled,
     Called,
     Ended,
@@ -64,6 +65,8 @@ class BodyReport:
     progress: tuple[float, float | None, str] | None = None
     interventions: list[str] = field(default_factory=list)
     """Descriptions of the failed compensations that wait for an operator."""
+    undeclared_signals: dict[str, None] = field(default_factory=dict)
+    """The names of the undeclared signals that the function has used, in order."""
 
 
 class Driver:
@@ -86,7 +89,17 @@ class Driver:
     @property
     def status(self) -> WorkflowStatus:
         replay = self._replay
-        return WorkflowStatus(replay.cursor, dict(replay.signals_read), self._report.progress, self.steps.is_suspect)
+        return WorkflowStatus(
+            replay.cursor,
+            dict(replay.signals_read),
+            self._report.progress,
+            self.steps.is_suspect,
+            awaited=self._list_awaited(),
+            undeclared_signals=tuple(self._report.undeclared_signals)[-MAX_REPORTED_SIGNALS:],
+        )
+
+    def _list_awaited(self) -> tuple[str, ...]:
+        return tuple(sorted(self._replay.list_awaited_signals())[:MAX_REPORTED_SIGNALS])
 
     # --- Events ---
 
@@ -144,7 +157,7 @@ class Driver:
             return action
         # Without steps, the published values wait for the next write or the suspension, which follows at once.
         must_publish = replay.publications.pending and (self.steps.running or (may_start and replay.steps))
-        if must_publish or any(map(self._is_urgent, replay.outbox)):
+        if must_publish or (self._must_report_waits() and not is_full) or any(map(self._is_urgent, replay.outbox)):
             return journal.write()
         if due_ms is not None and due_ms <= journal.now_ms and not is_full:
             return journal.write([Tick()])
@@ -170,6 +183,11 @@ class Driver:
         return is_old or self.steps.has_withdrawn or self.journal.page.is_draining
 
     # --- Writes ---
+
+    def _must_report_waits(self) -> bool:
+        """Return whether the cluster would list the wrong awaited signals for as long as a step runs."""
+        has_steps = bool(self._replay.steps or self.steps.running)
+        return has_steps and self._list_awaited() != self.journal.page.awaited
 
     def _is_urgent(self, record: Record) -> bool:
         """Return whether a record has an effect. The others, such as a stopped timer, wait for the next write."""
@@ -218,7 +236,7 @@ class Driver:
 
     def _describe_wait(self) -> str:
         replay = self._replay
-        parts = [f"signal {name}" for name, arrival in replay.arrivals.items() if arrival.callbacks]
+        parts = [f"signal {name}" for name in replay.list_awaited_signals()]
         children = sorted([replay.calls[each] for each in replay.unfinished_children], key=lambda call: call.number)
         tasks = [f"task {call.record.name} ({call.id})" for call in children[:2]]
         tasks += [f"{len(children) - 2} more tasks"] * (len(children) > 2)

@@ -90,7 +90,10 @@ def _print_task(connection: CliConnection, info: TaskInfo, progress: ProgressInf
         fields = {name: value for name, value in fields.items() if value != defaults.get(name)}
         fields |= fields.pop("workflow", {})
         fields.pop("has_recorded_arguments", None)  # It is true for every child of a workflow.
+        fields.pop("warnings", None)
     connection.output.record(fields)
+    for warning in info.warnings:
+        warn(f"Warning: {format_value(warning)}.")
 
 
 def _print_journal(connection: CliConnection, entries: list[dict[str, Any]]) -> None:
@@ -204,6 +207,7 @@ def signal(connection: CliConnection, task_id: str, name: str, value: str, key: 
     """Send a signal to a workflow.
 
     VALUE is parsed as JSON if possible and is otherwise a string. @PATH sends a file. It defaults to null.
+    A value of the wrong type is rejected, so write `true` and not `True`. An unknown NAME causes a warning.
     """
     _print_task(connection, connection.client().signal(task_id, _JsonSignal(name), value, key=key or ""))
 

@@ -247,13 +247,13 @@ class AsyncTaskMethods(AsyncResource):
                 omitted.
 
         Returns:
-            The workflow.
+            The workflow. Its `warnings` say if it declares no signal of this name.
 
         Raises:
             TypeError: The value does not have the signal's type, or cannot be sent as JSON.
             NotFoundError: The task does not exist or has expired from history.
             ConflictError: The task has ended or is not a workflow.
-            RequestRejectedError: The value is too large, or the journal is full.
+            RequestRejectedError: The workflow declares another type, the value is too large, or the journal is full.
         """
         return await self._core.signal(task, signal, value, key)
 

@@ -1,7 +1,6 @@
 """The detail page of a task, and the actions on it."""
 
 import asyncio
-import re
 import secrets
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -17,7 +16,6 @@ from quorate.node.admission.errors import ProblemError, invalid_field
 from quorate.node.http.dashboard.journal import fetch_journal
 from quorate.node.http.dashboard.page import PageRequest, Redirect, View, action, page
 from quorate.node.http.dashboard.pages.tasks import TaskPage, fetch_page
-from quorate.scheduling.model.journal import SIGNAL_NAME_PATTERN
 
 ACTIONS: Final = {
     "retry": (tasks.RETRY, None, "The task will run again."),
@@ -29,7 +27,6 @@ ACTIONS: Final = {
 LOG_LINES: Final = 100
 PEER_TIMEOUT: Final = "0.5"
 """Seconds that the page waits for the peer that ran an attempt."""
-_AWAITED_SIGNAL: Final = re.compile(f"(?:^| or )signal ({SIGNAL_NAME_PATTERN})")
 _ATTEMPT_STARTS: Final = frozenset({"running", "reconciled"})
 _ATTEMPT_OUTCOMES: Final = {
     "succeeded": "succeeded",
@@ -83,7 +80,6 @@ async def show_task(request: PageRequest) -> View:
             "may_act": request.may(tasks.RETRY),
             "journal": task.workflow and await fetch_journal(request, task, task.workflow.journal_length),
             "may_signal": request.may(workflows.SIGNAL),
-            "awaited_signals": _AWAITED_SIGNAL.findall((task.workflow and task.workflow.waiting_for) or ""),
             "signal_key": secrets.token_urlsafe(12),  # A double click must not send the signal twice.
         },
     )
@@ -145,7 +141,9 @@ async def _send_signal(request: PageRequest) -> Redirect:
     except (msgspec.DecodeError, RecursionError):
         raise invalid_field("value", f'got {text[:40]!r}, expected JSON such as true, 5 or "text" in quotes') from None
     api = request.api.with_header("Idempotency-Key", request.require("key"))
-    await api.send(workflows.SIGNAL, (request.require("id"), name), {"value": value})
+    task = await api.send(workflows.SIGNAL, (request.require("id"), name), {"value": value})
+    if task.warnings:
+        return Redirect(request.back, f"The signal was sent, but {task.warnings[0]}.", failed=True)
     return Redirect(request.back, f"The signal {name} was sent.")
 
 

@@ -1,5 +1,6 @@
 """The HTTP API of workflows: admission, signals, the journal, and what `why` and the health check report."""
 
+import re
 from typing import Any, get_args
 
 import msgspec
@@ -55,7 +56,8 @@ async def site(open_site: OpenSite) -> Site:
 
 def suspend(site: Site, reason: str, hold: Hold = "", wake_at_ms: int | None = None) -> TaskId:
     task = site.peer.put(handler=FLOW)
-    site.peer._apply(Finish(task, site.peer.start(task), (Suspend(WorkflowStatus(1), wake_at_ms, reason, hold),)))
+    status = WorkflowStatus(1, awaited=tuple(re.findall(r"signal (\S+)", reason)))
+    site.peer._apply(Finish(task, site.peer.start(task), (Suspend(status, wake_at_ms, reason, hold),)))
     return task
 
 

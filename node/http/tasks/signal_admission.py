@@ -1,0 +1,81 @@
+"""Checks a signal against the types that the peers have published for its workflow, and stores a large value.
+
+Invariants:
+- A value is accepted if a signal of its name may accept it in any version of the workflow on any live peer.
+- An unknown name is never rejected, because a body can create a signal at run time and a deploy can add one.
+- A peer catches up with the leader before it rejects a value or warns about a name.
+"""
+
+import difflib
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple
+
+from quorate.conversion.schema import Budget
+from quorate.conversion.uploads import DOCUMENT_TAG
+from quorate.node.admission.documents import StoredValue, check_signal_value
+from quorate.node.http.request import HttpRequest
+from quorate.node.http.service import HttpService
+from quorate.node.http.tasks.large_values import admit_blobs
+from quorate.node.http.tasks.validation import TYPE_CHECK_STEPS, wait_for_registrations
+from quorate.scheduling.model.signals import SignalType, find_signal_mismatch
+from quorate.scheduling.model.task import TaskId
+
+MAX_SUGGESTED_SIGNALS: Final = 10
+
+
+class IncomingSignal(NamedTuple):
+    """A signal in a request.
+
+    Attributes:
+        handler: The name of the workflow.
+        task: The ID of the workflow, if it exists already.
+        data: The decoded JSON value.
+        stored: The result of `encode_signal`.
+        field: The place of the value in the request.
+    """
+
+    handler: str
+    task: TaskId | None
+    name: str
+    data: Any
+    stored: bytes
+    field: str = "value"
+
+
+async def admit_signal(
+    service: HttpService, request: HttpRequest, signal: IncomingSignal, is_repeated: Callable[[], bool]
+) -> tuple[str, ...]:
+    """Return the warnings about a signal, or raise `ProblemError` (400) if its value has the wrong type.
+
+    `is_repeated` tells whether the cluster has already accepted the request, which a later deploy must not change.
+    """
+    types, warnings = _find_types(service, signal)
+    has_document = bool(types) and DOCUMENT_TAG in signal.stored
+    if warnings or has_document or find_signal_mismatch(types, signal.data, Budget(TYPE_CHECK_STEPS)):
+        await wait_for_registrations(service, request.timeout_s())
+        types, warnings = _find_types(service, signal)
+        types = [] if is_repeated() else types
+        check_signal_value(types, signal.data, Budget(TYPE_CHECK_STEPS), signal.field)
+    await admit_blobs(service, request, [StoredValue(signal.field, signal.stored, signal_types=types)])
+    return warnings
+
+
+def _find_types(service: HttpService, signal: IncomingSignal) -> tuple[list[SignalType], tuple[str, ...]]:
+    """Return the types that a signal may have, or none if any value must be accepted, and the warnings."""
+    machine = service.peer.machine
+    record = None if signal.task is None else machine.workflows.get(signal.task)
+    if record is not None and signal.name in record.undeclared_signals:
+        return [], ()
+    declarations = machine.router.declarations(signal.handler, service.settings.handlers.get(signal.handler))
+    published = [each.signals for each in declarations if each.signals is not None]
+    if not published or len(published) < len(declarations):
+        return [], ()
+    types = [
+        SignalType(name, each.schema, node) for each in published for name, node in each.types if name == signal.name
+    ]
+    if types:
+        return list(dict.fromkeys(types)), ()
+    names = sorted({name for each in published for name, _ in each.types})
+    closest = difflib.get_close_matches(signal.name, names, MAX_SUGGESTED_SIGNALS, cutoff=0)
+    advice = f"; its signals include {', '.join(closest)}" if closest else ""
+    return [], (f"the workflow {signal.handler} declares no signal {signal.name!r}, so it may never read it{advice}",)
