@@ -141,7 +141,8 @@ class HandlerLoop:
 
     def _ensure_started(self) -> asyncio.AbstractEventLoop:
         if self._loop is None:
-            self._loop = self._create_loop()
+            # A loop keeps the context variables of its creator, which may be a workflow.
+            self._loop = contextvars.Context().run(self._create_loop)
             self._loop.set_default_executor(self.executor)
         self._thread = self._thread or start_worker_thread(partial(self._serve, self._loop), "quorate-loop")
         return self._loop
