@@ -429,6 +429,7 @@ class Peer:
         self.attempts.on_events(applied.events)
         if replica.waiters:
             replica.waiters.on_events(applied.events)
+            replica.waiters.on_settled(applied.settled_updates)
         for peer, incarnation, number, outcome in applied.results:
             if peer == self.id and incarnation == replica.proposer.incarnation:
                 self.ports.failpoints.hit("batch.reply")

@@ -27,6 +27,8 @@ from quorate.errors import (
     RequestRejectedError as RequestRejectedError,
     TaskCancelledError as TaskCancelledError,
     TaskFailedError as TaskFailedError,
+    UpdateRejectedError as UpdateRejectedError,
+    UpdateUnansweredError as UpdateUnansweredError,
 )
 from quorate.scheduling.model import breaker as _breaker
 from quorate.scheduling.model.hooks import (
@@ -51,6 +53,8 @@ from quorate.tasks import TaskFunction as TaskFunction, task as task
 from quorate.workflows import (
     Published as Published,
     Signal as Signal,
+    Update as Update,
+    UpdateRequest as UpdateRequest,
     patched as patched,
     restart as restart,
     saga as saga,

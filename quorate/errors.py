@@ -166,6 +166,34 @@ class TaskCancelledError(QuorateError):
             self.add_note(f"\n{traceback.rstrip()}")
 
 
+class UpdateRejectedError(QuorateError):
+    """The workflow rejected an update, or could not convert its value.
+
+    Attributes:
+        task: Task ID of the workflow.
+        message: The reason that the workflow gave.
+    """
+
+    def __init__(self, task: str, name: str, message: str) -> None:
+        self.task = task
+        self.message = message
+        super().__init__(f"workflow {task} rejected the update {name}: {message}")
+
+
+class UpdateUnansweredError(QuorateError):
+    """The workflow ended or restarted without replying to an update, or its reply is no longer retained.
+
+    Attributes:
+        task: Task ID of the workflow.
+        was_read: Whether the workflow had read the update. If not, the update has had no effect and never will.
+    """
+
+    def __init__(self, task: str, message: str, *, was_read: bool) -> None:
+        self.task = task
+        self.was_read = was_read
+        super().__init__(message)
+
+
 class IncompleteListWarning(PicklableError, UserWarning):
     """A listing of all shards lacks the items of some, or has outdated ones if it is a stale read.
 

@@ -19,7 +19,15 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, TypeVar, Un
 
 import msgspec
 
-from quorate.client.protocol.tasks import SharedOptions, TaskOptions
+from quorate.client.protocol.tasks import (
+    SharedOptions,
+    TaskOptions,
+    TypedSignal,
+    TypedUpdate,
+    V_contra,
+    build_signal,
+    build_update,
+)
 from quorate.conversion.converter import join_arguments
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.conversion.plain import ConversionError
@@ -139,6 +147,129 @@ class ConfiguredTask(Generic[P, R_co]):
             from quorate.client import default
 
         return await default.submit_async(self.request(*args, **kwargs))
+
+    @overload
+    def signal_with_start(
+        self: "ConfiguredTask[P, Coroutine[Any, Any, R]]",
+        signal: TypedSignal[V_contra] | str,
+        value: V_contra,
+        /,
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> "Handle[R]": ...
+    @overload
+    def signal_with_start(
+        self, signal: TypedSignal[V_contra] | str, value: V_contra, /, *args: P.args, **kwargs: P.kwargs
+    ) -> "Handle[R_co]": ...
+    def signal_with_start(self, signal: Any, value: Any, /, *args: Any, **kwargs: Any) -> "Handle[Any]":
+        """Signal the unfinished workflow that has the `unique_key` option, and start it first if there is none.
+
+        If the workflow ends without reading the signal, a new run receives it. The `key` option makes the call
+        idempotent. A handler or a workflow sends it as it does a task of `submit_detached`.
+
+        Args:
+            signal: A `quorate.Signal`, or its name.
+            value: The value that the workflow receives.
+            *args: Positional arguments for the workflow, if this request starts it.
+            **kwargs: Keyword arguments for the workflow.
+
+        Returns:
+            A handle for the workflow that received the signal.
+
+        Raises:
+            TypeError: The value or the arguments have the wrong type.
+            RequestRejectedError: There is no `unique_key`, the handler is not a workflow, or its journal is full.
+        """
+        call = self._with_signal(signal, value)
+        context = _find_context()
+        if context is not None:
+            return cast("Handle[Any]", context.submit_detached(call, *args, **kwargs))
+        return call.submit(*args, **kwargs)
+
+    @overload
+    async def asignal_with_start(
+        self: "ConfiguredTask[P, Coroutine[Any, Any, R]]",
+        signal: TypedSignal[V_contra] | str,
+        value: V_contra,
+        /,
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> "AsyncHandle[R]": ...
+    @overload
+    async def asignal_with_start(
+        self, signal: TypedSignal[V_contra] | str, value: V_contra, /, *args: P.args, **kwargs: P.kwargs
+    ) -> "AsyncHandle[R_co]": ...
+    async def asignal_with_start(self, signal: Any, value: Any, /, *args: Any, **kwargs: Any) -> "AsyncHandle[Any]":
+        """Like `signal_with_start`, but awaitable."""
+        if _find_context() is not None:
+            return cast("AsyncHandle[Any]", self.signal_with_start(signal, value, *args, **kwargs))
+        return await self._with_signal(signal, value).asubmit(*args, **kwargs)
+
+    def _with_signal(self, signal: TypedSignal[Any] | str, value: Any) -> "ConfiguredTask[P, R_co]":
+        return ConfiguredTask(self.handler, cast(TaskOptions, {**self._options, "signal": build_signal(signal, value)}))
+
+    def update_with_start(
+        self,
+        update: TypedUpdate[V_contra, R] | str,
+        value: V_contra,
+        /,
+        *args: Any,
+        reply_timeout: Duration | None = None,
+        **kwargs: Any,
+    ) -> R:
+        """Like `signal_with_start`, but send an update and wait for the reply, which may come from a later run.
+
+        Args:
+            update: A `quorate.Update`, or its name.
+            value: The value that the workflow receives.
+            *args: Positional arguments for the workflow, if this request starts it.
+            reply_timeout: Seconds to wait for the reply, or None to wait indefinitely.
+            **kwargs: Keyword arguments for the workflow.
+
+        Returns:
+            The workflow's reply.
+
+        Raises:
+            UpdateRejectedError: The workflow rejected the update.
+            UpdateUnansweredError: The workflow ended or restarted without replying.
+            TimeoutError: The workflow has not replied in time. It keeps the update.
+        """
+        request = self._build_update_request(update, value, args, kwargs)
+        with LAZY_IMPORT_LOCK:
+            from quorate.client import default
+
+        return default.submit(request)._await_reply(update, to_seconds(reply_timeout))
+
+    async def aupdate_with_start(
+        self,
+        update: TypedUpdate[V_contra, R] | str,
+        value: V_contra,
+        /,
+        *args: Any,
+        reply_timeout: Duration | None = None,
+        **kwargs: Any,
+    ) -> R:
+        """Like `update_with_start`, but awaitable."""
+        request = self._build_update_request(update, value, args, kwargs)
+        with LAZY_IMPORT_LOCK:
+            from quorate.client import default
+
+        handle = await default.submit_async(request)
+        return await handle._await_reply(update, to_seconds(reply_timeout))
+
+    def _build_update_request(
+        self, update: TypedUpdate[Any, Any] | str, value: Any, args: Any, kwargs: Any
+    ) -> dict[str, Any]:
+        request = self.request(*args, **kwargs) | {"update": build_update(update, value)}
+        context = _find_context()
+        if context is None:
+            return request
+        if context.workflow is not None:
+            raise TypeError(
+                "the body of a workflow cannot send an update, because every replay would repeat the request; send it "
+                "from a @quorate.step, with `quorate.current().call_id` as its key"
+            )
+        return {"namespace": context.namespace, **request}
 
     def request(self, /, *args: P.args, **kwargs: P.kwargs) -> dict[str, Any]:
         """Build a task request for a batch or schedule, without submitting it.

@@ -14,7 +14,7 @@ from quorate.conversion.plain import ConversionError, convert_named, encode_json
 from quorate.conversion.requests import normalize_request
 from quorate.conversion.restoration import restoring
 from quorate.scheduling.model.handler import Handler, SignalDefinition, describe_wrapper, record_in_module
-from quorate.scheduling.model.journal import SIGNAL_NAME_PATTERN, TEXT_MAX
+from quorate.scheduling.model.journal import REJECTION_MAX, SIGNAL_NAME_PATTERN, TEXT_MAX, Replied
 from quorate.scheduling.model.outcomes import RestartRequested
 from quorate.scheduling.model.published import PublishedValue
 from quorate.scheduling.model.task import Retry
@@ -39,6 +39,7 @@ if TYPE_CHECKING:
 P = ParamSpec("P")
 R = TypeVar("R")
 T = TypeVar("T")
+V = TypeVar("V")
 
 _ATTEMPT_OPTIONS = {
     "retry": "set it on the tasks and steps that the workflow calls",
@@ -249,6 +250,101 @@ class Signal(SignalDefinition, Generic[T]):
     @property
     def _workflow(self) -> "Body":
         return _require_workflow(f"waiting for the signal {self.name}")
+
+    def _receive(self, body: "Body", position: int, value: Any) -> Any:
+        """Return what the body gets for a value. If it was sent as an update, tell the caller that it has been read."""
+        body.answer(Replied(position))
+        return value
+
+
+class UpdateRequest(Generic[V, R]):
+    """An update that a workflow has read. The body answers it once, either at once or after further calls and waits.
+
+    Attributes:
+        value: The value that the caller sent.
+    """
+
+    def __init__(self, body: "Body", converter: Converter, position: int, value: V) -> None:
+        self.value = value
+        self._body = body
+        self._converter = converter
+        self._position = position
+        self._is_answered = False
+
+    def __repr__(self) -> str:
+        return f"<request of the update {self._converter.name}>"
+
+    def reply(self, value: R) -> None:
+        """Reply to the caller. This does not block, and is not awaited in an async workflow.
+
+        Args:
+            value: What the caller's `update` returns.
+
+        Raises:
+            TypeError: The value does not have the type of the update's replies.
+            ValueError: The value is larger than 2 MiB.
+            RuntimeError: The request has been answered already, or the caller is a step.
+        """
+        self._check_unanswered()
+        self._body.reply(self._position, self._converter, value)
+        self._is_answered = True
+
+    def reject(self, message: str) -> None:
+        """Make the caller's `update` raise `UpdateRejectedError`. The workflow continues.
+
+        Args:
+            message: The reason, of which the caller receives the first 1,000 characters.
+
+        Raises:
+            RuntimeError: The request has been answered already, or the caller is a step.
+        """
+        self._check_unanswered()
+        text = str(message)[:REJECTION_MAX].encode(errors="replace").decode()
+        self._body.answer(Replied(self._position, rejection=text))
+        self._is_answered = True
+
+    def _check_unanswered(self) -> None:
+        self._body.check_active()
+        if self._is_answered:
+            raise RuntimeError(f"this request of the update {self._converter.name} has been answered already")
+
+
+class Update(Signal[UpdateRequest[V, R]]):
+    """A signal with a reply. A client sends it with `handle.update`, which waits for the workflow's answer.
+
+    The body reads it like any signal, and receives an `UpdateRequest`.
+
+    Args:
+        name: 1 to 128 letters, digits and `_.:-`. Signals and updates share their names.
+        kind: Type of the values, as for a task's parameter. A value that does not convert is rejected.
+        reply: Type of the replies, as for a task's result.
+
+    Raises:
+        TypeError: A type is not supported.
+        ValueError: The name is invalid.
+    """
+
+    @overload
+    def __init__(self, name: str, kind: type[V], reply: type[R]) -> None: ...
+    @overload
+    def __init__(self: "Update[Any, Any]", name: str, kind: Any = ..., reply: Any = ...) -> None: ...
+    def __init__(self, name: str, kind: Any = Any, reply: Any = Any) -> None:
+        super().__init__(name, kind)
+        self._replies = Converter(name, Update, inspect.Signature(return_annotation=reply), {})
+
+    def __repr__(self) -> str:
+        return f"<update {self.name}>"
+
+    def encode(self, value: V) -> Any:  # type: ignore[override]  # A client sends the value without a request.
+        """Return the JSON form of a value. Raises `ConversionError` if the value has another type."""
+        return self.converter.encode_keyword("value", value)
+
+    def decode_reply(self, data: Any) -> R:
+        """Convert the JSON form of a reply. Raises `ConversionError` if it has another type."""
+        return cast(R, self._replies.decode_result(data))
+
+    def _receive(self, body: "Body", position: int, value: Any) -> UpdateRequest[V, R]:
+        return UpdateRequest(body, self._replies, position, value)
 
 
 class Published(Generic[T]):

@@ -165,6 +165,7 @@ JOBS: tuple[Job, ...] = (
     Job("breaker_index.timers.head", _timer, _for_timer("breakers", breakers.on_timer), is_tracked=True),
     Job("lock_index.break_expiry.head", _timer, _for_timer("primitives", locks.record_break), is_cleanup=True),
     Job("idempotency_index.by_age.head", _timer, _drop_from("idempotency"), is_cleanup=True, is_tracked=True),
+    Job("update_index.expiring.head", _timer, _drop_from("updates"), is_cleanup=True, is_tracked=True),
     Job("conflict_index.settled.head", conflicts.next_expiry, _drop_from("conflicts"), is_cleanup=True),
     Job("conflict_index.closed_episodes.head", episodes.next_expiry, _drop_from("reconciliations"), is_cleanup=True),
     Job("blob_index.history.head", blobs.next_release, blobs.release, is_cleanup=True),

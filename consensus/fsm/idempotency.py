@@ -55,7 +55,14 @@ def record_duplicate(store: Store, duplicate: NewTask, existing: TaskId) -> None
 
 
 def find_duplicate(store: Store, task: NewTask) -> KeyUse | None:
-    """Return what `record_duplicate` stored for a task's idempotency key, or None."""
+    """Return what `record_duplicate` stored for a task's idempotency key, or None.
+
+    The key of an update with start lasts as long as the update.
+    """
+    if task.signal is not None:
+        for number in store.update_index.by_submission.get((task.namespace, task.key), ()):
+            update = store.updates.records[number]
+            return KeyUse(update.run, update.submission_digest or b"")
     known = store.idempotency.records.get(_submission_key(task)) if store.idempotency.records else None
     if known is None or not known.result.value:
         return None

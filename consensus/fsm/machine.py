@@ -44,7 +44,8 @@ from quorate.consensus.fsm.store.store import ApplyResult, Store
 from quorate.consensus.fsm.tasks import leases
 from quorate.consensus.fsm.tasks.eligibility import class_blocking_reason, count_by_blocking_reason
 from quorate.consensus.fsm.tasks.schedules import ScheduleQueries, reset_next_occurrences
-from quorate.consensus.protocol.commands import Refused
+from quorate.consensus.fsm.tasks.submit import start_next_runs
+from quorate.consensus.protocol.commands import Op, Refused
 from quorate.consensus.protocol.commands.entry import ClockAdjustments
 from quorate.consensus.protocol.commands.outcomes import rejection_of
 from quorate.scheduling.model.hlc import wall_ms_of
@@ -129,13 +130,12 @@ class StateMachine:
                 now.clients_renewed = now.elapsed
             if batch.expiry is not None:
                 steps = leases.expire(store, batch.expiry)
-            for op in batch.ops:
-                if (outcome := self._dedup.apply_once(op, apply_op)) is not ACKNOWLEDGED:
-                    store.output.results.append((op.peer, op.incarnation, op.number, outcome))
-            self._dedup.flush()
+            self._apply_ops(batch.ops)
         elif (recovery := read_recovery_entry(entry)) is not None:
             start_recovered_cluster(store, recovery)
         self._housekeeper.run(steps)
+        if store.next_runs:
+            start_next_runs(store)
         if store.stale_priorities:
             recompute_priorities(store)
         if store.conflict_index.disputed:
@@ -145,6 +145,15 @@ class StateMachine:
             self.defaults_index = index
         self._publish()
         return store.output
+
+    def _apply_ops(self, ops: Iterable[Op]) -> None:
+        store = self._store
+        for op in ops:
+            if store.next_runs:
+                start_next_runs(store)
+            if (outcome := self._dedup.apply_once(op, apply_op)) is not ACKNOWLEDGED:
+                store.output.results.append((op.peer, op.incarnation, op.number, outcome))
+        self._dedup.flush()
 
     def _publish(self) -> None:
         """Copy the counters and sizes into plain attributes, which every step of a peer reads. See `StateCounters`."""
@@ -198,8 +207,9 @@ class StateMachine:
     def approximate_bytes(self) -> int:
         """A rough estimate of the size of a snapshot."""
         store = self._store
-        records = TASK_RECORD_BYTES * (len(self.tasks) + len(self.tombstones))
+        records = TASK_RECORD_BYTES * (len(self.tasks) + len(self.tombstones) + len(store.updates.records))
         payload = max(store.live_bytes, store.tombstone_bytes)  # The two overlap.
+        payload += store.update_index.reply_bytes.total
         return records + payload + self.kv_bytes + self.checkpoint_bytes + store.retained_journals.size_bytes
 
     @property

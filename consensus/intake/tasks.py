@@ -129,6 +129,10 @@ class Intake(WaitList):
             on_applied = self._repeat_if_stale(deadline, partial(self.deliver, tasks, deadline, reply), on_outcome)
             replica.propose(Submit(lookup.new_tasks, replica.machine.index, lookup.found), deadline, on_applied)
             self._attempts.claim_with_submission(lookup.new_tasks, is_awaited=is_awaited)
+            if len(tasks) == 1 and tasks[0].signal is not None:
+                receiver = replica.machine.workflows.find_receiver(tasks[0])
+                if receiver is not None:
+                    self._attempts.claim_with_signal(receiver)
 
         if any(task.key or task.after for task in tasks):
             self._with_history(deadline, reply, partial(look_up_current, replica, tasks, deadline, on_lookup))

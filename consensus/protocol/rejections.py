@@ -101,6 +101,7 @@ MESSAGES: Final[Mapping[str, str]] = {
         "a {kind} rollout cannot be limited to peers, because it applies before a task has a peer"
     ),
     "malformed.same_variants": "the old and new variants must differ, but both are {variant!r}",
+    "malformed.signal": "a submission with a signal needs a unique key, and cannot be debounced or have dependencies",
     "namespace_closed": "namespace {namespace!r} is closed and accepts no submissions",
     "namespace_not_empty": ("cannot move namespace {namespace!r}, because it holds {kind}"),
     "no_session.client": "session {session} does not exist or has expired; open a new session",
@@ -206,6 +207,10 @@ MESSAGES: Final[Mapping[str, str]] = {
     "too_many_schedules": "the limit of {limit} schedules is reached; delete unused schedules",
     "too_many_sessions.client": "the limit of {limit} client sessions is reached; close unused sessions",
     "too_many_sessions.peer": "the limit of {limit} peer sessions is reached",
+    "too_many_signals": (
+        "the journal of workflow {task} has no room for another signal; retry later, or let the workflow call "
+        "quorate.restart"
+    ),
     "too_many_tasks": "{count} more tasks would exceed the limit of {limit} live tasks; retry later",
     "too_many_throttles": (
         "{count} more throttles would exceed the limit of {limit}; use fewer keys or shorter rate windows"

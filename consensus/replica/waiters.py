@@ -1,4 +1,4 @@
-"""Wake the local requests that wait for a lock, barrier or vote.
+"""Wake the local requests that wait for a lock, a barrier, a vote or the reply to an update.
 
 Invariant: a waiter is called exactly once, when its request is fully granted or ends. The queue position is replicated,
 so a client can resume waiting on another peer with the same key.
@@ -20,6 +20,7 @@ class WaitResult(NamedTuple):
 
 WaitCallback = Callable[[WaitResult], None]
 GRANTED = WaitResult("granted")
+SETTLED = WaitResult("settled")
 GONE = WaitResult("lost", "the request no longer exists")
 
 
@@ -53,7 +54,7 @@ class CoordinationWaiters(Waiters[int, WaitResult]):
         self._hit = hit
 
     def wait(self, request: int, callback: WaitCallback) -> Callable[[], None]:
-        """Wait for the lock request, barrier generation or vote with this number.
+        """Wait for the lock request, barrier generation, vote or update with this number.
 
         `callback` is invoked once, immediately if the result is known. Return a function that cancels the wait.
         """
@@ -72,6 +73,10 @@ class CoordinationWaiters(Waiters[int, WaitResult]):
             elif isinstance(event, BarrierEvent):
                 self._wake(event.number, WaitResult(event.kind, event.detail))
 
+    def on_settled(self, updates: Sequence[int]) -> None:
+        for update in updates:
+            self._wake(update, SETTLED)
+
     def resync(self) -> None:
         """Wake the requests whose wait has ended according to a newly installed snapshot, which emits no events."""
         for request in list(self):
@@ -79,6 +84,9 @@ class CoordinationWaiters(Waiters[int, WaitResult]):
                 self._wake(request, result)
 
     def _current_result(self, request: int) -> WaitResult | None:
+        update = self._machine().workflows.updates.get(request)
+        if update is not None:
+            return None if update.state == "pending" else SETTLED
         coordination = self._machine().coordination
         record = coordination.generations.get(request) or coordination.votes.get(request)
         if record is not None:

@@ -31,6 +31,7 @@ from quorate.scheduling.model.journal import (
     Ended,
     JournalEvent,
     Observed,
+    Replied,
     Retried,
     Signalled,
     Started,
@@ -42,13 +43,15 @@ RESTORE_EVERY = 4
 """The number of log entries between two restores."""
 WORKFLOW_INDEXES = (
     "abandoning", "blob_index", "held_by_root", "live_bytes", "namespace_counts", "parked", "retained_journals",
-    "schedule_index", "stopping_counts", "tombstone_bytes",
+    "schedule_index", "stopping_counts", "tombstone_bytes", "update_index",
 )  # fmt: skip
 """The in-memory indexes of the `Store` that the commands of workflows change."""
 
 
 def _as_written(event: JournalEvent) -> JournalEvent:
-    """Return an event without what the state machine adds to a record."""
+    """Return an event without what the state machine adds to a record or removes from it."""
+    if isinstance(event, Replied):
+        return replace(event, result=None)
     return replace(event, peer="") if isinstance(event, Ended) else event
 
 
@@ -62,7 +65,7 @@ class JournalsFenced(LedgerChecker):
 
     def read(self, entry: LedgerEntry) -> None:
         for command in entry.commands:
-            for record in command.records if isinstance(command, AppendJournal) else ():
+            for record in map(_as_written, command.records) if isinstance(command, AppendJournal) else ():
                 assert isinstance(command, AppendJournal)
                 if self._running.get(command.task) == command.fence:
                     self._current.setdefault((command.task, record), set()).add((command.fence, command.number))
@@ -94,7 +97,7 @@ class JournalsConsistent(Checker):
         for observed in log.attempts.values():
             events = set(map(_as_written, log.journal_of(observed))) if observed.acknowledged else set()
             for record in (record for write in observed.acknowledged for record in write.records):
-                if record not in events:
+                if _as_written(record) not in events:
                     raise self.violation(f"the journal of {observed.attempt.task} lacks the acknowledged {record}")
 
 
@@ -103,7 +106,7 @@ def _find_problems(journal: list[JournalEvent]) -> Iterator[str]:
     unfinished: set[TaskId] = set()
     called: set[TaskId] = set()
     for event in journal:
-        if isinstance(event, Called | CallCancelled | Signalled | Started | Observed) and event in earlier:
+        if isinstance(event, Called | CallCancelled | Signalled | Started | Observed | Replied) and event in earlier:
             yield f"has {event} twice"
         earlier.add(event)
         if isinstance(event, Retried):  # A repeated call can be cancelled again.

@@ -6,7 +6,7 @@ Invariants:
 - No task of a rejected submission is ever accepted.
 - A task is accepted once, and an idempotency key maps to one task, both in the log and in responses.
 - After each log entry, at most one unfinished task has a given unique key, apart from a debounced task that waits
-  for one that has started.
+  for one that has started, and the next run of a workflow that waits for the failure handler of the previous one.
 - A submission never returns a task that had finished before the submission was first sent.
 - All responses to one idempotency key name the same task, even if that task belongs to another request.
 - A delayed task's start time is the time of the log entry that accepted it plus the delay, and it does not run earlier.
@@ -136,6 +136,8 @@ class UniqueWhilePending(LedgerChecker):
     name = "unique_while_pending"
 
     _pending: dict[tuple[str, str, str], dict[TaskId, TaskEvent]] = {}
+    _failing: set[TaskId] = set()
+    """The tasks whose failure handler has been started."""
     _ended_at: dict[TaskId, int] = {}
 
     def read(self, entry: LedgerEntry) -> None:
@@ -144,14 +146,17 @@ class UniqueWhilePending(LedgerChecker):
             if options is None or not options.unique_key:
                 continue
             pending = self._pending.setdefault((event.namespace, event.handler, options.unique_key), {})
+            if event.kind == "failing":
+                self._failing.add(event.task)
             if event.state in TERMINAL_STATES:
+                self._failing.discard(event.task)
                 pending.pop(event.task, None)
                 self._ended_at[event.task] = entry.at
             else:
                 pending[event.task] = event
                 self._ended_at.pop(event.task, None)
         for (_, _, key), pending in self._pending.items():
-            if len(pending) > 1 and not _is_debounced_pair(*pending.values()):
+            if len(pending) > 1 and not self._is_waiting_pair(*pending.values()):
                 raise self.violation(
                     f"after log entry {entry.at}, tasks {', '.join(pending)} all have the unique key {key!r}"
                 )
@@ -164,10 +169,11 @@ class UniqueWhilePending(LedgerChecker):
             if self._ended_at.get(task, sent_at + 1) <= sent_at:
                 raise self.violation(f"the request {key!r} returned task {task}, which had already finished")
 
-
-def _is_debounced_pair(first: TaskEvent, second: TaskEvent, *others: TaskEvent) -> bool:
-    is_debounced = second.record.options is not None and second.record.options.debounce_ms > 0
-    return is_debounced and first.attempt > 0 and second.state is State.BLOCKED and not others
+    def _is_waiting_pair(self, first: TaskEvent, second: TaskEvent, *others: TaskEvent) -> bool:
+        """Return whether the second task is debounced or follows a failure handler, and waits for the first."""
+        is_debounced = second.record.options is not None and second.record.options.debounce_ms > 0
+        may_follow = (is_debounced and first.attempt > 0) or first.task in self._failing
+        return may_follow and second.state is State.BLOCKED and not others
 
 
 class DebounceEnforced(LedgerChecker):

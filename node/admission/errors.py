@@ -116,7 +116,7 @@ _REJECTIONS: Final[dict[str, tuple[int, int]]] = {
     **dict.fromkeys(("quota_rate", "overloaded", "window"), (429, 1)),
     **dict.fromkeys(("quota", "outbox_full", "too_many_tasks", "too_many_bytes", "too_many_throttles"), (429, 5)),
     **dict.fromkeys(("too_many_sessions", "too_many_locks", "too_many_waiting", "too_many_values"), (429, 5)),
-    **dict.fromkeys(("too_many_barriers", "too_many_arrivals", "too_many_votes"), (429, 5)),
+    **dict.fromkeys(("too_many_barriers", "too_many_arrivals", "too_many_votes", "too_many_signals"), (429, 5)),
     **dict.fromkeys(("journal_full", "blobs_full", "too_many_conflicts", "too_many_episodes"), (429, 60)),
     **dict.fromkeys(("too_many_configs", "too_many_schedules", "too_many_namespaces", "too_many_pauses"), (429, 60)),
     **dict.fromkeys(("too_many_rollouts", "too_many_join_tokens", "too_many_handlers"), (429, 60)),

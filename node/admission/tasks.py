@@ -58,7 +58,7 @@ from quorate.scheduling.model.options import (
     TaskOptions,
     non_default_fields,
 )
-from quorate.scheduling.model.task import NewTask, TaskId
+from quorate.scheduling.model.task import NewTask, StartSignal, TaskId
 from quorate.scheduling.model.types import MAX_MS
 from quorate.scheduling.model.ulid import is_task_id
 from quorate.scheduling.placement.strategies import GEOGRAPHIC
@@ -213,10 +213,33 @@ def build_task(
         deadline_in_ms=round(request.deadline * 1000) if isinstance(request.deadline, int | float) else 0,
         delay_ms=round(request.delay * 1000),
         dependency_scope=context.caller.dependency_scope if after else None,
+        signal=_build_signal(request, key, context) if request.signal or request.update else None,
     )
     if config is not None:
         new_task = apply_config(new_task, config, list_overrides(request))
     return new_task if context.is_template else apply_declaration(new_task, declared)
+
+
+def _build_signal(request: TaskRequest, key: str, context: SubmissionContext) -> StartSignal:
+    field, given = ("signal", request.signal) if request.update is None else ("update", request.update)
+    assert given is not None
+    if request.signal and request.update:
+        raise invalid_field("update", "a request can have a `signal` or an `update`; remove one of them")
+    if request.unique_key is None:
+        raise invalid_field("unique_key", f"`{field}` needs a `unique_key` that identifies the workflow")
+    if request.update and not key:
+        raise invalid_field("key", "`update` needs an idempotency key, which identifies its reply")
+    for option in ("debounce", "after"):
+        if getattr(request, option):
+            raise invalid_field(option, f"`{option}` cannot be combined with `{field}`; let the workflow wait instead")
+    declared = context.defaults.declaration(request.handler)
+    if declared is not None and not declared.is_workflow:
+        raise invalid_field(field, f"{request.handler!r} is not a workflow, so it cannot receive signals or updates")
+    try:
+        value = encode_signal(given.value, context.args_bytes, request.namespace, context.write_blob)
+    except ProblemError as problem:
+        raise problem.with_field_prefix(field) from None
+    return StartSignal(given.name, value, is_update=request.update is not None)
 
 
 def _check_workflow_options(request: TaskRequest, defaults: TaskDefaults) -> None:

@@ -186,6 +186,9 @@ class EffectBuffer:
                 inline_bytes = INLINE_BYTES if self.size_bytes < STAGED_MAX_BYTES // 2 else PART_MIN_BYTES
                 write = partial(self.values.files.write, body["namespace"])
                 body["args"] = pack(body["args"], write, is_arguments=True, inline_bytes=inline_bytes)
+            if body.get("signal") and IDENTIFIER_PATTERN.fullmatch(str(body["namespace"])):
+                value = pack(body["signal"]["value"], partial(self.values.files.write, body["namespace"]))
+                body["signal"] = {**body["signal"], "value": value}
             return msgspec.json.encode(body)
         except InvalidEffectError:
             raise

@@ -25,6 +25,7 @@ from quorate.node.http.tasks import (
     outbox,
     search,
     submit,
+    updates,
     wait,
     workflows,
 )

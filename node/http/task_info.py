@@ -130,7 +130,12 @@ def render_workflow(task: Task, machine: StateMachine) -> WorkflowInfo | None:
         return None
     runtime, record = task.runtime or TaskRuntime(), machine.workflows.get(task.id)
     if record is None:
-        return WorkflowInfo(unread_signals=runtime.unread_signals, published=render_published(task))
+        return WorkflowInfo(
+            unread_signals=runtime.unread_signals,
+            published=render_published(task),
+            next_run=runtime.next_run or None,
+            dropped_signals=runtime.dropped_signals,
+        )
     return WorkflowInfo(
         None if task.state is State.READY else record.waiting_for,
         record.length,
@@ -140,6 +145,8 @@ def render_workflow(task: Task, machine: StateMachine) -> WorkflowInfo | None:
         runtime.rollouts,
         published=render_published(task),
         awaited_signals=record.awaited_signals,
+        next_run=runtime.next_run or None,
+        dropped_signals=runtime.dropped_signals,
     )
 
 

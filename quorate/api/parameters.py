@@ -37,6 +37,7 @@ BlobId = Annotated[str, matching(BLOB_PATTERN, "the ID of a blob")]
 PATH_PARAMETERS: Final[dict[str, tuple[Any, str]]] = {
     "tasks/{id}": (UlidString, "Task ID."),
     "signals/{name}": (SignalName, "Signal name."),
+    "updates/{name}": (SignalName, "Update name."),
     "blobs/{id}": (BlobId, "Blob ID."),
     "sessions/{id}": (SessionId, "Session ID."),
     "namespaces/{name}": (Identifier, "Namespace name."),

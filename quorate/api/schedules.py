@@ -26,6 +26,8 @@ FORBIDDEN_TEMPLATE_FIELDS: Final = (
     "traceparent",
     "key",
     "unique_key",
+    "signal",
+    "update",
     "debounce",
     "debounce_max",
     "ref",
@@ -43,8 +45,8 @@ class ScheduleRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, k
         rule: A cron expression (`30 2 * * mon-fri`, `@daily`) or an interval (`every 15m [from <RFC 3339>]`).
         zone: Time zone in which the rule is evaluated.
         task: Template of the task that each occurrence creates, in the schedule's namespace. It must not set `key`,
-            `unique_key`, `debounce`, `ref`, `after`, `not_before`, `delay`, `deadline` or `traceparent`, and its
-            `expires` must be a duration.
+            `unique_key`, `signal`, `update`, `debounce`, `ref`, `after`, `not_before`, `delay`, `deadline` or
+            `traceparent`, and its `expires` must be a duration.
         jitter: Maximum random delay of each task, in seconds.
         overlap: What to do when the task of an earlier occurrence has not finished.
         catch_up: Which occurrences still run after being missed by more than a minute.

@@ -20,7 +20,7 @@ from quorate.api.endpoint import (
     post,
     read,
 )
-from quorate.api.parameters import FilteredPageQuery, NamespaceQuery, Query, ReadQuery
+from quorate.api.parameters import FilteredPageQuery, NamespaceQuery, Query, ReadQuery, SignalName
 from quorate.api.shards import MergedListInfo
 from quorate.api.types import (
     MAX_QUOTA,
@@ -162,6 +162,18 @@ class ThrottleRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 DebounceSeconds = Annotated[float, seconds_range(0.001, MAX_DELAY_S)]
 
 
+class StartSignalRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A signal or update that is sent together with a submission.
+
+    Attributes:
+        name: Name of the signal or update.
+        value: Any JSON value. It has the same size limit as the arguments of a task.
+    """
+
+    name: SignalName
+    value: Any = None
+
+
 class TaskRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """A task to submit.
 
@@ -178,6 +190,9 @@ class TaskRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
             with 422.
         unique_key: While an unfinished task has the same namespace, handler and unique key, the submission returns that
             task instead of creating one, even if the arguments differ.
+        signal: A signal for the workflow that has `unique_key`, which is started if necessary. If the workflow ends
+            without reading the signal, a new run receives it. It cannot be combined with `debounce` or `after`.
+        update: Like `signal`, but with a reply. It needs a `key`, by which `GET /v1/tasks/{id}/reply` finds the reply.
         debounce: Seconds to wait for another debounced submission with the same `unique_key`, which replaces the
             arguments and options and restarts the wait. Once the task has started, a submission creates a new task that
             runs after it. It cannot be combined with `delay`, `not_before`, `held` or `after`.
@@ -216,6 +231,8 @@ class TaskRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     args: Arguments = {}
     key: Key | None = None
     unique_key: Key | None = None
+    signal: StartSignalRequest | None = None
+    update: StartSignalRequest | None = None
     debounce: DebounceSeconds | None = None
     debounce_max: DebounceSeconds | None = None
     namespace: Identifier = "default"
@@ -478,6 +495,9 @@ class WorkflowInfo(msgspec.Struct):
         rollouts: The rollouts that give the workflow their new variant, including the feature flags that are on.
         published: The values that the workflow has published, by name.
         awaited_signals: The names of the signals for which the body is waiting, even while it also runs a step.
+        next_run: ID of the workflow that received the unread signals with start when this one ended.
+        dropped_signals: How many of the unread signals were sent with start and have started no further run, because
+            this run was started for them and read none.
     """
 
     waiting_for: str | None = None
@@ -488,6 +508,8 @@ class WorkflowInfo(msgspec.Struct):
     rollouts: tuple[str, ...] = ()
     published: dict[str, PublishedValueInfo] = {}
     awaited_signals: tuple[str, ...] = ()
+    next_run: str | None = None
+    dropped_signals: int = 0
 
 
 class TaskInfo(msgspec.Struct):

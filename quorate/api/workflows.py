@@ -8,7 +8,8 @@ import msgspec
 from quorate.api.endpoint import KEY_HEADERS, WAIT_HEADERS, post, read
 from quorate.api.parameters import PageQuery, ReadQuery, RecordNumber, SignalName
 from quorate.api.tasks import TASK, ErrorInfo, PublishedValueInfo, TaskInfo
-from quorate.api.types import WaitSeconds
+from quorate.api.types import Key, WaitSeconds
+from quorate.scheduling.model.journal import UpdateState
 from quorate.scheduling.model.task import TERMINAL_STATES, State
 
 
@@ -22,6 +23,39 @@ class SignalRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     value: Any = None
 
 
+class ReplyQuery(ReadQuery, kw_only=True):
+    """Selects an update of a workflow.
+
+    Attributes:
+        key: The idempotency key with which the update was sent.
+    """
+
+    key: Key
+
+
+class UpdateInfo(msgspec.Struct):
+    """An update and the workflow's answer to it.
+
+    Attributes:
+        task: ID of the workflow that has the update. An update with start may have been passed to a later run.
+        name: Name of the update.
+        key: Idempotency key of the update.
+        state: `pending`, and then `replied` or `rejected`. It is `unread` if the workflow ended without reading the
+            update, and `unanswered` if it ended or restarted after reading it. An `expired` reply has been evicted.
+        value: The reply.
+        message: Why the workflow rejected the update, or why there is no reply.
+        warnings: Why the workflow may never read a pending update that was just sent, such as an unknown name.
+    """
+
+    task: str
+    name: str
+    key: str
+    state: UpdateState
+    value: Any = None
+    message: str = ""
+    warnings: tuple[str, ...] = ()
+
+
 class JournalEntryInfo(msgspec.Struct, omit_defaults=True):
     """One entry of a workflow's journal. Only the fields that belong to its `event` are present.
 
@@ -29,7 +63,8 @@ class JournalEntryInfo(msgspec.Struct, omit_defaults=True):
         number: Position in the journal, from 0.
         at: When the entry was committed.
         event: `started`, `called`, `ended`, `call_cancelled`, `patched`, `tick`, `signalled`, `signal_skipped`,
-            `observed`, `cancel_requested`, `timed_out`, `released`, `raised` or `retried`.
+            `observed`, `cancel_requested`, `timed_out`, `released`, `raised`, `retried`, `replied` or
+            `signals_withdrawn`.
         call: ID of the call that an entry begins, ends or cancels. A child has this task ID.
         kind: What was called: a child `task`, a `detached` task, an inline `step`, a `timer` or a wait for a `signal`.
             In an `observed` entry, what the workflow saw: an `argument`, the `defaults` of its parameters, a `result`,
@@ -52,7 +87,12 @@ class JournalEntryInfo(msgspec.Struct, omit_defaults=True):
         peer: The peer that ran the call.
         namespace: The child's namespace, if it differs from the workflow's. Without the `read` permission there, the
             entry has no `value`, `error` or `peer`.
-        position: The `number` of the signal that was skipped.
+        position: The `number` of the signal that was skipped, or of the update that was answered.
+        update: If a signal is an update, a number that identifies it across restarts and runs.
+        start_bytes: If a signal was sent with start, the size of the request that is stored with it.
+        rejection: The message with which the workflow rejected an update.
+        positions: The `number` of each unread signal that a retry of the ended workflow does not receive.
+        next_run: The workflow that received those signals instead.
         problem: Why the value of that signal does not have the signal's type.
         reason: The reason for the cancellation request.
         stack: Where the workflow or its step was when the attempt timed out.
@@ -87,6 +127,11 @@ class JournalEntryInfo(msgspec.Struct, omit_defaults=True):
     peer: str = ""
     namespace: str = ""
     position: int | None = None
+    update: int = 0
+    start_bytes: int = 0
+    rejection: str | None = None
+    positions: tuple[int, ...] = ()
+    next_run: str = ""
     problem: str = ""
     reason: str = ""
     stack: str = ""
@@ -156,6 +201,27 @@ SIGNAL: Final = post(
     SignalRequest,
     TaskInfo,
     headers=KEY_HEADERS,
+    namespaced=True,
+)
+UPDATE: Final = post(
+    "/v1/tasks/{id}/updates/{name}",
+    "update",
+    "Send an update to a workflow, optionally waiting for its reply. The caller also needs the `read` permission",
+    "submit",
+    SignalRequest,
+    UpdateInfo,
+    headers=(*KEY_HEADERS, "Prefer"),
+    may_be_pending=True,
+    namespaced=True,
+)
+REPLY: Final = read(
+    "/v1/tasks/{id}/reply",
+    "reply",
+    "Get the reply to an update, optionally waiting for it",
+    UpdateInfo,
+    ReplyQuery,
+    headers=WAIT_HEADERS,
+    may_be_pending=True,
     namespaced=True,
 )
 JOURNAL: Final = TASK.view("journal", "Get the journal of a workflow", JournalInfo, PageQuery)

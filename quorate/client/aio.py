@@ -14,9 +14,21 @@ from quorate.client.coordination.votes import AsyncVoteHandle
 from quorate.client.core import ClientCore
 from quorate.client.pipelining import find_pipeline, flush_pipeline_async
 from quorate.client.protocol.responses import task_result
-from quorate.client.protocol.tasks import RequestFactory, TaskOptions, TypedHandler, build_task_request, get_converter
+from quorate.client.protocol.tasks import (
+    RequestFactory,
+    TaskOptions,
+    TypedHandler,
+    TypedSignal,
+    TypedUpdate,
+    V_contra,
+    build_signal,
+    build_task_request,
+    build_update,
+    get_converter,
+)
 from quorate.client.resources.root import AsyncResources
 from quorate.client.transport.asyncio_backend import AsyncioBackend
+from quorate.conversion.durations import Duration, to_seconds
 from quorate.conversion.requests import find_converter
 
 __all__ = ["AsyncClient", "AsyncHandle", "AsyncSubmitter", "as_completed", "gather"]
@@ -50,6 +62,34 @@ class AsyncSubmitter:
             pending = await pipeline.submit_async(core, lambda operation: operation(core), operator.call, request)
             return cast("AsyncHandle[Any]", AsyncHandle._for_pipeline(core, pending))
         return (await self._client._submit([request]))[0]
+
+    async def signal_with_start(
+        self,
+        handler: RequestFactory[...] | str,
+        signal: TypedSignal[V_contra] | str,
+        value: V_contra,
+        /,
+        *args: Any,
+        **kwargs: Any,
+    ) -> AsyncHandle[Any]:
+        """Signal a workflow, and start it first if necessary. See `Client.signal_with_start`."""
+        request = build_task_request(handler, args, kwargs, self._options)
+        return await self.submit(request | {"signal": build_signal(signal, value)})
+
+    async def update_with_start(
+        self,
+        handler: RequestFactory[...] | str,
+        update: TypedUpdate[V_contra, R] | str,
+        value: V_contra,
+        /,
+        *args: Any,
+        reply_timeout: Duration | None = None,
+        **kwargs: Any,
+    ) -> R:
+        """Send an update, and start the workflow first if necessary. See `Client.update_with_start`."""
+        request = build_task_request(handler, args, kwargs, self._options)
+        handle = await self.submit(request | {"update": build_update(update, value)})
+        return await handle._await_reply(update, to_seconds(reply_timeout))
 
     @overload
     async def run(

@@ -11,7 +11,7 @@ from quorate.client.blobs import has_blobs, load_result
 from quorate.client.core import ClientCore, FutureListener
 from quorate.client.protocol.filters import Consistency
 from quorate.client.protocol.responses import task_error, task_result
-from quorate.client.protocol.tasks import TypedSignal, V_contra
+from quorate.client.protocol.tasks import TypedSignal, TypedUpdate, V_contra
 from quorate.client.published import TypedPublished, read_value
 from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration, to_seconds
@@ -99,6 +99,21 @@ class AsyncHandle(HandleBase[R]):
     ) -> PublishedValue[T]:
         """Read a value that the workflow has published, or wait until it changes. See `Handle.read`."""
         return await self._call(lambda core, task: read_value(core, task, published, after, to_seconds(timeout)))
+
+    async def update(
+        self,
+        update: TypedUpdate[V_contra, T] | str,
+        value: V_contra | None = None,
+        *,
+        key: str = "",
+        timeout: Duration | None = None,  # noqa: ASYNC109
+    ) -> T:
+        """Send an update to the workflow, and wait for its reply. See `Client.update`."""
+        return cast(T, await self._call(lambda core, task: core.update(task, update, value, key, to_seconds(timeout))))
+
+    async def _await_reply(self, update: TypedUpdate[Any, T] | str, timeout_s: float | None) -> T:
+        """Wait for the reply to the update that was sent with this handle's submission."""
+        return cast(T, await self._call(lambda core, task: core.await_reply(task, update, self.key, timeout_s)))
 
     def future(self) -> "asyncio.Future[TaskInfo]":
         """Return a future that resolves to the task's final details. See `Handle.future`."""

@@ -243,6 +243,7 @@ class Resources(BlockingWrapper[AsyncResources]):
     why = blocking(AsyncResources.why)
     signal = blocking(AsyncResources.signal)
     published = blocking(AsyncResources.published)
+    update = blocking(AsyncResources.update)
     journal = iterating(AsyncResources.journal)
     ready = blocking(AsyncResources.ready)
     cancel = blocking(AsyncResources.cancel)

@@ -21,17 +21,15 @@ from quorate.api.workflows import SIGNAL
 from quorate.client.blobs import load_result, send_with_blobs
 from quorate.client.protocol.messages import format_seconds, namespace_of
 from quorate.client.protocol.settings import ConnectionSettings
-from quorate.client.protocol.tasks import TypedSignal, encode_tasks, ensure_key, resolve_refs
+from quorate.client.protocol.tasks import TypedSignal, TypedUpdate, build_signal, encode_tasks, ensure_key, resolve_refs
 from quorate.client.sender import Batch, Sender, Submission, build_submission, is_permanent
 from quorate.client.sessions.session import SessionPool
 from quorate.client.sessions.specs import task_owner
+from quorate.client.signals import UpdateCall, send_signal
 from quorate.client.transport.backend import Backend
 from quorate.client.transport.deadlocks import DeadlockGuard
 from quorate.client.transport.http import LONG_POLL_S, HttpTransport
 from quorate.client.transport.waiter import MAX_STREAMS, CompletionListener, TaskWaiter, WaitOutcome
-from quorate.conversion.blobs import INLINE_BYTES
-from quorate.conversion.plain import convert_named, encode_json
-from quorate.conversion.untyped import encode_untyped
 from quorate.conversion.uploads import PendingBlobs
 from quorate.errors import ConflictError, ConnectError, OutcomeUnknownError, QuorateError, RequestRejectedError
 from quorate.platforms import register_at_fork
@@ -229,22 +227,25 @@ class ClientCore:
             self._direct_waits -= 1
 
     async def signal(self, task: str, signal: TypedSignal[Any] | str, value: Any, key: str) -> TaskInfo:
-        if isinstance(signal, str):
-            advice = "pass a `quorate.Signal` of its type"
-            name, data = signal, convert_named("value", encode_untyped, value, advice=advice)
-        else:
-            name, data = signal.name, signal.encode(value)
-        body, blobs = {"value": data}, PendingBlobs()
-        if len(encode_json(data)) > INLINE_BYTES:
-            with suppress(RequestRejectedError):  # A caller that may not read the task sends the value inline.
-                body = blobs.pack_request(body, (await self.transport.call(tasks_api.GET, task)).namespace)
-        # The key is chosen here, because `send` is repeated if a blob is missing.
-        send = partial(self.transport.call, SIGNAL, (task, name), body=body, key=key or self.backend.new_key())
-        info = await send_with_blobs(self.transport, blobs, send)
+        key = key or self.backend.new_key()
+        info = await send_signal(self.transport, SIGNAL, task, build_signal(signal, value), key=key)
         if isinstance(signal, str):  # The sender of a `Signal` object has not misspelled its name.
             for warning in info.warnings:
                 logging.getLogger("quorate").warning("Sent a signal to task %s, but %s", info.id, warning)
         return info
+
+    async def update(
+        self, task: str, update: TypedUpdate[Any, Any] | str, value: Any, key: str, timeout_s: float | None
+    ) -> Any:
+        await self.deadlock_guard.check()
+        return await UpdateCall(self.transport, task, update, key or self.backend.new_key(), timeout_s).send(value)
+
+    async def await_reply(
+        self, task: str, update: TypedUpdate[Any, Any] | str, key: str, timeout_s: float | None
+    ) -> Any:
+        """Wait for the reply to an update that was sent with start."""
+        await self.deadlock_guard.check()
+        return await UpdateCall(self.transport, task, update, key, timeout_s).receive()
 
     async def cancel(self, task: str, reason: str, force: bool) -> bool:
         """Cancel a task, and return False if it has already succeeded or failed."""

@@ -20,7 +20,7 @@ from quorate.client.core import ClientCore, FutureListener
 from quorate.client.pipelining import PendingTask
 from quorate.client.protocol.filters import Consistency
 from quorate.client.protocol.responses import task_error, task_result
-from quorate.client.protocol.tasks import TypedSignal, V_contra
+from quorate.client.protocol.tasks import TypedSignal, TypedUpdate, V_contra
 from quorate.client.published import TypedPublished, read_value
 from quorate.client.runner import BlockingRunner, Run
 from quorate.client.threads import call_cancellably, call_in_thread
@@ -157,6 +157,21 @@ class Handle(HandleBase[R]):
             ConversionError: The workflow has published a value of another type.
         """
         return self._call(lambda core, task: read_value(core, task, published, after, to_seconds(timeout)))
+
+    def update(
+        self,
+        update: TypedUpdate[V_contra, T] | str,
+        value: V_contra | None = None,
+        *,
+        key: str = "",
+        timeout: Duration | None = None,
+    ) -> T:
+        """Send an update to the workflow, and wait for its reply. See `Client.update`."""
+        return cast(T, self._call(lambda core, task: core.update(task, update, value, key, to_seconds(timeout))))
+
+    def _await_reply(self, update: TypedUpdate[Any, T] | str, timeout_s: float | None) -> T:
+        """Wait for the reply to the update that was sent with this handle's submission."""
+        return cast(T, self._call(lambda core, task: core.await_reply(task, update, self.key, timeout_s)))
 
     def future(self) -> "Future[TaskInfo]":
         """Return a future that resolves to the task's final details.

@@ -16,9 +16,21 @@ from quorate.client.core import ClientCore
 from quorate.client.handle import Handle, iter_results
 from quorate.client.pipelining import find_pipeline, flush_pipeline
 from quorate.client.protocol.responses import task_result
-from quorate.client.protocol.tasks import RequestFactory, TaskOptions, TypedHandler, build_task_request, get_converter
+from quorate.client.protocol.tasks import (
+    RequestFactory,
+    TaskOptions,
+    TypedHandler,
+    TypedSignal,
+    TypedUpdate,
+    V_contra,
+    build_signal,
+    build_task_request,
+    build_update,
+    get_converter,
+)
 from quorate.client.runner import BlockingRunner, BlockingWrapper
 from quorate.client.transport.blocking_backend import BlockingBackend
+from quorate.conversion.durations import Duration, to_seconds
 from quorate.conversion.requests import find_converter
 
 P = ParamSpec("P")
@@ -73,6 +85,69 @@ class Submitter:
             pending = pipeline.submit(runner.core, runner.run, runner.call, request)
             return cast("Handle[Any]", Handle._for_pipeline(runner, pending))
         return self._client._submit([request])[0]
+
+    def signal_with_start(
+        self,
+        handler: RequestFactory[...] | str,
+        signal: TypedSignal[V_contra] | str,
+        value: V_contra,
+        /,
+        *args: Any,
+        **kwargs: Any,
+    ) -> Handle[Any]:
+        """Signal the unfinished workflow that has the `unique_key` option, and start it first if there is none.
+
+        If the workflow ends without reading the signal, a new run receives it. The `key` option makes the call
+        idempotent.
+
+        Args:
+            handler: A function decorated with `@quorate.workflow`, or a handler name.
+            signal: A `quorate.Signal`, or its name.
+            value: The value that the workflow receives.
+            *args: Positional arguments for the workflow, if this request starts it.
+            **kwargs: Keyword arguments for the workflow.
+
+        Returns:
+            A handle for the workflow that received the signal.
+
+        Raises:
+            TypeError: The value or the arguments have the wrong type.
+            RequestRejectedError: There is no `unique_key`, the handler is not a workflow, or its journal is full.
+        """
+        request = build_task_request(handler, args, kwargs, self._options)
+        return self.submit(request | {"signal": build_signal(signal, value)})
+
+    def update_with_start(
+        self,
+        handler: RequestFactory[...] | str,
+        update: TypedUpdate[V_contra, R] | str,
+        value: V_contra,
+        /,
+        *args: Any,
+        reply_timeout: Duration | None = None,
+        **kwargs: Any,
+    ) -> R:
+        """Like `signal_with_start`, but send an update and wait for the reply, which may come from a later run.
+
+        Args:
+            handler: A function decorated with `@quorate.workflow`, or a handler name.
+            update: A `quorate.Update`, or its name.
+            value: The value that the workflow receives.
+            *args: Positional arguments for the workflow, if this request starts it.
+            reply_timeout: Seconds to wait for the reply, or None to wait indefinitely.
+            **kwargs: Keyword arguments for the workflow.
+
+        Returns:
+            The workflow's reply.
+
+        Raises:
+            UpdateRejectedError: The workflow rejected the update.
+            UpdateUnansweredError: The workflow ended or restarted without replying.
+            TimeoutError: The workflow has not replied in time. It keeps the update.
+        """
+        request = build_task_request(handler, args, kwargs, self._options)
+        handle = self.submit(request | {"update": build_update(update, value)})
+        return handle._await_reply(update, to_seconds(reply_timeout))
 
     @overload
     def run(self, handler: TypedHandler[P, Coroutine[Any, Any, R]], /, *args: P.args, **kwargs: P.kwargs) -> R: ...

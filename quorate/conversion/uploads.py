@@ -8,6 +8,7 @@ from typing import Any, Final
 from quorate.conversion.blobs import REFERENCE, BlobId, identify, pack, size_of
 
 DOCUMENT_TAG: Final = b'{"$quorate":"document"'
+_NESTED_REQUESTS: Final = ("task", "on_failure", "partition", "compensate", "signal", "update")
 _UNLINKED: Final = re.compile(REFERENCE.pattern + rb'(?!,"size":)')
 _LINKED: Final = re.compile(rb'(%b),"size":[0-9]+,"url":"[^"]*"' % REFERENCE.pattern)
 
@@ -26,7 +27,7 @@ class PendingBlobs(dict[BlobId, bytes]):
         for name, part in request.items():
             if name == "value" or (name == "args" and isinstance(part, dict | list)):
                 packed[name] = pack(part, write, is_arguments=name == "args")
-            elif name in ("task", "on_failure", "partition", "compensate") and isinstance(part, Mapping):
+            elif name in _NESTED_REQUESTS and isinstance(part, Mapping):
                 packed[name] = self.pack_request(part, namespace)
         return packed
 

@@ -16,6 +16,8 @@ MAX_DEPTH = 32
 MAX_REPORTED_SIGNALS = 1_000
 TEXT_MAX = 200
 FINGERPRINT_MAX = 4_096
+REJECTION_MAX = 1_000
+REPLY_MAX_BYTES = 2 * 1024 * 1024
 CLOCK_RESET_MS = 10_000
 """If the cluster's time is set back by this much, a workflow's clock and its pending timers move back with it."""
 SIGNAL_NAME_PATTERN = r"[A-Za-z0-9_][A-Za-z0-9_.:-]{0,127}"
@@ -24,6 +26,7 @@ Text = Annotated[str, msgspec.Meta(max_length=TEXT_MAX)]
 SignalNames = Annotated[tuple[Text, ...], msgspec.Meta(max_length=MAX_REPORTED_SIGNALS)]
 CallKind = Literal["task", "detached", "step", "timer", "signal"]
 ObservedKind = Literal["argument", "defaults", "result", "signal", "types", "random", "uuid", "difference"]
+UpdateState = Literal["pending", "replied", "rejected", "unread", "unanswered", "expired"]
 Hold = Literal["", "diverged", "value_lost", "journal_full", "needs_intervention"]
 
 
@@ -91,6 +94,29 @@ class Tick(_Event, frozen=True, tag="tick"):
 class Signalled(_Event, frozen=True, tag="signalled"):
     name: Text
     value: bytes
+    update: Count = 0
+    """The number of the update whose caller waits for a reply, or 0 for a plain signal."""
+    start: bytes = b""
+    """For a signal with start, the encoded `NewTask` of its request. It starts the next run, if one is needed."""
+
+
+class SignalsWithdrawn(_Event, frozen=True, tag="signals_withdrawn"):
+    """The workflow ended without reading the signals at `positions`, and a retry must not read them either.
+
+    They were passed to `next_run`. Without one, they are updates whose callers were told that they had no effect.
+    """
+
+    positions: tuple[Count, ...]
+    next_run: str = ""
+
+
+class Replied(_Event, frozen=True, tag="replied"):
+    """The workflow answered the update at `position` in the journal."""
+
+    position: Count
+    result: bytes | None = None
+    """The reply. It is stored with the update and not in the journal, because no replay needs it."""
+    rejection: Annotated[str, msgspec.Meta(max_length=REJECTION_MAX)] | None = None
 
 
 class SignalSkipped(_Event, frozen=True, tag="signal_skipped"):
@@ -157,9 +183,9 @@ class Retried(_Event, frozen=True, tag="retried"):
     """The ended workflow was retried. This voids the cancellation and the calls of the preceding `Raised` entry."""
 
 
-Record = Called | Ended | CallCancelled | Patched | Tick | SignalSkipped | Observed | Raised
+Record = Called | Ended | CallCancelled | Patched | Tick | SignalSkipped | Observed | Replied | Raised
 """What a workflow appends to its own journal."""
-JournalEvent = Record | Started | Signalled | CancelRequested | TimedOut | Released | Retried
+JournalEvent = Record | Started | Signalled | SignalsWithdrawn | CancelRequested | TimedOut | Released | Retried
 
 
 class JournalEntry(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -209,7 +235,7 @@ class FinalWrite(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
     """What a workflow that has returned still has to record. It is committed with the result, which saves an entry."""
 
     status: WorkflowStatus
-    records: tuple[Observed | SignalSkipped | CallCancelled, ...]
+    records: tuple[Observed | SignalSkipped | Replied | CallCancelled, ...]
 
 
 class Suspend(_Event, frozen=True, tag="suspend"):

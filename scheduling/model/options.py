@@ -236,6 +236,10 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False):
     """Whether the workflow was asked to clean up and end. Its deadline then no longer applies."""
     unread_signals: Count = 0
     """The number of signals that the workflow had not read when it ended."""
+    dropped_signals: Count = 0
+    """How many of those were sent with start, and have started no further run."""
+    next_run: str = ""
+    """The workflow that received the unread signals with start when this one ended."""
     failed_while_awaited: bool = False
     """Whether the task has failed while a workflow waited for it, so that the workflow may have acted on the error."""
     dependency_results: tuple[tuple[TaskId, bytes | None, tuple[str, str] | None], ...] = ()

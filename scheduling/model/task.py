@@ -17,7 +17,7 @@ from msgspec.structs import force_setattr
 
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.scheduling.model.effects import Effect, SavedCheckpoint
-from quorate.scheduling.model.journal import FinalWrite, JournalPage, WorkflowOutcome
+from quorate.scheduling.model.journal import FinalWrite, JournalPage, Text, WorkflowOutcome
 from quorate.scheduling.model.options import HandlerCall, OnPartition, TaskOptions, TaskRuntime, Throttle
 from quorate.scheduling.model.published import Moment
 from quorate.scheduling.model.types import (
@@ -127,6 +127,15 @@ def _name_error(error: object) -> str:
     return error
 
 
+class StartSignal(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
+    """A signal for the workflow that a submission starts, or that already has its unique key."""
+
+    name: Text
+    value: bytes
+    is_update: bool = False
+    """Whether the caller waits for a reply, which it finds by the submission's idempotency key."""
+
+
 class NewTask(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, forbid_unknown_fields=True, gc=False):
     """A validated task submission, as stored in the Raft log.
 
@@ -168,6 +177,7 @@ class NewTask(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
     """If not 0, the task's deadline is this long after its submission."""
     has_recorded_arguments: bool = False
     """See `Task.has_recorded_arguments`. A client's request has no such field."""
+    signal: StartSignal | None = None
 
 
 class Lineage(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -35,8 +35,10 @@ from quorate.scheduling.model.journal import (
     Raised,
     Record,
     Released,
+    Replied,
     Retried,
     Signalled,
+    SignalsWithdrawn,
     Started,
     Tick,
     TimedOut,
@@ -133,6 +135,14 @@ class Replay:
         self.cancellation = Trigger()
         self.last_expired: list[TaskId] = []
         """The timer that has fired last, if any."""
+        self.replies: dict[int, Replied] = {}
+        """The recorded answer to each update, by the update's position."""
+        self.withdrawn: set[int] = set()
+        """The positions of the signals that a retried workflow no longer has."""
+        self._withdrawn_delivered = 0
+        self._answered: set[int] = set()
+        """The positions of the updates that the code has answered."""
+        self._requests_at_reply = 0
         self._task = task
         self._waits: dict[TaskId, Called] = {}
         self._retries = 0
@@ -154,7 +164,7 @@ class Replay:
         """An index of `_unmatched`, for the names whose calls the code has not repeated in the recorded order."""
         self._last_rounds: dict[TaskId, int] = {}
         self._calls_end = 0
-        """The position after the last `Called` entry."""
+        """The position after the last `Called` or `Replied` entry."""
         self._succeeded: set[TaskId] = set()
         self._cancelled: set[TaskId] = set()
         self._patches: dict[str, bool] = {}
@@ -188,6 +198,8 @@ class Replay:
                     self._cancelled.add(event.call)
                 case Patched():
                     self._patches[event.name] = True
+                case Replied():
+                    self.replies[event.position], self._calls_end = event, len(self.entries)
                 case Retried():
                     self._retries += 1
                     self._void_failure(entry.at_ms)
@@ -200,6 +212,8 @@ class Replay:
                 repeated, failed_ms = repeated.union(entry.event.repeated) - self._succeeded, entry.at_ms
             elif isinstance(entry.event, Called) and entry.event.kind == "timer":
                 self._timer_starts_ms[entry.event.call] = entry.at_ms
+            elif isinstance(entry.event, SignalsWithdrawn):
+                self.withdrawn.update(entry.event.positions)
         self._retried_ms = retried_ms
         self._void_calls(repeated, failed_ms)
         for position, entry in enumerate(self.entries):
@@ -231,7 +245,7 @@ class Replay:
         size += sum([len(encode(entry)) for entry in new if not isinstance(entry.event, Signalled | Observed)])
         observations += sum([isinstance(entry.event, Observed) for entry in new])
         self._measured = self.cursor, observations, size
-        entries = self.cursor - observations - sum(map(len, self.signals.values()))
+        entries = self.cursor - observations - self._withdrawn_delivered - sum(map(len, self.signals.values()))
         return max(entries / self._limits[0], (size + self._signal_bytes_read) / self._limits[1])
 
     def start(self) -> None:
@@ -280,6 +294,8 @@ class Replay:
         match event := entry.event:
             case Ended() if (call := self.calls.get(event.call)) is not None and not call.has_fired:
                 self._end(call, event)
+            case Signalled() if self.cursor - 1 in self.withdrawn:
+                self._withdrawn_delivered += 1
             case Signalled():
                 self.signals[event.name].append((self.cursor - 1, event.value))
                 if event.name in self.arrivals:
@@ -322,6 +338,8 @@ class Replay:
         self.steps.clear()
 
     def _is_unrequested(self, entry: JournalEntry) -> bool:
+        if isinstance(entry.event, Replied):
+            return entry.event.position not in self._answered
         if not isinstance(event := entry.event, Called):
             return False
         if event.kind == "signal":
@@ -331,6 +349,8 @@ class Replay:
     def _check_requested(self, entry: JournalEntry, how: str) -> None:
         if not self._is_unrequested(entry):
             return
+        if isinstance(entry.event, Replied):
+            raise DivergenceError(f"the journal has {self._describe_reply(entry.event)}, but the code {how}")
         assert isinstance(entry.event, Called)
         recorded = entry.event
         new = [call for call in self.calls.values() if not self.is_recorded(call)]
@@ -483,14 +503,15 @@ class Replay:
         self.outbox.clear()  # Callers may hold the queue, so it is not replaced.
         self.outbox.extend(kept)
         made = [call for call in self.calls.values() if self.is_recorded(call) or call.record.kind == "detached"]
-        last = max([call.number for call in made], default=0)
+        last = max([self._requests_at_reply, *[call.number for call in made]])
         failed = [self.calls[TaskId(cause)] for cause in causes if cause in self.calls]
         moments = [call.observed_at for call in failed]
         first = min([moment or 0 for moment in moments], default=0)
         if any(call.record.compensates and call.number > first for call in made):
             return Raised(obstacle="its compensations have run")
         if any(moment is not None and moment < last for moment in (*moments, self._requests_at_cancellation)):
-            return Raised(obstacle="it made further calls after the error")
+            action = "answered an update" if last == self._requests_at_reply else "made further calls"
+            return Raised(obstacle=f"it {action} after the error")
         return Raised(tuple([call.id for call in self.calls.values() if self._is_repeatable(call, last, causes)]))
 
     def _is_repeatable(self, call: Call, last: int, causes: Collection[str]) -> bool:
@@ -531,11 +552,39 @@ class Replay:
         if later is not None and not any(isinstance(entry.event, Retried) for entry in self.entries[self.cursor :]):
             self._check_requested(later, f"read a further value of the signal {name}")
 
-    def take_signal(self, name: str) -> None:
-        """Remove the oldest unread signal of a name, which the code has read or skipped."""
+    def take_signal(self, name: str) -> int:
+        """Remove the oldest unread signal of a name, which the code has read or skipped, and return its position."""
         position, _ = self.signals[name].popleft()
         self.signals_read[name] += 1
         self._signal_bytes_read += len(encode(self.entries[position]))
+        return position
+
+    def reply(self, answer: Replied) -> None:
+        """Answer an update, unless the journal has its answer. A plain signal has no caller and needs none.
+
+        Raises:
+            DivergenceError: The code accepts an update that it has rejected before, or the reverse.
+        """
+        if not self._signal_at(answer.position).update:
+            return
+        recorded = self.replies.get(answer.position)
+        if recorded is None:
+            self.outbox.append(answer)
+        elif (recorded.rejection is None) != (answer.rejection is None):
+            instead = "replied to it" if answer.rejection is None else "rejected it"
+            raise DivergenceError(f"the journal has {self._describe_reply(recorded)}, but the code {instead}")
+        self._answered.add(answer.position)
+        # Like a call, an answer makes the errors final that the code has seen before it.
+        self._requests_at_reply = self._requests = self._requests + 1
+
+    def _signal_at(self, position: int) -> Signalled:
+        signal = self.entries[position].event
+        assert isinstance(signal, Signalled)
+        return signal
+
+    def _describe_reply(self, answer: Replied) -> str:
+        kind = "a reply to" if answer.rejection is None else "a rejection of"
+        return f"{kind} the update {self._signal_at(answer.position).name} (entry {answer.position})"
 
     def patched(self, name: str, seen: int = 0) -> bool:
         """Return False if an earlier attempt passed this point without the patch. They processed `seen` entries."""

@@ -47,7 +47,7 @@ RECORD(Order)
     name: str
     lines: list[Line]
 
-payment = quorate.Signal("payment", Order)
+payment = quorate.Update("payment", Order, str)
 latest = quorate.Published("latest", Order)
 
 def act(name, **data):
@@ -84,7 +84,9 @@ def notify(address: str) -> None: ...
 @quorate.workflow("deploy.sale")
 def sale(order: Order, days: int = 3) -> list[float]:
     reference = quorate.current().uuid()
-    paid = payment.get()
+    request = payment.get()
+    paid = request.value
+    request.reply("thanks")
 
     @quorate.step
     def send(message: str) -> None:
@@ -214,6 +216,8 @@ CHANGES = [
     Change(
         "Rename a step or task", Verdict.PATCHED, {"@quorate.step\ndef reserve": '@quorate.step("hold")\ndef reserve'}
     ),
+    Change("Change the value of a reply", Verdict.SAFE, {'"thanks"': '"thank you"'}),
+    guard("Omit, postpone or reverse the answer to an update", '    request.reply("thanks")\n', "    pass\n"),
     guard("Use `random` or `uuid()` more or less often", REFERENCE, f"    quorate.current().uuid()\n{REFERENCE}"),
     Change("Add or remove a call of `Published.set`", Verdict.SAFE, {OFFER: f"        latest.set(reserved)\n{OFFER}"}),
     Change("Add or remove a call of `Published.set`", Verdict.SAFE, {"        latest.set(charged)\n": ""}),
@@ -258,7 +262,8 @@ def start_at_every_point(cluster: Cluster, shop: Any) -> list[str]:
     for number in range(POINTS):
         order = shop.Order(name=f"o-{number}", lines=[shop.Line(color=shop.Color.RED, cents=305, note="gift")])
         handle = shop.sale.options(delay=SPACING_S).submit(order)
-        handle.signal(shop.payment, order)
+        with pytest.raises(TimeoutError):
+            handle.update(shop.payment, order, timeout=0)
         tasks.append(handle.id)
         cluster.run(SPACING_S if number < POINTS - 1 else SPACING_S / 2)
     return tasks

@@ -10,16 +10,18 @@ Invariants:
 
 from collections import Counter
 from collections.abc import Iterator
-from functools import cached_property
+from functools import cached_property, partial
 from heapq import nsmallest
 from itertools import chain, islice
 from typing import Literal
 
 import msgspec
 
+from quorate.consensus.fsm.records.conflicts import NO_TASK
 from quorate.consensus.fsm.records.workflows import WorkflowRecord
-from quorate.consensus.fsm.store import journals
+from quorate.consensus.fsm.store import journals, updates
 from quorate.consensus.fsm.store.store import NO_TASKS, Store
+from quorate.consensus.fsm.store.unread_signals import find_receiver
 from quorate.consensus.fsm.tasks.eligibility import blocking_reason
 from quorate.scheduling.model.journal import JournalPage
 from quorate.scheduling.model.task import TERMINAL_STATES, Ms, State, Task, TaskId
@@ -242,6 +244,9 @@ PAGE_BYTES = 1024 * 1024
 class WorkflowQueries:
     def __init__(self, store: Store) -> None:
         self._store = store
+        self.updates = store.updates.records
+        self.find_update = partial(updates.find, store)
+        self.find_receiver = partial(find_receiver, store, ending=NO_TASK)
 
     def get(self, task: TaskId) -> WorkflowRecord | None:
         """Return the state of a workflow, or None before its first attempt or signal and after its journal's removal.

@@ -26,7 +26,12 @@ class WorkflowRecord(msgspec.Struct, array_like=True, gc=False):
     children: list[TaskId] = []
     """The children whose `Ended` entry is outstanding."""
     signals: Count = 0
-    signals_read: Count = 0
+    signals_read: dict[str, Count] = {}
+    """See `WorkflowStatus.signals_read`."""
+    signals_passed_on: Count = 0
+    """How many of the journal's signals went to another run."""
+    signals_inherited: Count = 0
+    """How many unread signals of the previous run caused this one. It may be reset once the run has read one."""
     seen: Count = 0
     progress: tuple[float, float | None, str] | None = None
     next_number: Count = 0
@@ -76,7 +81,7 @@ class WorkflowRecord(msgspec.Struct, array_like=True, gc=False):
 
     @property
     def unread_signals(self) -> int:
-        return max(0, self.signals - self.signals_read)
+        return max(0, self.signals - self.signals_passed_on - sum(self.signals_read.values()))
 
 
 class JournalChunk(msgspec.Struct, array_like=True, gc=False):

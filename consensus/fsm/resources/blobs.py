@@ -20,17 +20,18 @@ from quorate.consensus.protocol.commands import AddBlobs, Rejection, ReportBlobs
 from quorate.consensus.protocol.members import majority_of
 from quorate.conversion.blobs import BlobId, find_blobs, namespace_of, size_of
 from quorate.scheduling.model.effects import Checkpoint
-from quorate.scheduling.model.journal import Ended, FinalWrite, Observed, Restart
+from quorate.scheduling.model.journal import Ended, FinalWrite, Observed, Replied, Restart
 from quorate.scheduling.model.task import NewTask, all_arguments
 
 UPLOAD_MS = 600_000
 """How long an upload waits for a command that refers to it."""
 _PARTS: dict[type, Callable[[Any], Iterable[object]]] = {
-    NewTask: lambda task: [all_arguments(task)],
+    NewTask: lambda task: [all_arguments(task), task.signal and task.signal.value],
     Checkpoint: lambda checkpoint: [checkpoint.state],
     Ended: lambda ended: [ended.result],
     Observed: lambda observed: [observed.value],
     FinalWrite: lambda write: write.records,
+    Replied: lambda replied: [replied.result],
     Restart: lambda restart: [restart.args],
     commands.AppendJournal: lambda append: [*append.records, append.tasks, *append.effects],
     commands.Finish: lambda finish: finish.ops,

@@ -117,7 +117,7 @@ def replace_entries(store: Store, record: WorkflowRecord, entries: Iterable[Jour
     _drop_chunks(store, record)
     with store.workflows.edit(record):
         record.length = record.size_bytes = record.chunks = record.signals = record.signal_bytes = 0
-        record.observations = record.observation_bytes = 0
+        record.observations = record.observation_bytes = record.signals_passed_on = 0
     for entry in entries:
         append(store, record, entry.event, entry.at_ms)
 

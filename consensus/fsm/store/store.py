@@ -61,6 +61,7 @@ from quorate.consensus.fsm.records.resources import (
 )
 from quorate.consensus.fsm.records.schedules import ScheduleIndex, ScheduleRecord
 from quorate.consensus.fsm.records.sorted_index import Counts, Groups, LargeGroups, Lookup, SortedIndex
+from quorate.consensus.fsm.records.updates import UPDATE_BYTES, UpdateIndex, UpdateRecord
 from quorate.consensus.fsm.records.workflows import AbandonedChildren, JournalChunk, RetainedJournals, WorkflowRecord
 from quorate.consensus.fsm.store.indexes import IdempotencyIndex, ResourceUsage, TaskTimers
 from quorate.consensus.fsm.store.ready_queue import ReadyQueue
@@ -75,7 +76,16 @@ from quorate.scheduling.model.configs import TaskConfigRecord
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.lifecycle import RETRIED_HOLDS, is_held
-from quorate.scheduling.model.task import State, Task, TaskId, UniqueKey, all_arguments, live_bytes_of, unique_key_of
+from quorate.scheduling.model.task import (
+    NewTask,
+    State,
+    Task,
+    TaskId,
+    UniqueKey,
+    all_arguments,
+    live_bytes_of,
+    unique_key_of,
+)
 
 HELD, SCHEDULED, BLOCKED, READY, RUNNING, SUCCEEDED, FAILED, CANCELLED = State
 PENDING, COMPLETE = NotifyState.PENDING, NotifyState.COMPLETE
@@ -132,6 +142,8 @@ class ApplyResult(msgspec.Struct):
     """The blobs whose records were changed or deleted."""
     journal_news: dict[TaskId, int] = {}
     """The running workflows that have received events from outside, each with the position of the first."""
+    settled_updates: list[int] = []
+    """The numbers of the updates that are no longer pending."""
     uncached: list[TaskId] = []
     """The workflows whose `cached_fence` was cleared."""
     published: list[TaskId] = []
@@ -180,6 +192,7 @@ class Store(Tables):
         self.retained_journals = RetainedJournals()
         self.abandoning: SortedIndex[TaskId] = SortedIndex()
         """The keys of the `abandoned` records that have children to cancel."""
+        self.update_index = UpdateIndex()
         self.lock_index = LockIndex()
         self.barrier_index = BarrierIndex()
         self.breaker_index = BreakerIndex()
@@ -235,6 +248,7 @@ class Store(Tables):
             JournalChunk, "task", "number", index=self._index_chunk
         )
         self.abandoned = StateTable[TaskId, AbandonedChildren](AbandonedChildren, "parent", index=self._index_abandoned)
+        self.updates = StateTable[int, UpdateRecord](UpdateRecord, "number", index=self._index_update)
         self.blobs = StateTable[str, BlobRecord](BlobRecord, "id", index=self.blob_index.adjust)
         self.history_blobs = StateTable[int, HistoryBlobs](HistoryBlobs, "end_seq", index=self.blob_index.count_history)
         super().__init__()
@@ -265,6 +279,8 @@ class Store(Tables):
         """The number of notification steps that the claims in the current log entry have performed."""
         self.is_routine = True
         """Whether the current log entry has only commands from `dispatch.ROUTINE`."""
+        self.next_runs: list[NewTask] = []
+        """The workflows that must be created before the next command. Their journals already have signals."""
         self.stale_priorities: dict[TaskId, None] = {}
         """The tasks whose inherited priority must be recomputed once the current log entry has been applied."""
 
@@ -284,7 +300,7 @@ class Store(Tables):
                 self.rehash()
 
     def next_ticket(self) -> int:
-        """Return a new number for a lock request, barrier generation, barrier arrival or vote."""
+        """Return a new number for a lock request, barrier generation, barrier arrival, vote or update."""
         self.now.tickets += 1
         return self.now.tickets
 
@@ -605,6 +621,13 @@ class Store(Tables):
     def _index_chunk(self, chunk: JournalChunk, change: int) -> None:
         if REFERENCE_MARKER in chunk.data:
             self.blob_index.count(chunk.data, change)
+
+    def _index_update(self, update: UpdateRecord, change: int) -> None:
+        self.update_index.adjust(update, change)
+        if update.state == "pending":
+            self.live_bytes += change * UPDATE_BYTES
+        elif REFERENCE_MARKER in update.result:
+            self.blob_index.count(update.result, change)
 
     def _index_abandoned(self, record: AbandonedChildren, change: int) -> None:
         if record.to_cancel:

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from quorate.consensus.fsm.records.core import NotifyState
 from quorate.consensus.fsm.resources.priority import propagate_urgency, update_boost
-from quorate.consensus.fsm.store import journals
+from quorate.consensus.fsm.store import journals, updates
 from quorate.consensus.fsm.store.retention import is_purged, is_retained, mark_purged
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks.tombstones import drop
@@ -39,6 +39,7 @@ def _purge_one(store: Store, task: TaskId, end_seq: int) -> str:
     elif not is_retained(store, end_seq):
         return "not_found"
     journals.drop(store, task)
+    updates.purge(store, task)
     if task in store.checkpoints.records:
         store.checkpoints.drop(task)
     mark_purged(store, end_seq)

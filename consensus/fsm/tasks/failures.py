@@ -166,7 +166,7 @@ def reset_for_retry(task: Task) -> None:
     """Clear a task's failure state and expiry for a manual retry, but keep its past recovery decisions."""
     runtime = task.runtime
     if runtime is not None:
-        runtime.failing, runtime.snoozes = False, 0
+        runtime.failing, runtime.snoozes, runtime.dropped_signals, runtime.next_run = False, 0, 0, ""
         runtime.handled = runtime.handling_error = runtime.throttle = runtime.stalled_age = None
         runtime.is_cancelling, runtime.unread_signals, runtime.dependency_results = False, 0, ()
         runtime.island_stamp = runtime.expires_at_ms = runtime.expires_at_age = 0
@@ -210,6 +210,7 @@ def _start_failure_handler(store: Store, task: Task, error: TaskError) -> None:
         runtime.failing = True
         runtime.total_due = runtime.expires_at_ms = runtime.expires_at_age = 0
     task.failures = task.pending_dependencies = 0
+    transitions.hand_over_signals(store, task, State.FAILED)
     journals.close(store, task, has_succeeded=False)
     task.state, task.reason = State.READY, ""
     transitions.end_attempt(store, task, "failing", error.type)

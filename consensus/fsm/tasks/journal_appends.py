@@ -145,7 +145,9 @@ def _plan_tasks(
 
 def _append_records(store: Store, task: Task, record: WorkflowRecord, command: AppendJournal) -> None:
     for event in command.records:
-        journals.append(store, record, replace(event, peer=task.peer[:TEXT_MAX]) if type(event) is Ended else event)
+        workflows.append_record(
+            store, record, replace(event, peer=task.peer[:TEXT_MAX]) if type(event) is Ended else event
+        )
         if isinstance(event, Raised):
             record.obstacle, record.raised_type = event.obstacle, event.error_type
         elif isinstance(event, Called):

@@ -2,8 +2,9 @@
 
 Invariants:
 - A request is validated completely before any change, so it is either accepted whole or changes nothing.
-- No submission or manual retry adds a second unfinished task with the same unique key, except for a debounced task,
-  which then depends on the previous one. Tasks that share a key therefore run one at a time, in submission order.
+- No submission or manual retry adds a second unfinished task with the same unique key, except for a debounced task
+  and for a signal with start to a workflow in its failure handler. The new task then depends on the previous one, so
+  tasks that share a key run one at a time, in submission order.
 - The idempotency key takes precedence over the unique key, so a repeated request always returns the same task.
 - A debounced task is replaced only before its first attempt. Claims and submissions are ordered by the log, so a
   submission either changes what that attempt receives or creates a task of its own.
@@ -28,6 +29,7 @@ from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.ownership import check_owned
 from quorate.consensus.fsm.store.retention import is_purged, is_retained, mark_purged
 from quorate.consensus.fsm.store.store import FAILED, HELD, Store
+from quorate.consensus.fsm.store.unread_signals import find_receiver
 from quorate.consensus.fsm.tasks import transitions, workflows
 from quorate.consensus.fsm.tasks.checkpoint_retention import cancel_retention
 from quorate.consensus.fsm.tasks.deadlines import start_expiry, start_total_timeout
@@ -74,6 +76,8 @@ class SubmissionPlan(msgspec.Struct):
     aliases: dict[TaskId, TaskId] = {}
     duplicates: list[NewTask] = []
     """The tasks that repeat a unique key and have a new idempotency key, which must be recorded."""
+    signals: list[tuple[NewTask, TaskId]] = []
+    """Each request with a signal, and the workflow that receives it."""
     replacements: dict[TaskId, NewTask] = {}
     """The last debounced duplicate of each waiting task, which may be one of `new`."""
     found: dict[TaskId, FinishedDependency] = {}
@@ -136,12 +140,13 @@ def _deduplicate(
             if lookup_index < store.now.lookup_floor:
                 raise Rejection("stale_lookup")
             keys[task.namespace, task.key] = task
-        if task.options is not None:
+        if task.options is not None or task.signal is not None:
             existing = _first_with_unique_key(store, unique_keys, task, ending)
-            if existing is not None and (not task.options.debounce_ms or _debounce(store, plan, task, existing)):
-                _add_alias(plan, task, existing)
+            original = _find_original(store, plan, task, existing, ending)
+            if original is not None:
+                _add_alias(plan, task, original)
                 if task.key:
-                    keys[task.namespace, task.key] = KeyUse(existing, task.digest)
+                    keys[task.namespace, task.key] = KeyUse(original, task.digest)
                     plan.duplicates.append(task)
                 continue
             if existing is not None:
@@ -151,6 +156,19 @@ def _deduplicate(
             plan.with_options.append(task)
         plan.new[task.id] = task
         plan.ids.append(task.id)
+
+
+def _find_original(
+    store: Store, plan: SubmissionPlan, task: NewTask, existing: TaskId | None, ending: TaskId
+) -> TaskId | None:
+    """Return the task that stands for a submission whose unique key `existing` has, or None if it needs its own."""
+    if task.signal is not None:
+        receiver = find_receiver(store, task, ending) or (existing if existing in plan.new else None)
+        plan.signals.append((task, receiver or task.id))
+        return receiver
+    if existing is not None and is_replaceable(task) and not _debounce(store, plan, task, existing):
+        return None
+    return existing
 
 
 def _debounce(store: Store, plan: SubmissionPlan, task: NewTask, existing: TaskId) -> bool:
@@ -236,6 +254,8 @@ def _check_limits(store: Store, plan: SubmissionPlan) -> None:
         raise Rejection("too_many_tasks", count=len(plan.new), limit=bounds.live_tasks)
     size = sum([live_bytes_of(task) if task.options or task.labels else len(task.args) for task in plan.new.values()])
     size += sum([len(known.result or b"") for known in plan.found.values()])
+    for request, receiver in plan.signals:
+        size += workflows.check_start_signal(store, request, receiver)
     for replaced, task in plan.replacements.items():
         size += live_bytes_of(task) - live_bytes_of(plan.new.get(replaced) or store.tasks.records[replaced])
         if (namespace := store.namespaces.records.get(task.namespace)) is not None and namespace.closed:
@@ -269,10 +289,7 @@ def apply_submission(store: Store, plan: SubmissionPlan, lineage: Lineage | None
         new = _with_declaration(store, submitted)
         after = plan.after.get(new.id, ())
         old = repeated.get(new.id)
-        args = new.args
-        for name in new.after if plan.aliases else ():
-            # Point `$result` references at the original task instead of the duplicate. All IDs have the same length.
-            args = args.replace(name.encode(), plan.aliases.get(name, name).encode())
+        args = _redirect_results(plan, new) if plan.aliases else new.args
         task = _repeat_record(store, old, new, args, after) if old else _new_record(store, new, args, after, lineage)
         failed_dependency = _begin(store, task, new.held and not old, "retried" if old else "submitted")
         if failed_dependency is not None:
@@ -281,11 +298,32 @@ def apply_submission(store: Store, plan: SubmissionPlan, lineage: Lineage | None
             waiting.append(task)
     for replaced, new in plan.replacements.items():
         replace_submission(store, store.tasks.records[replaced], _with_declaration(store, new))
+    for request, receiver in plan.signals:
+        workflows.send_start_signal(store, request, store.tasks.records[receiver])
     if waiting:
         propagate_urgency(store, waiting, first)
     # Fail tasks last, because ending one can delete a tombstone that another new task needs.
     for task, failed_dependency in failing:
         _fail_immediately(store, task, failed_dependency)
+
+
+def _redirect_results(plan: SubmissionPlan, task: NewTask) -> bytes:
+    """Point `$result` references at the original task instead of the duplicate. All IDs have the same length."""
+    args = task.args
+    for name in task.after:
+        args = args.replace(name.encode(), plan.aliases.get(name, name).encode())
+    return args
+
+
+def start_next_runs(store: Store) -> None:
+    """Create the workflows that have received unread signals. No limit applies, because each replaces another."""
+    while store.next_runs:
+        run = store.next_runs.pop(0)
+        plan = SubmissionPlan(new={run.id: run})
+        failing = _first_with_unique_key(store, {}, run, NO_TASK)
+        if failing is not None:
+            plan.new[run.id], plan.after[run.id] = replace(run, run_after_failure=True), (failing,)
+        apply_submission(store, plan)
 
 
 def _with_declaration(store: Store, task: NewTask) -> NewTask:

@@ -20,7 +20,7 @@ from quorate.consensus.fsm.records.workflows import AbandonedChildren, WorkflowR
 from quorate.consensus.fsm.resources.breakers import end_probe, start_probe
 from quorate.consensus.fsm.resources.priority import find_overtaken, record_run_time, update_boost
 from quorate.consensus.fsm.resources.rollouts import assign_variants
-from quorate.consensus.fsm.store import journals
+from quorate.consensus.fsm.store import journals, unread_signals
 from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.retention import add_to_history, payload_bytes
 from quorate.consensus.fsm.store.store import (
@@ -293,6 +293,19 @@ def deliver(store: Store, record: WorkflowRecord, event: JournalEvent) -> None:
         make_ready(store, task)
 
 
+def hand_over_signals(store: Store, task: Task, state: State) -> None:
+    """Settle the updates of a workflow that is about to end, and pass its unread signals with start to the next run."""
+    record = journals.find_open(store, task.id)
+    if record is None or not record.signals:
+        return
+    handover = unread_signals.hand_over(store, task, record, str(state))
+    if handover.dropped:
+        runtime_of(task).dropped_signals = handover.dropped
+    if handover.next_run is not None:
+        for signal in handover.signals:
+            deliver(store, handover.next_run, signal)
+
+
 def outcome_of(task: Task) -> Ended:
     """Describe an ended task for the journal of its workflow."""
     namespace = "" if task.lineage is None or task.lineage.parent_namespace == task.namespace else task.namespace
@@ -392,6 +405,7 @@ def _end(store: Store, task: Task, state: State, detail: str) -> None:
     task.state, task.ended_stamp = state, store.now.stamp
     record_event(store, task, str(state), detail)
     if store.workflows.records or store.abandoned.records:
+        hand_over_signals(store, task, state)
         journals.close(store, task, has_succeeded=state is SUCCEEDED)
         if task.lineage is not None:
             if state is FAILED and (parent := journals.find_open(store, task.lineage.parent)) is not None:

@@ -9,10 +9,14 @@ Invariants:
 
 from hashlib import blake2b
 
+from msgspec.structs import replace
+
+from quorate.consensus.fsm.records.updates import UPDATE_BYTES
 from quorate.consensus.fsm.records.workflows import AbandonedChildren, WorkflowRecord
-from quorate.consensus.fsm.store import journals
+from quorate.consensus.fsm.store import journals, unread_signals, updates
 from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.store.tables import encode
 from quorate.consensus.fsm.store.versions import versions_of
 from quorate.consensus.fsm.tasks import transitions
 from quorate.consensus.protocol.commands import Rejection, SendSignal
@@ -22,11 +26,13 @@ from quorate.scheduling.model.journal import (
     CancelRequested,
     FinalWrite,
     Hold,
-    JournalEntry,
+    Record,
     Released,
+    Replied,
     Restart,
     Retried,
     Signalled,
+    SignalSkipped,
     Started,
     Suspend,
     Tick,
@@ -36,7 +42,7 @@ from quorate.scheduling.model.journal import (
 from quorate.scheduling.model.lifecycle import DIVERGED, RETRIED_HOLDS, is_held
 from quorate.scheduling.model.published import BEFORE_START, MAX_PUBLISHED_NAMES, Publication, VersionedValue
 from quorate.scheduling.model.rollout import FIRST_VERSION, oldest_version
-from quorate.scheduling.model.task import State, Task, TaskError
+from quorate.scheduling.model.task import NewTask, State, Task, TaskError, TaskId
 from quorate.scheduling.model.types import MAX_MS
 from quorate.scheduling.policy.recovery import TIMEOUT_ERROR_TYPE
 
@@ -78,7 +84,7 @@ def record_status(store: Store, task: Task, record: WorkflowRecord, status: Work
     """Store what an attempt reports. A workflow that has `advanced` is no longer blamed for earlier interruptions."""
     if status.seen >= record.seen:
         record.seen, record.progress = min(status.seen, record.length), status.progress or record.progress
-        record.signals_read = min(record.signals, sum(status.signals_read.values()))
+        record.signals_read = dict(sorted(status.signals_read.items())[: record.signals])
         record.awaited = _find_awaited(store, record, status)
         record.undeclared_signals = status.undeclared_signals or record.undeclared_signals
     if status.published and record.version:
@@ -119,11 +125,33 @@ def _find_awaited(store: Store, record: WorkflowRecord, status: WorkflowStatus) 
     return tuple([name for name in status.awaited if name not in arrived])
 
 
+def append_record(store: Store, record: WorkflowRecord, event: Record) -> None:
+    """Append what a workflow has written, and settle the update that this answers, if any."""
+    if isinstance(event, SignalSkipped):
+        updates.settle(store, _find_update(store, record, event.position), "rejected", event.problem)
+    elif isinstance(event, Replied):
+        update = _find_update(store, record, event.position)
+        if event.rejection is None:
+            updates.settle(store, update, "replied", result=event.result or b"null")
+        else:
+            updates.settle(store, update, "rejected", event.rejection)
+        event = replace(event, result=None)
+    journals.append(store, record, event)
+
+
+def _find_update(store: Store, record: WorkflowRecord, position: int) -> int:
+    """Return the number of the update at a position of a journal, or 0."""
+    entries = journals.read(store, record, position, 1)
+    signal = entries[0].event if entries else None
+    update = store.updates.records.get(signal.update) if isinstance(signal, Signalled) else None
+    return update.number if update is not None and update.run == record.task else 0
+
+
 def record_final_write(store: Store, task: Task, write: FinalWrite) -> None:
     if (record := journals.find_open(store, task.id)) is not None:
         store.workflows.touch(task.id)
         for event in write.records:
-            journals.append(store, record, event)
+            append_record(store, record, event)
         record_status(store, task, record, write.status, advanced=True)
 
 
@@ -206,21 +234,18 @@ def end_stall(store: Store, task: Task) -> None:
 def restart(store: Store, task: Task, outcome: Restart) -> None:
     record = start(store, task)
     record_status(store, task, record, outcome.status, advanced=True)
-    kept: list[JournalEntry] = []
-    read = dict(outcome.status.signals_read)
-    if record.signals > sum(read.values()):
-        for entry in journals.read(store, record, 0, record.size_bytes):
-            if isinstance(entry.event, Signalled):
-                read[entry.event.name] = left = read.get(entry.event.name, 0) - 1
-                kept += [entry] if left < 0 else []
-    journals.replace_entries(store, record, kept)
+    record.signals_read = outcome.status.signals_read
+    backlog = unread_signals.read_backlog(store, record)
+    updates.abandon(store, task.id, "restarted", {signal.update for signal in backlog.signals.values()})
+    journals.replace_entries(store, record, [backlog.entries[position] for position in backlog.signals])
+    record.signals_inherited = backlog.inherited
     if record.cancellation is not None:
         journals.append(store, record, CancelRequested(record.cancellation))
     record.restarts += 1
     if record.published_moments:
         record.published_moments = dict.fromkeys(record.published_moments, BEFORE_START)
     record.version, record.children, record.progress, record.obstacle = "", [], None, None
-    record.seen, record.signals_read, record.awaited = 0, 0, ()
+    record.seen, record.signals_read, record.awaited = 0, {}, ()
     transitions.stop(store, task)
     store.live_bytes += len(outcome.args) - len(task.args)
     store.blob_index.count(task.args, -1)
@@ -251,6 +276,9 @@ def survive(store: Store, task: Task, record: WorkflowRecord, error: TaskError) 
 
 
 def send_signal(store: Store, command: SendSignal) -> None:
+    key = command.update_key
+    if key and updates.is_repeated(store, command.task, key, command.name, command.value):
+        return
     task = transitions.live_task(store, command.task)
     record, declared = journals.find_open(store, task.id), store.declaration_of(task.handler)
     if task.runtime is not None and task.runtime.failing:
@@ -260,9 +288,44 @@ def send_signal(store: Store, command: SendSignal) -> None:
     if record is not None and _is_full(store, record, is_awaited=command.name in record.awaited):
         raise Rejection("journal_full", task=task.id)
     store.check_live_bytes(len(command.value))
+    update = updates.create(store, task, key, command.name, command.value) if key else 0
+    _deliver_signal(store, task, Signalled(command.name, command.value, update))
+
+
+def check_start_signal(store: Store, request: NewTask, receiver: TaskId) -> int:
+    """Check the signal of a submission, and return the bytes that it needs. The receiver may not exist yet."""
+    signal, options = request.signal, request.options
+    assert signal is not None
+    if options is None or not options.unique_key or options.debounce_ms or request.after:
+        raise Rejection("malformed.signal", field="signal")
+    if signal.is_update and updates.is_repeated(store, receiver, request.key, signal.name, signal.value):
+        return 0
+    record, declared = journals.find_open(store, receiver), store.declaration_of(request.handler)
+    if record is None and declared is not None and not declared.is_workflow:
+        raise Rejection("not_a_workflow", task=receiver, handler=request.handler)
+    if record is not None and _is_full(store, record, is_awaited=signal.name in record.awaited):
+        raise Rejection("too_many_signals", task=receiver)
+    return len(encode(request)) + UPDATE_BYTES * signal.is_update
+
+
+def send_start_signal(store: Store, request: NewTask, task: Task) -> None:
+    signal, update = request.signal, 0
+    assert signal is not None
+    assert request.options is not None
+    if signal.is_update:
+        if updates.find(store, task.id, request.key) is not None:
+            return
+        update = updates.create(store, task, request.key, signal.name, signal.value, submission=request.digest)
+    # A fixed deadline or expiry time may have ended this run, and would then end the next one at once.
+    options = replace(request.options, expires_at_ms=0)
+    start = replace(request, key="", digest=b"", signal=None, waited_ms=0, deadline_ms=0, options=options)
+    _deliver_signal(store, task, Signalled(signal.name, signal.value, update, encode(start)))
+
+
+def _deliver_signal(store: Store, task: Task, signal: Signalled) -> None:
     record = journals.open_journal(store, task)
-    record.awaited = tuple([name for name in record.awaited if name != command.name])
-    transitions.deliver(store, record, Signalled(command.name, command.value))
+    record.awaited = tuple([name for name in record.awaited if name != signal.name])
+    transitions.deliver(store, record, signal)
 
 
 def _is_full(store: Store, record: WorkflowRecord, *, is_awaited: bool) -> bool:

@@ -29,3 +29,5 @@ class SendSignal(LogStruct, frozen=True, tag="signal"):
     task: TaskId
     name: Text
     value: bytes
+    update_key: Text = ""
+    """If set, the signal is an update. The key identifies its reply, and a command that repeats it changes nothing."""

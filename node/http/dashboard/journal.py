@@ -27,7 +27,7 @@ ROWS: Final = 50
 _ROW_EVENTS: Final = frozenset(
     {"called", "signalled", "patched", "cancel_requested", "timed_out", "released", "retried"}
 )
-_WRITTEN_LATE: Final = frozenset({"called", "call_cancelled", "patched", "signal_skipped", "observed"})
+_WRITTEN_LATE: Final = frozenset({"called", "call_cancelled", "patched", "signal_skipped", "observed", "replied"})
 """The events that a workflow commits with its next write. All others can make its code continue."""
 
 

@@ -34,11 +34,14 @@ async def authorize_task(service: HttpService, request: HttpRequest) -> None:
         service.require_task(request)
 
 
-async def propose_change(service: HttpService, request: HttpRequest, command: Command, key_scope: str = "") -> None:
-    """Commit a command for the unfinished task in the request's path."""
+async def propose_change(
+    service: HttpService, request: HttpRequest, command: Command, key_scope: str | None = ""
+) -> None:
+    """Commit a command for the unfinished task in the request's path. `key_scope` is None if it has its own key."""
     await authorize_task(service, request)
+    proposal = command if key_scope is None else make_idempotent(request, command, key_scope)
     try:
-        await service.gateway.propose(make_idempotent(request, command, key_scope), request.timeout_s())
+        await service.gateway.propose(proposal, request.timeout_s())
     except ProblemError as rejection:
         # The state machine does not find a task that has finished, because it exists only in the task history.
         task = service.peer.find(request.task_id) if rejection.kind == "not_found" else None

@@ -31,6 +31,7 @@ from quorate.node.http.serialization import copy_fields, encode
 from quorate.node.http.service import HttpService
 from quorate.node.http.shards.streams import StreamPart, forward_lines
 from quorate.node.http.tasks.large_values import admit_task_blobs, may_have_blobs
+from quorate.node.http.tasks.signal_admission import admit_start_signals
 from quorate.node.http.tasks.validation import find_invalid_tasks, refresh_configs, wait_for_registrations
 from quorate.node.http.tasks.wait import TaskWaitStream
 from quorate.scheduling.model.task import NewTask, TaskId
@@ -289,6 +290,7 @@ class _SubmitStream:
             if may_have_blobs(self.request, line.task):
                 try:
                     await admit_task_blobs(self.service, self.request, (line.task,))
+                    await admit_start_signals(self.service, self.request, (line.task,))
                 except ProblemError as problem:
                     line.problem = problem
         self.request.blobs.clear()

@@ -7,9 +7,12 @@ Invariants:
 """
 
 import difflib
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, Final, NamedTuple
 
+from quorate.consensus.replica.lookup import SubmissionLookup, look_up_submission
+from quorate.conversion.plain import decode_exact
 from quorate.conversion.schema import Budget
 from quorate.conversion.uploads import DOCUMENT_TAG
 from quorate.node.admission.documents import StoredValue, check_signal_value
@@ -18,7 +21,7 @@ from quorate.node.http.service import HttpService
 from quorate.node.http.tasks.large_values import admit_blobs
 from quorate.node.http.tasks.validation import TYPE_CHECK_STEPS, wait_for_registrations
 from quorate.scheduling.model.signals import SignalType, find_signal_mismatch
-from quorate.scheduling.model.task import TaskId
+from quorate.scheduling.model.task import NewTask, TaskId
 
 MAX_SUGGESTED_SIGNALS: Final = 10
 
@@ -43,7 +46,12 @@ class IncomingSignal(NamedTuple):
 
 
 async def admit_signal(
-    service: HttpService, request: HttpRequest, signal: IncomingSignal, is_repeated: Callable[[], bool]
+    service: HttpService,
+    request: HttpRequest,
+    signal: IncomingSignal,
+    is_repeated: Callable[[], bool],
+    *,
+    warns: bool = True,
 ) -> tuple[str, ...]:
     """Return the warnings about a signal, or raise `ProblemError` (400) if its value has the wrong type.
 
@@ -51,13 +59,37 @@ async def admit_signal(
     """
     types, warnings = _find_types(service, signal)
     has_document = bool(types) and DOCUMENT_TAG in signal.stored
-    if warnings or has_document or find_signal_mismatch(types, signal.data, Budget(TYPE_CHECK_STEPS)):
+    if (warnings and warns) or has_document or find_signal_mismatch(types, signal.data, Budget(TYPE_CHECK_STEPS)):
         await wait_for_registrations(service, request.timeout_s())
         types, warnings = _find_types(service, signal)
         types = [] if is_repeated() else types
         check_signal_value(types, signal.data, Budget(TYPE_CHECK_STEPS), signal.field)
     await admit_blobs(service, request, [StoredValue(signal.field, signal.stored, signal_types=types)])
+    return warnings if warns else ()
+
+
+async def admit_start_signals(
+    service: HttpService, request: HttpRequest, tasks: Sequence[NewTask], prefix: str = "", *, warns: bool = False
+) -> tuple[str, ...]:
+    """Call `admit_signal` for the signals of submissions. `prefix` is their field path, with `{}` for the position."""
+    warnings: tuple[str, ...] = ()
+    for position, task in enumerate(tasks):
+        if task.signal is None:
+            continue
+        if position:
+            await service.admission.background.yield_to_others()
+        field = prefix.format(position) + ("update.value" if task.signal.is_update else "signal.value")
+        receiver, stored = service.peer.machine.workflows.find_receiver(task), task.signal.value
+        signal = IncomingSignal(task.handler, receiver, task.signal.name, decode_exact(stored), stored, field)
+        warnings += await admit_signal(service, request, signal, partial(_is_submitted, service, task), warns=warns)
     return warnings
+
+
+def _is_submitted(service: HttpService, task: NewTask) -> bool:
+    """Return whether the idempotency key of a submission is in use."""
+    lookup = look_up_submission(service.peer.replica, [task])
+    is_known = not isinstance(lookup, SubmissionLookup) or bool(lookup.duplicates)
+    return is_known or service.peer.machine.by_key(task.namespace, task.key) is not None
 
 
 def _find_types(service: HttpService, signal: IncomingSignal) -> tuple[list[SignalType], tuple[str, ...]]:

@@ -22,6 +22,7 @@ from quorate.node.http.tasks import outbox
 from quorate.node.http.tasks.blobs import fetch_result, stream_task
 from quorate.node.http.tasks.large_values import admit_task_blobs, read_large_body
 from quorate.node.http.tasks.ndjson import post_stream
+from quorate.node.http.tasks.signal_admission import admit_start_signals
 from quorate.node.http.tasks.validation import check_handlers, refresh_configs, require_valid_tasks
 from quorate.scheduling.model.task import NewTask, TaskId
 from quorate.scheduling.model.ulid import is_task_id
@@ -53,6 +54,7 @@ class Submission:
     is_batch: bool
     key: str
     context: SubmissionContext
+    warnings: tuple[str, ...] = ()
 
     @property
     def prefix(self) -> str:
@@ -105,7 +107,10 @@ async def post_tasks(service: HttpService, request: HttpRequest, query: SubmitQu
     request.response_headers["Location"] = f"/v1/tasks/{task.id}"
     if task.result is not None and await fetch_result(service, request, task):
         return await stream_task(service, request, task)
-    return service.render_task(request, task, has_args=False)
+    info = service.render_task(request, task, has_args=False)
+    if submission.warnings:
+        info.warnings = submission.warnings
+    return info
 
 
 async def _commit(
@@ -120,6 +125,10 @@ async def _commit(
         if await check_handlers(service, requests, prefix, timeout_s):
             tasks = await _build_tasks(service, request, submission, requests)
         await admit_task_blobs(service, request, tasks, prefix)
+        if submission.is_batch or tasks[0].signal is not None:
+            submission.warnings = await admit_start_signals(
+                service, request, tasks, prefix, warns=not submission.is_batch
+            )
         if is_awaited:
             service.waiters.require_capacity(len(tasks))
         is_call = is_awaited and not submission.is_batch

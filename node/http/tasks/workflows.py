@@ -22,7 +22,7 @@ from quorate.node.http.task_info import render_error, render_published
 from quorate.node.http.tasks.actions import propose_change
 from quorate.node.http.tasks.large_values import read_large_body
 from quorate.node.http.tasks.signal_admission import IncomingSignal, admit_signal
-from quorate.scheduling.model.journal import Called, Ended, JournalEntry, Observed, Signalled
+from quorate.scheduling.model.journal import Called, Ended, JournalEntry, Observed, Replied, Signalled
 
 
 @route(api.SIGNAL)
@@ -88,6 +88,9 @@ def render_entry(number: int, entry: JournalEntry) -> JournalEntryInfo:
         fields["due"] = format_optional_time(fields.pop("due_ms"))
     elif isinstance(event, Signalled):
         fields["value"] = render_value(event.value)
+        fields["start_bytes"] = len(fields.pop("start"))
+    elif isinstance(event, Replied):
+        del fields["result"]
     elif isinstance(event, Observed) and event.value is not None:
         fields["value"], fields["has_value"] = render_value(event.value), True
     elif isinstance(event, Ended):

@@ -24,7 +24,7 @@ from quorate.conversion.exceptions.task_errors import describe_change, make_task
 from quorate.conversion.plain import encode_json
 from quorate.conversion.references import HasOutput
 from quorate.conversion.requests import find_converter, normalize_request
-from quorate.conversion.restoration import find_restoration
+from quorate.conversion.restoration import find_restoration, restoring
 from quorate.errors import TaskCancelledError, TaskFailedError, find_origin
 from quorate.node.handlers.effects import StagedHandle
 from quorate.node.handlers.values import NoRoomError, ValueLostError
@@ -41,7 +41,7 @@ from quorate.node.workers.workflows.races import Race, listening
 from quorate.node.workers.workflows.steps import StepPayload
 from quorate.node.workers.workflows.values import RandomStream, RecordedValues
 from quorate.scheduling.model.handler import Handler
-from quorate.scheduling.model.journal import CallKind, Released
+from quorate.scheduling.model.journal import REPLY_MAX_BYTES, CallKind, Released, Replied
 from quorate.scheduling.model.outcomes import Cancelled, RestartRequested
 from quorate.scheduling.model.task import NO_ROOM, Failed
 from quorate.scheduling.model.types import TaskError, TaskId
@@ -509,15 +509,33 @@ class Body:
             while not (found := self._find_signal(signal)):
                 with listening(arrival := self.replay.wait_for_signal(signal.name, find_source_line()), lambda: None):
                     wait(arrival)
-        self.replay.take_signal(signal.name)
-        return found[0]
+        return signal._receive(self, self.replay.take_signal(signal.name), found[0])
 
     async def await_signal(self, signal: "Signal[Any]") -> Any:
         self.check_awaited()
         while not (found := self._find_signal(signal)):
             await self.until(self.replay.wait_for_signal(signal.name, find_source_line()))
-        self.replay.take_signal(signal.name)
-        return found[0]
+        return signal._receive(self, self.replay.take_signal(signal.name), found[0])
+
+    def reply(self, position: int, converter: Converter, value: Any) -> None:
+        """Reply to the update at a position of the journal."""
+        self.check_active()
+        recorded = self.replay.replies.get(position)
+        was_accepted = recorded is not None and recorded.rejection is None
+        with restoring(is_exact=False) if was_accepted else contextlib.nullcontext():
+            data = converter.encode_result(value, trusts_records=True)
+        with self.outside_body():
+            stored, size = self.values.store_reply(position, data)
+        if size > REPLY_MAX_BYTES:
+            raise ValueError(f"the reply to {converter.name} has {size:,} bytes; the limit is {REPLY_MAX_BYTES:,}")
+        self.answer(Replied(position, stored))
+
+    def answer(self, answer: Replied) -> None:
+        self.check_active()
+        try:
+            self.replay.reply(answer)
+        except DivergenceError as error:
+            self.diverge(error)
 
     def gather(self, handles: Sequence[ChildHandle], timeout: Duration | None) -> list[Any]:
         self.require_sync("`quorate.gather`", "`await asyncio.gather(*handles)`")

@@ -178,6 +178,7 @@ def _list_unread_signals(replay: Replay) -> dict[int, Signalled]:
         for position, entry in enumerate(replay.entries)
         if isinstance(entry.event, Signalled)
         and position not in replay.observations.skipped_signals
+        and position not in replay.withdrawn
         and not replay.observations.find("signal", str(position))
     }
 

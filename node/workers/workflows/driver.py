@@ -39,6 +39,7 @@ from quorate.scheduling.model.journal import (
     Observed,
     Patched,
     Record,
+    Replied,
     SignalSkipped,
     Suspend,
     Tick,
@@ -157,7 +158,11 @@ class Driver:
             return action
         # Without steps, the published values wait for the next write or the suspension, which follows at once.
         must_publish = replay.publications.pending and (self.steps.running or (may_start and replay.steps))
-        if must_publish or (self._must_report_waits() and not is_full) or any(map(self._is_urgent, replay.outbox)):
+        must_report = self._must_report_waits() and not is_full
+        # An idle workflow writes its replies together with its next wait.
+        is_busy = is_full or replay.steps or self.steps.running
+        must_reply = is_busy and any(isinstance(record, Replied) for record in replay.outbox)
+        if must_publish or must_report or must_reply or any(map(self._is_urgent, replay.outbox)):
             return journal.write()
         if due_ms is not None and due_ms <= journal.now_ms and not is_full:
             return journal.write([Tick()])
@@ -208,7 +213,7 @@ class Driver:
         if not records and not has_news and is_reported and not self._replay.publications.pending:
             return Proceed()
         self._has_sent_final_records = self.journal.fits_outbox
-        notes = [each for each in outbox if isinstance(each, Observed | SignalSkipped | CallCancelled)]
+        notes = [each for each in outbox if isinstance(each, Observed | SignalSkipped | Replied | CallCancelled)]
         has_only_notes = len(notes) == len(outbox) and not any(map(self._is_urgent, notes))
         if self._has_result and self._has_sent_final_records and has_only_notes:
             self.final_write = FinalWrite(self.journal.report(len(outbox)), tuple(notes))

@@ -29,7 +29,7 @@ from quorate.conversion.value_types import ValueTypes
 from quorate.node.handlers.values import NoRoomError, ValueStore
 from quorate.node.workers.arguments import restore_value
 from quorate.scheduling.model.handler import Arguments
-from quorate.scheduling.model.journal import TEXT_MAX, Observed
+from quorate.scheduling.model.journal import REPLY_MAX_BYTES, TEXT_MAX, Observed
 from quorate.scheduling.workflows.arguments import CallArguments
 from quorate.scheduling.workflows.replay import Call, DivergenceError, Replay, describe_call
 
@@ -134,6 +134,14 @@ class RecordedValues:
         self._record_types(source, value)  # It comes first, because a write may end between the two records.
         self._observations.record(observed)
         return value
+
+    def store_reply(self, position: int, data: Any) -> tuple[bytes, int]:
+        """Return the stored form of a reply and its size. A reply that the journal already has is only measured."""
+        max_bytes = 0 if position in self._replay.replies else REPLY_MAX_BYTES
+        try:
+            return self._store.dump(data, max_bytes, inline_bytes=JOURNALED_INLINE_BYTES)
+        except OSError as error:
+            raise NoRoomError(f"cannot store a large value: {error}") from error
 
     def encode_accepted(self, converter: Converter, arguments: list[Any] | dict[str, Any]) -> Any:
         """Encode arguments that a validator rejects now, if it has accepted them before. Otherwise return None.

@@ -15,6 +15,8 @@ from quorate.errors import (
     RequestRejectedError,
     TaskCancelledError,
     TaskFailedError,
+    UpdateRejectedError,
+    UpdateUnansweredError,
     find_origin,
 )
 
@@ -72,6 +74,8 @@ def _advise(error: QuorateError) -> tuple[str, ExitCode]:
             return f"Run `quorate task show {origin.task}` for details.", ExitCode.FAILED
         case TaskCancelledError():
             return f"`quorate events {error.task}` shows its timeline.", ExitCode.FAILED
+        case UpdateRejectedError() | UpdateUnansweredError():
+            return f"Run `quorate task show {error.task}` for details.", ExitCode.FAILED
         case ConnectError():
             return (
                 "Start the peers with `quorate dev MODULE` or `quorate up FILE`, or set their addresses with "

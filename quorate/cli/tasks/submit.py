@@ -11,6 +11,7 @@ from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import KEY
 from quorate.cli.common.request_options import collect_fields, task_options
+from quorate.cli.tasks.replies import JsonSignal, print_reply
 from quorate.cli.tasks.wait import BINARY, WAIT_TIMEOUT, print_results
 from quorate.client.protocol.tasks import new_key
 from quorate.conversion.plain import decode_exact
@@ -23,6 +24,7 @@ from quorate.errors import OutcomeUnknownError
         "submit builtin.echo hello=world --wait",
         "submit shop.charge order=o-1 cents=999 --key o-1 --retries 3",
         "submit scans.compress pdf=@scan.pdf --wait --binary > small.pdf",
+        "submit shop.cart user=ada --unique-key ada --update add tea",
         "submit --file tasks.ndjson",
     ),
 )
@@ -33,6 +35,8 @@ from quorate.errors import OutcomeUnknownError
 @BINARY
 @KEY
 @task_options()
+@click.option("--signal", nargs=2, metavar="NAME VALUE", help="Signal the workflow with --unique-key, or start it.")
+@click.option("--update", nargs=2, metavar="NAME VALUE", help="Like --signal, but print the workflow's reply.")
 @click.option("--outbox", is_flag=True, help="Without a quorum, store the task on the peer. Print the outbox entry.")
 @click.option("--file", "source", type=click.File("rb"), help="Submit one JSON task request per line. Use - for stdin.")
 def submit(connection: CliConnection, handler: str | None, args: tuple[str, ...], wait: bool, **options: Any) -> None:
@@ -46,7 +50,8 @@ def submit(connection: CliConnection, handler: str | None, args: tuple[str, ...]
     file.
     """
     timeout_s, binary, source, outbox = map(options.pop, ("wait_timeout", "binary", "source", "outbox"))
-    given = collect_fields(options)
+    signals = _take_signals(options, has_other_output=wait or outbox)
+    given = collect_fields(options) | signals
     if binary and (source is not None or not wait):
         raise click.UsageError("--binary needs HANDLER and --wait.")
     if outbox and (wait or source is not None):
@@ -67,12 +72,27 @@ def submit(connection: CliConnection, handler: str | None, args: tuple[str, ...]
     except OutcomeUnknownError as error:
         hint = f"Retry the command with --key {task['key']}: the task will be created at most once."
         raise CommandError(str(error), hint, ExitCode.UNKNOWN) from error
-    if wait:
+    if "update" in signals:
+        update = JsonSignal(signals["update"]["name"])
+        print_reply(connection, handle.key, lambda: handle._await_reply(update, timeout_s))
+    elif wait:
         print_results(connection, [handle], timeout_s, is_binary=binary)
     elif connection.output.is_json:
         connection.output.record(handle.info())
     else:
         click.echo(handle.id)
+
+
+def _take_signals(options: dict[str, Any], *, has_other_output: bool) -> dict[str, Any]:
+    """Remove --signal and --update from the options, and return their fields of the request."""
+    given = {field: options.pop(field) for field in ("signal", "update")}
+    if given["update"] and has_other_output:
+        raise click.UsageError("--update prints the reply, so it cannot be combined with --wait or --outbox.")
+    return {
+        field: {"name": words[0], "value": arguments.parse_argument(words[1])}
+        for field, words in given.items()
+        if words
+    }
 
 
 def _submit_file(connection: CliConnection, source: BinaryIO, *, wait: bool, timeout_s: float | None) -> None:

@@ -3,13 +3,12 @@
 import shutil
 import sys
 from itertools import islice
-from typing import Any, NamedTuple
+from typing import Any
 
 import click
 
 from quorate.api.explain import ProgressInfo
 from quorate.api.tasks import TaskInfo
-from quorate.cli.common.arguments import parse_argument
 from quorate.cli.common.connection import CliConnection, ClientCommand, ClientGroup
 from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
@@ -17,7 +16,9 @@ from quorate.cli.common.options import CONSISTENCY, FILTERS, KEY, LIMIT, REASON,
 from quorate.cli.common.output import format_field, format_result, format_value, to_dict, warn
 from quorate.cli.tasks.bulk import bulk
 from quorate.cli.tasks.replay import replay
+from quorate.cli.tasks.replies import JsonSignal, print_reply
 from quorate.cli.tasks.wait import WAIT_TIMEOUT, wait
+from quorate.client.protocol.tasks import new_key
 
 CHECKPOINT_COLUMNS = ("checkpoint", "at", "attempt", "size_bytes", "valid", "rejected", "selected")
 
@@ -72,7 +73,7 @@ def placement(connection: CliConnection, task: str) -> None:
 COLUMNS = ("id", "state", "handler", "attempt", "peer", "submitted_at", "ended_at", "reason")
 FULL_TABLE_WIDTH = 150
 JOURNAL_ROWS = 100
-JOURNAL_DETAILS = ("error", "result", "due", "arguments", "problem", "reason", "obstacle")
+JOURNAL_DETAILS = ("error", "result", "due", "arguments", "problem", "reason", "obstacle", "rejection", "next_run")
 OBSERVED_EVENTS = {
     "argument": "argument_read",
     "defaults": "defaults_read",
@@ -118,21 +119,12 @@ def _describe_entry(entry: dict[str, Any], names: dict[str, Any]) -> dict[str, A
         row["event"] = OBSERVED_EVENTS[entry["kind"]]
         if entry["kind"] in ("signal", "result"):
             row["name"] = names.get(entry["name"])
-    elif entry["event"] == "signal_skipped":
+    elif entry["event"] in ("signal_skipped", "replied"):
         row["name"] = names.get(str(entry["position"]))
     elif "accept" in entry:
         row["name"], row["reason"] = entry["accept"], "other arguments were accepted"
     row["detail"] = " ".join(format_field(name, row.get(name)) for name in JOURNAL_DETAILS).strip()[:100]
     return row
-
-
-class _JsonSignal(NamedTuple):
-    """A signal whose value is given as JSON text."""
-
-    name: str
-
-    def encode(self, text: str) -> Any:
-        return parse_argument(text)
 
 
 @click.group(cls=ClientGroup, commands=[wait, placement, checkpoint, bulk, replay])
@@ -209,7 +201,25 @@ def signal(connection: CliConnection, task_id: str, name: str, value: str, key: 
     VALUE is parsed as JSON if possible and is otherwise a string. @PATH sends a file. It defaults to null.
     A value of the wrong type is rejected, so write `true` and not `True`. An unknown NAME causes a warning.
     """
-    _print_task(connection, connection.client().signal(task_id, _JsonSignal(name), value, key=key or ""))
+    _print_task(connection, connection.client().signal(task_id, JsonSignal(name), value, key=key or ""))
+
+
+@task.command(epilog=examples("task update 01JD2X5Q8ZK4M7N9P3R6T1V0WB add tea --key click-17"))
+@click.argument("task_id", metavar="ID")
+@click.argument("name")
+@click.argument("value", default="null")
+@KEY
+@WAIT_TIMEOUT
+def update(connection: CliConnection, task_id: str, name: str, value: str, **options: Any) -> None:
+    """Send an update to a workflow and print its reply.
+
+    VALUE is parsed as for `quorate task signal`. Exits with code 7 if the workflow rejects the update, or ends without
+    replying.
+    """
+    handle, key = connection.client().task(task_id), options["key"] or new_key()
+    print_reply(
+        connection, key, lambda: handle.update(JsonSignal(name), value, key=key, timeout=options["wait_timeout"])
+    )
 
 
 @task.command(epilog=examples("task read 01JD2X5Q8ZK4M7N9P3R6T1V0WB", "task read $TASK_ID status --after 3"))

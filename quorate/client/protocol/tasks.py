@@ -15,8 +15,9 @@ from quorate.client.protocol.messages import namespace_of
 from quorate.conversion.blobs import INLINE_BYTES
 from quorate.conversion.converter import Converter, join_arguments
 from quorate.conversion.durations import Duration
-from quorate.conversion.plain import ConversionError, decode_exact
+from quorate.conversion.plain import ConversionError, convert_named, decode_exact
 from quorate.conversion.requests import encode_untyped_arguments, normalize_request
+from quorate.conversion.untyped import encode_untyped
 from quorate.conversion.uploads import PendingBlobs
 from quorate.scheduling.model.handler import HandlerDefinition, describe_wrapper
 from quorate.scheduling.model.islands import Partition
@@ -42,6 +43,26 @@ class TypedSignal(Protocol[V_contra]):
     def name(self) -> str: ...
 
     def encode(self, value: V_contra, /) -> Any: ...
+
+
+class TypedUpdate(TypedSignal[V_contra], Protocol[V_contra, R_co]):
+    """A `quorate.Update`."""
+
+    def decode_reply(self, data: Any, /) -> R_co: ...
+
+
+def build_signal(signal: TypedSignal[Any] | str, value: Any) -> dict[str, Any]:
+    """Return the name of a signal or update, and the JSON form of its value."""
+    if isinstance(signal, str):
+        advice = "pass a `quorate.Signal` of its type"
+        return {"name": signal, "value": convert_named("value", encode_untyped, value, advice=advice)}
+    return {"name": signal.name, "value": signal.encode(value)}
+
+
+def build_update(update: TypedUpdate[Any, Any] | str, value: Any) -> dict[str, Any]:
+    if not isinstance(update, str) and not hasattr(update, "decode_reply"):
+        raise TypeError(f"got {update!r:.80}, expected a `quorate.Update` or its name")
+    return build_signal(update, value)
 
 
 class SharedOptions(TypedDict, total=False):

@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
-from typing import Any, Unpack
+from typing import Any, TypeVar, Unpack, cast
 
 from quorate.api import bulk as bulk_api
 from quorate.api import explain as explain_api
@@ -22,10 +22,12 @@ from quorate.client.protocol.bulk import BulkFilters, BulkReport, build_bulk_req
 from quorate.client.protocol.filters import Consistency, StreamFilters, TaskFilters, build_query
 from quorate.client.protocol.messages import ClientRequest, Query, build_request
 from quorate.client.protocol.sse import Event
-from quorate.client.protocol.tasks import TypedSignal, V_contra
+from quorate.client.protocol.tasks import TypedSignal, TypedUpdate, V_contra
 from quorate.client.published import read_values
 from quorate.client.transport.http import REOPEN_PAUSE_S
 from quorate.conversion.durations import Duration, to_seconds
+
+T = TypeVar("T")
 
 MAX_PROBLEMS = 100
 HISTORY_BYTES = 1024 * 1024 * 1024
@@ -282,6 +284,37 @@ class AsyncTaskMethods(AsyncResource):
             ConflictError: The task is not a workflow.
         """
         return await read_values(self._core, task, name, after, to_seconds(timeout))
+
+    async def update(
+        self,
+        task: str,
+        update: TypedUpdate[V_contra, T] | str,
+        value: V_contra | None = None,
+        *,
+        key: str = "",
+        timeout: Duration | None = None,  # noqa: ASYNC109
+    ) -> T:
+        """Send an update to a workflow, and wait for its reply. This needs the `submit` and `read` permissions.
+
+        Args:
+            task: Task ID of the workflow.
+            update: A `quorate.Update`, or its name.
+            value: The value that the workflow receives.
+            key: Idempotency key. A call that repeats it gets the first call's outcome. Generated if omitted.
+            timeout: Seconds to wait for the reply, or None to wait indefinitely.
+
+        Returns:
+            The workflow's reply.
+
+        Raises:
+            TypeError: The value does not have the update's type, or cannot be sent as JSON.
+            UpdateRejectedError: The workflow rejected the update.
+            UpdateUnansweredError: The workflow ended or restarted without replying.
+            TimeoutError: The workflow has not replied in time. It keeps the update.
+            ConflictError: The task had already ended, or is not a workflow.
+            RequestRejectedError: As for `signal`, or the key belongs to another update.
+        """
+        return cast(T, await self._core.update(task, update, value, key, to_seconds(timeout)))
 
     def journal(self, task: str, consistency: Consistency = "linearizable") -> AsyncGenerator[JournalEntryInfo, None]:
         """Read the calls that a workflow has made and the events that it has received.

@@ -174,6 +174,7 @@ def _decode(content: bytes) -> SavedJournal:
 def parse_entry(info: JournalEntryInfo) -> JournalEntry:
     """Convert an entry of the HTTP API back to the stored form."""
     fields = msgspec.structs.asdict(info) | {
+        "start": bytes(info.start_bytes),  # A replay needs only its size, for `journal_used`.
         "due_ms": _to_ms(info.due),
         "value": encode_json(info.value) if info.has_value or info.event != "observed" else None,
         "result": encode_json(info.value) if info.outcome == "succeeded" else None,

@@ -135,6 +135,12 @@ async def signalled_task(scene: Scene) -> str:
     return (await signal_task(scene)).parameter[0]  # type: ignore[index]
 
 
+async def pending_update(scene: Scene) -> Call:
+    task = scene.task(held=True)
+    scene.site.peer._apply(SendSignal(task, "add", SECRET, "click"))
+    return Call(task, query={"key": "click"})
+
+
 async def wait_for_task(scene: Scene) -> Call:
     return Call(body={"ids": [await ended_task(scene)], "wait": 0})
 
@@ -223,6 +229,8 @@ CASES: dict[str, Case] = {
     "checkpoints": by_id(task_with_checkpoint),
     "restore": by_id(task_with_checkpoint, {"checkpoint": 1}),
     "signal": signal_task,
+    "update": signal_task,
+    "reply": pending_update,
     "journal": by_id(signalled_task),
     "published": by_id(signalled_task),
     "wait": wait_for_task,

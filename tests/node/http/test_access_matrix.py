@@ -43,6 +43,8 @@ SHARED = {"openapi", "cluster", "configs", "config", "session_open", "namespaces
 """Namespaced operations whose request refers to no namespace. Their response must not mention a foreign one."""
 OWNED = {"session", "session_renew", "session_close", "session_acquire"}
 """Operations on an object that belongs to a principal. No permission gives access to that of another principal."""
+ALSO_READ = {"update"}
+"""Writes whose response is data of the object, so that they need `read` in addition to their own permission."""
 PEER_ONLY = {"revocation_exchange"}
 """Operations that no client may call, whatever its permissions."""
 
@@ -145,6 +147,7 @@ async def check_endpoint(probe: Probe, name: str) -> None:
         return
     required = frozenset([permission])
     insufficient = PERMISSIONS - required
+    required |= {"read"} if name in ALSO_READ else set()
     if permission == "metrics":
         insufficient -= {"read"}
         await probe.expect_access(name, own, Permissions(None, frozenset(["read"])))
@@ -167,6 +170,26 @@ async def check_endpoint(probe: Probe, name: str) -> None:
         await probe.expect_denial(name, foreign, Permissions())
     else:
         await probe.expect_access(name, foreign, Permissions(None, required))
+
+
+@pytest.mark.parametrize("field", ["signal", "update"])
+async def test_signal_with_start_never_reaches_or_reveals_the_workflow_of_another_tenant(
+    probe: Probe, field: str
+) -> None:
+    body = {"handler": "cart", "allow_unknown_handler": True, "unique_key": "ada", "key": "k", field: {"name": "add"}}
+    own, foreign = Call(body=body | {"namespace": OWN}), Call(body=body | {"namespace": FOREIGN})
+    task = json.loads((await probe.expect_access("submit", foreign, Permissions())).text)["id"]
+    await probe.expect_denial("submit", foreign, Permissions(SCOPED))
+    await probe.expect_denial("submit", own, Permissions(SCOPED, frozenset(["submit"])))
+    assert task not in (await probe.expect_access("submit", own, Permissions(SCOPED))).text
+    used, unused = [await probe.call("reply", Call(task, query={"key": key}), Permissions(SCOPED)) for key in "kx"]
+    assert (used.status, used.text) == (403, unused.text)
+
+
+@pytest.mark.parametrize("name", sorted(ALSO_READ))
+async def test_write_that_returns_data_needs_the_read_permission(probe: Probe, name: str) -> None:
+    call = await CASES[name](Scene(probe.site, OWN))
+    await probe.expect_denial(name, call, Permissions(None, PERMISSIONS - {"read"}))
 
 
 def test_every_declared_endpoint_is_routed_and_every_case_is_used() -> None:

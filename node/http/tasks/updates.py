@@ -1,0 +1,82 @@
+"""HTTP handlers that send an update to a workflow and wait for its reply.
+
+Invariant: an update that the cluster has accepted never gets an error status, which would mean that it had no effect.
+"""
+
+from quorate.api import workflows as api
+from quorate.api.workflows import ReplyQuery, SignalRequest, UpdateInfo
+from quorate.consensus.fsm.records.updates import UpdateRecord
+from quorate.consensus.protocol.commands import SendSignal
+from quorate.node.admission.decode import decode
+from quorate.node.admission.errors import not_found
+from quorate.node.admission.tasks import encode_signal
+from quorate.node.http.request import HttpRequest
+from quorate.node.http.route import route
+from quorate.node.http.serialization import render_value
+from quorate.node.http.service import HttpService
+from quorate.node.http.tasks.actions import propose_change
+from quorate.node.http.tasks.large_values import read_large_body
+from quorate.node.http.tasks.signal_admission import IncomingSignal, admit_signal
+
+MESSAGES = {
+    "unread": "workflow {run} {ending} without reading the update {name}",
+    "unanswered": "workflow {run} read the update {name}, but {ending} without replying",
+    "expired": "workflow {run} has replied to the update {name}, but the reply is no longer retained",
+}
+ENDINGS = {"succeeded": "ended", "cancelled": "was cancelled"}
+
+
+@route(api.UPDATE)
+async def send_update(service: HttpService, request: HttpRequest) -> UpdateInfo:
+    request.caller.check_permission("read", "principal")  # The reply is data of the workflow, like its result.
+    wait_s, name = request.preferred_wait_s(), request.path_params[1]
+    key = request.idempotency_key() or service.peer.new_id()
+    if service.peer.find(request.task_id) is None:
+        await service.gateway.read_index(request.timeout_s())
+    task = service.require_task(request)
+    body = decode(await read_large_body(service, request, task.namespace, is_optional=True), SignalRequest)
+    value = encode_signal(body.value, service.settings.limits.args_bytes, task.namespace, request.blobs.add)
+
+    def find_update() -> UpdateRecord | None:
+        return service.peer.machine.workflows.find_update(task.id, key)
+
+    signal = IncomingSignal(task.handler, task.id, name, body.value, value)
+    warnings = await admit_signal(service, request, signal, lambda: find_update() is not None)
+    if wait_s:
+        service.waiters.require_capacity(1)
+    await propose_change(service, request, SendSignal(task.id, name, value, key), key_scope=None)
+    update = find_update()
+    if update is None:
+        return UpdateInfo(task.id, name, key, "expired", message="the outcome of the update is no longer retained")
+    info = await _await_reply(service, request, update, wait_s)
+    info.warnings = warnings if info.state == "pending" else ()
+    return info
+
+
+@route(api.REPLY)
+async def get_reply(service: HttpService, request: HttpRequest, query: ReplyQuery) -> UpdateInfo:
+    wait_s = request.preferred_wait_s()
+    update = service.peer.machine.workflows.find_update(request.task_id, query.key)
+    if update is None:
+        task = service.require_task(request)
+        raise not_found("key", f"workflow {task.id} has no update with the key {query.key!r}, or it has expired")
+    request.authorize_object(update.namespace)
+    if wait_s and update.state == "pending":
+        service.waiters.require_capacity(1)
+    return await _await_reply(service, request, update, wait_s)
+
+
+async def _await_reply(service: HttpService, request: HttpRequest, update: UpdateRecord, wait_s: float) -> UpdateInfo:
+    if wait_s and update.state == "pending":
+        await service.waiters.wait_for_result(update.number, request.clamp_wait_s(wait_s))
+        update = service.peer.machine.workflows.updates.get(update.number, update)  # A snapshot may have replaced it.
+        request.index = service.peer.machine.index
+    info = UpdateInfo(update.run, update.name, update.key, update.state, message=update.detail)
+    if update.state == "pending":
+        request.status = 202
+    elif update.state == "replied":
+        info.value = render_value(update.result)
+    elif update.state in MESSAGES:
+        ending = ENDINGS.get(update.detail, update.detail)
+        info.message = MESSAGES[update.state].format(run=update.run, name=update.name, ending=ending)
+    return info

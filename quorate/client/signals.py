@@ -1,0 +1,116 @@
+"""Sends signals and updates, and waits for the replies to updates.
+
+Invariant: once the cluster has accepted an update, no error suggests that it had no effect, unless that is known.
+"""
+
+import logging
+import math
+from collections.abc import Mapping
+from contextlib import suppress
+from functools import partial
+from typing import Any, TypeVar, Unpack
+
+from quorate.api import tasks as tasks_api
+from quorate.api.endpoint import Endpoint
+from quorate.api.workflows import REPLY, UPDATE, UpdateInfo
+from quorate.client.blobs import load_value, send_with_blobs
+from quorate.client.protocol.messages import RequestOptions
+from quorate.client.protocol.tasks import TypedUpdate, build_update
+from quorate.client.transport.http import LONG_POLL_S, HttpTransport
+from quorate.conversion.blobs import INLINE_BYTES
+from quorate.conversion.plain import encode_json
+from quorate.conversion.untyped import decode_untyped
+from quorate.conversion.uploads import PendingBlobs
+from quorate.errors import (
+    ConnectError,
+    OutcomeUnknownError,
+    RequestRejectedError,
+    UpdateRejectedError,
+    UpdateUnansweredError,
+)
+
+T = TypeVar("T")
+
+FIRST_POLL_S = 3.0
+"""The first response can warn of a misspelled name, so it must not take long."""
+RESPONSE_GRACE_S = 2.0
+"""How long after the caller's timeout the response to the last poll may arrive."""
+
+
+async def send_signal(
+    transport: HttpTransport,
+    endpoint: Endpoint[T],
+    task: str,
+    signal: Mapping[str, Any],
+    **options: Unpack[RequestOptions],
+) -> T:
+    """Send the result of `build_signal`. The options need a key, because a missing blob repeats the request."""
+    body, blobs = {"value": signal["value"]}, PendingBlobs()
+    if len(encode_json(signal["value"])) > INLINE_BYTES:
+        with suppress(RequestRejectedError):  # A caller that may not read the task sends the value inline.
+            body = blobs.pack_request(body, (await transport.call(tasks_api.GET, task)).namespace)
+    options["body"] = body
+    return await send_with_blobs(transport, blobs, partial(transport.call, endpoint, (task, signal["name"]), **options))
+
+
+class UpdateCall:
+    """One caller's wait for the reply to an update."""
+
+    def __init__(
+        self,
+        transport: HttpTransport,
+        task: str,
+        update: TypedUpdate[Any, Any] | str,
+        key: str,
+        timeout_s: float | None,
+    ) -> None:
+        self._transport = transport
+        self._task = task
+        self._update = update
+        self._key = key
+        self._timeout_s = timeout_s
+        self._deadline = math.inf if timeout_s is None else transport.backend.now() + timeout_s
+
+    async def send(self, value: Any) -> Any:
+        """Send the update, and return its reply."""
+        options = self._build_poll(FIRST_POLL_S)
+        options["key"] = self._key
+        signal = build_update(self._update, value)
+        info = await send_signal(self._transport, UPDATE, self._task, signal, **options)
+        for warning in info.warnings:
+            logging.getLogger("quorate").warning("Sent an update to task %s, but %s", info.task, warning)
+        return await self.receive(info)
+
+    async def receive(self, info: UpdateInfo | None = None) -> Any:
+        """Return the reply to an update that the cluster has accepted. `info` is its last known state."""
+        advice = f"repeat the call with the key {self._key!r} to wait again"
+        try:
+            while info is None or info.state == "pending":
+                info = await self._poll(is_first=info is None)
+            data = await load_value(self._transport, info.value)
+        except TimeoutError:
+            raise TimeoutError(f"workflow {self._task} did not reply within {self._timeout_s} s; {advice}") from None
+        except (ConnectError, RequestRejectedError) as error:
+            problem = f"workflow {self._task} has received the update, but its reply could not be read ({error})"
+            raise OutcomeUnknownError(f"{problem}; {advice}") from error
+        if info.state == "rejected":
+            raise UpdateRejectedError(info.task, info.name, info.message)
+        if info.state != "replied":
+            raise UpdateUnansweredError(info.task, info.message, was_read=info.state != "unread")
+        return decode_untyped(data) if isinstance(self._update, str) else self._update.decode_reply(data)
+
+    @property
+    def _remaining_s(self) -> float:
+        return max(0.0, self._deadline - self._transport.backend.now())
+
+    async def _poll(self, *, is_first: bool) -> UpdateInfo:
+        remaining_s, options = self._remaining_s, self._build_poll(LONG_POLL_S)
+        if not remaining_s and not is_first:
+            raise TimeoutError
+        options["query"] = {"key": self._key}
+        async with self._transport.backend.timeout(None if remaining_s == math.inf else remaining_s + RESPONSE_GRACE_S):
+            return await self._transport.call(REPLY, self._task, **options)
+
+    def _build_poll(self, limit_s: float) -> RequestOptions:
+        wait_s = math.ceil(min(limit_s, self._remaining_s) * 1000) / 1000
+        return {"headers": {"Prefer": f"wait={wait_s:g}"}, "wait_s": wait_s}

@@ -1,0 +1,244 @@
+"""A signal with start reaches the workflow with its unique key, or a new run, exactly once."""
+
+import asyncio
+import contextlib
+from typing import Any
+
+import pytest
+
+import quorate
+from quorate.testing import Cluster
+from tests.workflows.test_scenarios import DAY, set_journal_limit
+
+event = quorate.Signal("event", int)
+order = quorate.Signal("order", str)
+
+
+@quorate.workflow("start.obey")
+def obey(label: str = "") -> Any:
+    """Read events only on request."""
+    events = []
+    while (command := order.get()) != "return":
+        if command == "raise":
+            raise ValueError("ordered to fail")
+        if command == "restart":
+            quorate.restart("restarted")
+        events.append(event.get())
+    return label, events
+
+
+@quorate.task("start.report")
+def report() -> None:
+    if quorate.current().attempt < 6:
+        raise quorate.Snooze(10)
+
+
+ada = obey.options(unique_key="ada")
+
+
+def read_events(handle: Any, count: int) -> Any:
+    for command in [*["read"] * count, "return"]:
+        handle.signal(order, command)
+    return handle.result()
+
+
+def find_next_run(handle: Any) -> Any:
+    return obey.handle(handle.info().workflow.next_run)
+
+
+def list_runs(cluster: Cluster) -> list[Any]:
+    return list(cluster.tasks())[::-1]
+
+
+@pytest.fixture(autouse=True)
+def _register(cluster: Cluster) -> None:
+    cluster.register(obey, report)
+
+
+def test_first_signal_starts_the_workflow_and_a_repeated_key_is_ignored(cluster: Cluster) -> None:
+    handles = [ada.options(key=f"k{n}").signal_with_start(event, n, f"run {n}") for n in (1, 2, 1, 2, 3)]
+    assert len({handle.id for handle in handles}) == 1
+    assert read_events(handles[0], 3) == ("run 1", [1, 2, 3])
+    assert ada.options(key="k2").signal_with_start(event, 2, "run 2").id == handles[0].id
+    with pytest.raises(quorate.RequestRejectedError, match="different"):
+        ada.options(key="k2").signal_with_start(event, 5, "run 2")
+    assert len(list_runs(cluster)) == 1
+
+
+@pytest.mark.slow
+def test_event_is_not_lost_when_it_arrives_as_the_workflow_ends(cluster: Cluster) -> None:
+    @quorate.workflow("start.digest")
+    def digest() -> list[int]:
+        events = []
+        with contextlib.suppress(TimeoutError):
+            while True:
+                events.append(event.get(2))
+        return events
+
+    cluster.register(digest)
+    sent = list(range(1960, 2040, 4))
+    for delay_ms in sent:
+        digest.options(unique_key="ada").submit()
+        cluster.run(delay_ms / 1000)
+        digest.options(unique_key="ada").signal_with_start(event, delay_ms)
+        cluster.run(10)
+    runs = list_runs(cluster)
+    assert [value for run in runs for value in run.result] == sent
+    assert any(run.workflow.next_run for run in runs)
+
+
+@pytest.mark.parametrize("ending", ["return", "raise", "cancel", "force", "total_timeout", "expires"])
+def test_next_run_receives_the_unread_signals_and_the_arguments_of_the_oldest(cluster: Cluster, ending: str) -> None:
+    options: Any = {"total_timeout": {"total_timeout": 5}, "expires": {"held": True, "expires": 5}}.get(ending, {})
+    first = ada.options(**options).submit("first")
+    first.signal(event, 0)
+    for n in (1, 2):
+        ada.signal_with_start(event, n, f"run {n}")
+    first.signal(order, "restart")
+    cluster.run(1)
+    if ending in ("cancel", "force"):
+        first.cancel(force=ending == "force")
+    elif not options:
+        first.signal(order, ending)
+    first.exception()
+    second = ada.signal_with_start(event, 3, "run 3")
+    assert second.id == find_next_run(first).id
+    assert read_events(second, 3) == ("run 1", [1, 2, 3])
+    assert list_runs(cluster)[0].workflow.unread_signals == 1 + (ending == "expires")
+
+
+@pytest.mark.parametrize("has_unread", [False, True])
+def test_next_run_waits_for_the_failure_handler(cluster: Cluster, has_unread: bool) -> None:
+    first = ada.options(on_failure=report.request()).submit()
+    if has_unread:
+        ada.signal_with_start(event, 1)
+    first.signal(order, "raise")
+    cluster.run(2)
+    assert first.info().phase == "failure"
+    second = ada.signal_with_start(event, 2)
+    assert second.info().state == "blocked"
+    assert read_events(second, 1 + has_unread) == ("", [1, 2] if has_unread else [2])
+
+
+def test_workflow_that_reads_one_signal_in_each_run_receives_all(cluster: Cluster) -> None:
+    @quorate.workflow("start.one")
+    async def one() -> int:
+        await asyncio.sleep(1)
+        return await event
+
+    cluster.register(one)
+    request = one.options(unique_key="ada").request()
+    cluster.submit_many([request | {"signal": {"name": "event", "value": n}} for n in range(6)])
+    cluster.run(10)
+    assert [run.result for run in list_runs(cluster)] == list(range(6))
+
+
+def test_run_that_reads_nothing_drops_only_the_signals_that_caused_it(cluster: Cluster) -> None:
+    first = ada.signal_with_start(event, 1)
+    read_events(first, 0)
+    second = ada.signal_with_start(event, 2)
+    second.signal(order, "restart")
+    read_events(second, 0)
+    read_events(find_next_run(second), 0)
+    reports = [(run.workflow.unread_signals, run.workflow.dropped_signals) for run in list_runs(cluster)]
+    assert reports == [(0, 0), (1, 1), (1, 1)]
+
+
+def test_signal_that_was_read_before_a_restart_counts_as_progress() -> None:
+    first = ada.signal_with_start(event, 1)
+    ada.signal_with_start(event, 2)
+    read_events(first, 0)
+    second = find_next_run(first)
+    second.signal(order, "read")
+    second.signal(order, "restart")
+    read_events(second, 0)
+    assert read_events(find_next_run(second), 1) == ("", [2])
+
+
+@pytest.mark.parametrize("has_noticed", [False, True])
+def test_retried_workflow_does_not_read_what_it_has_passed_on(cluster: Cluster, has_noticed: bool) -> None:
+    broken = {"first"}
+
+    @quorate.workflow("start.fragile")
+    def fragile(label: str) -> int:
+        if has_noticed:
+            next(quorate.as_completed([event]))
+        quorate.sleep(5)
+        if label in broken:
+            raise ValueError(label)
+        return event.get()
+
+    cluster.register(fragile)
+    first = fragile.options(unique_key="ada").submit("first")
+    fragile.options(unique_key="ada").signal_with_start(event, 1, "second")
+    assert first.exception()
+    assert cluster.task(find_next_run(first).id).result() == 1
+    broken.clear()
+    if has_noticed:
+        with pytest.raises(quorate.ConflictError, match="noticed a signal"):
+            cluster.retry(first.id)
+        return
+    cluster.retry(first.id)
+    fragile.options(unique_key="ada").signal_with_start(event, 2, "third")
+    assert first.result() == 2
+    assert [run.workflow.unread_signals for run in list_runs(cluster)] == [0, 0]
+
+
+def test_tasks_workflows_and_clients_send_signals_with_start(cluster: Cluster) -> None:
+    @quorate.task("start.notify")
+    def notify() -> None:
+        ada.signal_with_start(event, 1)
+
+    @quorate.workflow("start.sender")
+    async def sender() -> None:
+        await notify.submit()
+        await ada.asignal_with_start(event, 2)
+        await asyncio.sleep(DAY)
+        await ada.asignal_with_start(event, 3)
+
+    cluster.register(notify, sender)
+    cluster.run(sender)
+    asyncio.run(ada.asignal_with_start(event, 4))
+    handle = cluster.options(unique_key="ada").signal_with_start(obey, "event", 5)
+    assert read_events(handle, 5) == ("", [1, 2, 3, 4, 5])
+
+
+def test_large_values_reach_the_next_run(cluster: Cluster) -> None:
+    page = quorate.Signal("page", str)
+
+    @quorate.workflow("start.measure")
+    def measure(text: str) -> int:
+        return len(text) + len(page.get())
+
+    cluster.register(measure)
+    first = measure.options(unique_key="ada", held=True).submit("")
+    measure.options(unique_key="ada").signal_with_start(page, "v" * 300_000, "a" * 400_000)
+    cluster.run(DAY)
+    first.cancel()
+    assert cluster.task(find_next_run(first).id).result() == 700_000
+
+
+def test_full_journal_rejects_a_signal_with_start(cluster: Cluster) -> None:
+    set_journal_limit(cluster, 20)
+    cluster.submit_many([ada.request() | {"signal": {"name": "event", "value": n}} for n in range(20)])
+    with pytest.raises(quorate.RequestRejectedError, match="no room for another signal"):
+        cluster.connect(timeout=1).options(unique_key="ada").signal_with_start(obey, event, 20)
+
+
+@pytest.mark.parametrize(
+    ("fields", "field"),
+    [
+        ({"unique_key": None}, "unique_key"),
+        ({"debounce": 1}, "debounce"),
+        ({"handler": "start.report"}, "signal"),
+        ({"update": {"name": "event"}}, "update"),
+        ({"signal": {"name": "no spaces"}}, "signal.name"),
+        ({"signal": {"name": "event", "value": "one"}}, "signal.value"),
+        ({"signal": None, "update": {"name": "event", "value": "one"}}, "update.value"),
+    ],
+)
+def test_invalid_request_names_its_field(cluster: Cluster, fields: dict[str, Any], field: str) -> None:
+    with pytest.raises(quorate.RequestRejectedError) as caught:
+        cluster.submit(ada.request() | {"signal": {"name": "event", "value": 1}} | fields)
+    assert (caught.value.status, caught.value.field) == (400, field)
+    assert not list_runs(cluster)
