@@ -27,6 +27,7 @@ from quorate.errors import (
     RequestRejectedError as RequestRejectedError,
     TaskCancelledError as TaskCancelledError,
     TaskFailedError as TaskFailedError,
+    ThrottleDeadlockError as ThrottleDeadlockError,
     UpdateRejectedError as UpdateRejectedError,
     UpdateUnansweredError as UpdateUnansweredError,
 )

@@ -166,6 +166,13 @@ class TaskCancelledError(QuorateError):
             self.add_note(f"\n{traceback.rstrip()}")
 
 
+class ThrottleDeadlockError(PicklableError):
+    """A task could never start, because the workflows that hold its throttle wait for it.
+
+    The cluster fails the task with this error, so the exception that its caller receives is also a `TaskFailedError`.
+    """
+
+
 class UpdateRejectedError(QuorateError):
     """The workflow rejected an update, or could not convert its value.
 

@@ -43,7 +43,6 @@ V = TypeVar("V")
 
 _ATTEMPT_OPTIONS = {
     "retry": "set it on the tasks and steps that the workflow calls",
-    "throttle": "it counts attempts, so set it on the tasks that the workflow calls",
     "partition": "a workflow needs a quorum",
     **dict.fromkeys(("check", "checkpoint_interval"), "a workflow has a journal instead of checkpoints"),
 }
@@ -69,6 +68,7 @@ def workflow(
     Args:
         name: Handler name, as for `quorate.task`.
         **options: See `HandlerOptions`. `timeout` limits each inline step, and not the time that the workflow waits.
+            `throttle` counts a workflow from its start to its end, including its waits.
 
     Returns:
         A `TaskFunction` if used without parentheses, and otherwise a decorator that returns one.

@@ -66,6 +66,7 @@ VIRTUAL_SLEEPS: dict[str, str] = {
     "tests/workflows/test_scenarios.py": "handlers of a simulated cluster",
     "tests/workflows/test_signal_backlog.py": "handlers of a simulated cluster",
     "tests/workflows/test_slots.py": "handlers of a simulated cluster",
+    "tests/workflows/test_throttles.py": "handlers of a simulated cluster",
 }
 
 VAGUE_NAMES = re.compile(r"helper", re.IGNORECASE)

@@ -33,6 +33,7 @@ from quorate.consensus.fsm import PeerSession, StateMachine
 from quorate.consensus.fsm.records.sort_keys import order_key, sort_priority
 from quorate.consensus.fsm.records.sorted_index import Counts
 from quorate.consensus.fsm.store.capacity import SlotUsage
+from quorate.consensus.fsm.store.throttles import queue_key_of
 from quorate.consensus.protocol.commands import PeerDescriptor
 from quorate.consensus.protocol.ports import ISOLATED_TASK, PeerId
 from quorate.scheduling.model.journal import Suspend
@@ -641,7 +642,7 @@ def find_woken(machine: StateMachine, task: TaskId) -> list[Task]:
     As with `find_successors`, the list is empty if the workflow would overtake another task.
     """
     workflow = None if machine.ready_count else machine.workflows.wakeable(task)
-    if workflow is None or workflow.throttle is not None or _has_failure_handler(workflow):
+    if workflow is None or queue_key_of(workflow) is not None or _has_failure_handler(workflow):
         return []
     return [workflow]
 

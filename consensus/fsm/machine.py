@@ -41,7 +41,7 @@ from quorate.consensus.fsm.snapshot import LOAD_ERRORS, CorruptStateError, Incre
 from quorate.consensus.fsm.store import capacity
 from quorate.consensus.fsm.store.retention import expired_end_seq, is_purged, purged_spans
 from quorate.consensus.fsm.store.store import ApplyResult, Store
-from quorate.consensus.fsm.tasks import leases
+from quorate.consensus.fsm.tasks import deadlocks, leases
 from quorate.consensus.fsm.tasks.eligibility import class_blocking_reason, count_by_blocking_reason
 from quorate.consensus.fsm.tasks.schedules import ScheduleQueries, reset_next_occurrences
 from quorate.consensus.fsm.tasks.submit import start_next_runs
@@ -134,8 +134,9 @@ class StateMachine:
         elif (recovery := read_recovery_entry(entry)) is not None:
             start_recovered_cluster(store, recovery)
         self._housekeeper.run(steps)
-        if store.next_runs:
+        while store.next_runs or store.throttle_index.suspects:  # Each of the two can cause work for the other.
             start_next_runs(store)
+            deadlocks.resolve(store)
         if store.stale_priorities:
             recompute_priorities(store)
         if store.conflict_index.disputed:

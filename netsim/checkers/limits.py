@@ -2,9 +2,10 @@
 
 Invariants:
 - A submission never exceeds the namespace's quota of unfinished tasks, and starting a task never exceeds its quota of
-  running tasks. In a log entry that changes a quota, the larger value applies. If started workflows alone fill the
-  first quota, each of them may have one child beyond it.
+  running tasks. In a log entry that changes a quota, the larger value applies. If started workflows and throttled
+  tasks fill the first quota, each such workflow may have one child beyond it.
 - Tasks that share a throttle respect its concurrency limit and its start rate, measured in cluster monotonic time.
+  A workflow starts once, and counts until it ends.
   A throttle is no longer checked once its tasks disagree on the limits, because each submission replaces them.
 
 A task may start in the same log entry that begins or ends a pause, because a checker cannot see the order of
@@ -15,6 +16,7 @@ from collections import Counter, defaultdict, deque
 
 from msgspec import field
 
+from quorate.consensus.fsm.store.throttles import key_of
 from quorate.consensus.protocol.commands import Pause, Resume, SetNamespace
 from quorate.consensus.protocol.events import BreakerEvent, TaskEvent
 from quorate.netsim.checkers.core.checker import LedgerChecker
@@ -35,6 +37,8 @@ class QuotasEnforced(LedgerChecker):
     _running: Counter[str] = field(default_factory=Counter)
     _running_tasks: set[TaskId] = set()
     _workflows: defaultdict[str, set[TaskId]] = field(default_factory=lambda: defaultdict(set))
+    _throttled: defaultdict[str, set[TaskId]] = field(default_factory=lambda: defaultdict(set))
+    """The ready tasks that have a throttle, by namespace."""
     _exempt: dict[TaskId, TaskId] = {}
     """The unfinished child that each workflow has beyond the quota."""
     _quotas: dict[str, tuple[int, int]] = {}
@@ -66,11 +70,16 @@ class QuotasEnforced(LedgerChecker):
         if event.kind in ("submitted", "retried"):
             self._live[namespace] += 1
             is_over = quota is not None and event.kind == "submitted" and self._live[namespace] > quota[0]
-            if quota is not None and is_over and not (len(workflows) >= quota[0] and self._is_only_exempt_child(event)):
+            waiting = len(workflows) + len(self._throttled[namespace])
+            if quota is not None and is_over and not (waiting >= quota[0] and self._is_only_exempt_child(event)):
                 raise self.bad_entry(
                     f"accepts task {event.task}, so namespace {namespace} has {self._live[namespace]} unfinished "
                     f"tasks; its quota is {quota[0]}"
                 )
+        if event.state is State.READY and event.record.throttle is not None:
+            self._throttled[namespace].add(event.task)
+        else:
+            self._throttled[namespace].discard(event.task)
         if event.task in self._running_tasks and event.state is not State.RUNNING:
             self._running_tasks.discard(event.task)
             self._running[namespace] -= 1
@@ -92,8 +101,21 @@ class ThrottlesEnforced(LedgerChecker):
     _running: dict[tuple[str, str], set[TaskId]] = {}
     _starts: dict[tuple[str, str], deque[int]] = {}
     _limits: dict[tuple[str, str], set[Throttle]] = {}
+    _workflows: dict[TaskId, tuple[str, str] | None] = {}
+    """The throttle of each workflow that has started and not ended."""
+
+    def _track_workflow(self, event: TaskEvent) -> None:
+        runtime = event.record.runtime
+        if event.state in TERMINAL_STATES or event.kind == "debounced":
+            key = self._workflows.pop(event.task, None)
+            if key is not None:
+                self._running.get(key, set()).discard(event.task)
+        elif event.kind == "running" and runtime is not None and runtime.has_journal and not runtime.failing:
+            self._workflows[event.task] = key_of(event.record)
 
     def on_task_event(self, entry: LedgerEntry, event: TaskEvent) -> None:
+        has_started = event.task in self._workflows
+        self._track_workflow(event)
         if (throttle := event.record.throttle) is None:
             return
         key = (event.namespace, throttle.key)
@@ -102,6 +124,9 @@ class ThrottlesEnforced(LedgerChecker):
         if len(limits) > 1:
             return
         running = self._running.setdefault(key, set())
+        if has_started and self._workflows.get(event.task) == key:
+            running.add(event.task)
+            return
         if event.state is not State.RUNNING:
             running.discard(event.task)
         if event.kind != "running":

@@ -245,7 +245,7 @@ def _build_signal(request: TaskRequest, key: str, context: SubmissionContext) ->
 def _check_workflow_options(request: TaskRequest, defaults: TaskDefaults) -> None:
     """Reject the options that cannot work for a workflow, and a workflow in a role that only a task can fill."""
     if defaults.is_workflow(request.handler):
-        for field in ("retry", "throttle", "partition"):
+        for field in ("retry", "partition"):
             if getattr(request, field) is not None:
                 detail = f"{request.handler!r} is a workflow and cannot have `{field}`"
                 raise invalid_field(field, f"{detail}; set it on the tasks that it calls")

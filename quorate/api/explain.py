@@ -130,6 +130,7 @@ class BlockerInfo(msgspec.Struct, omit_defaults=True):
         running: Number of running attempts in the namespace.
         allowed: Concurrency limit of the quota or throttle.
         key: Throttle key or circuit breaker name.
+        holders: IDs of the tasks and workflows that hold a throttle at its concurrency limit. A long list is truncated.
         starts: Number of starts that the throttle allows per period.
         per_s: Length of that period, in seconds.
         since: When the circuit breaker opened.
@@ -142,6 +143,7 @@ class BlockerInfo(msgspec.Struct, omit_defaults=True):
     running: int | None = None
     allowed: int | None = None
     key: str = ""
+    holders: Sequence[str] = ()
     starts: int | None = None
     per_s: float | None = None
     since: datetime | None = None

@@ -148,7 +148,8 @@ class ThrottleRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     Attributes:
         key: Name of the throttle. Defaults to the name of the handler.
-        running: Maximum number of concurrent attempts.
+        running: Maximum number of concurrent attempts. A workflow counts from its start to its end, also while it
+            waits.
         starts: Maximum number of attempts that start in any period of `per` seconds.
         per: Length of the period, in seconds.
     """

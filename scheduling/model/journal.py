@@ -3,6 +3,7 @@
 Invariant: entries are only appended. A restart begins a new journal.
 """
 
+from collections.abc import Container, Iterable
 from typing import Annotated, Literal
 
 import msgspec
@@ -249,6 +250,8 @@ class Suspend(_Event, frozen=True, tag="suspend"):
     hold: Hold = ""
     is_cached: bool = False
     """Whether the peer keeps the function in memory, so that the next attempt can continue it there."""
+    awaited_children: Annotated[bytes, msgspec.Meta(max_length=MAX_UNFINISHED_CHILDREN // 8)] = b""
+    """If only the end of a child can continue the function, which of the unfinished ones. See `encode_subset`."""
 
 
 class Restart(_Event, frozen=True, tag="restart"):
@@ -263,3 +266,15 @@ class AcceptCancel(_Event, frozen=True, tag="accept_cancel"):
 
 
 WorkflowOutcome = Suspend | Restart | AcceptCancel
+
+
+def encode_subset(subset: Container[TaskId], children: Iterable[TaskId]) -> bytes:
+    """Encode some of a workflow's children as a little-endian bitmap, with one bit for each child in ID order."""
+    bits = sum([1 << position for position, child in enumerate(sorted(children)) if child in subset])
+    return bits.to_bytes((bits.bit_length() + 7) // 8, "little")
+
+
+def decode_subset(bitmap: bytes, children: Iterable[TaskId]) -> list[TaskId]:
+    """Reverse `encode_subset`."""
+    bits = int.from_bytes(bitmap, "little")
+    return [child for position, child in enumerate(sorted(children)) if bits >> position & 1]

@@ -211,6 +211,8 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False):
     """The cluster's age at which a relative limit ends. If it is set, `expires_at_ms` is only informative."""
     throttle: Throttle | None = None
     """The declared throttle of the current handler, if the task was not accepted with it. See `Task.throttle`."""
+    held_throttle: str | None = None
+    """The key of the throttle that a started workflow holds until it ends, even if its failure handler has another."""
     snoozes: Count = 0
     escalated: bool = False
     """Whether the deadline has passed and escalated the task to the highest priority."""

@@ -100,6 +100,8 @@ class Call(Trigger):
     """How many calls the code had requested, including this one."""
     observed_at: int | None = None
     """How many calls the code had requested when it first saw the outcome or cancelled the call."""
+    races: int = 0
+    """How many of the callbacks only note the call's place in a race, for which the code may no longer wait."""
 
     @property
     def id(self) -> TaskId:
@@ -125,6 +127,8 @@ class Replay:
         self.steps: dict[TaskId, Call] = {}
         """The steps to run. The caller removes a step when it starts it."""
         self.unfinished_children: set[TaskId] = set()
+        self.watched: list[Iterable[Trigger]] = []
+        """What the code waits for in a blocking call or a race. Any other wait shows as a callback of its trigger."""
         self.signals: defaultdict[str, deque[tuple[int, bytes]]] = defaultdict(deque)
         """The position and value of each unread signal, by name."""
         self.signals_read: Counter[str] = Counter()
@@ -487,6 +491,15 @@ class Replay:
         kept = [record for record in self.outbox if not isinstance(record, Called)]
         self.outbox.clear()
         self.outbox.extend(kept)
+
+    def find_awaited_children(self) -> set[TaskId]:
+        """Return the unfinished children whose end can continue the code, or none if a signal can too."""
+        if any(arrival.callbacks for arrival in self.arrivals.values()):
+            return set()
+        watched = set(itertools.chain(*self.watched))
+        calls = [self.calls[child] for child in self.unfinished_children]
+        # A child that has not been submitted yet takes the place of whichever one ends.
+        return {call.id for call in calls if self.children or call in watched or len(call.callbacks) > call.races}
 
     def list_retried_steps(self) -> list[Call]:
         """List the steps that wait for their next try, in the order of their requests."""

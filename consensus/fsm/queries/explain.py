@@ -21,7 +21,7 @@ from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.throttles import key_of
 from quorate.consensus.fsm.store.versions import has_version, version_for, versions_of
 from quorate.consensus.fsm.tasks.eligibility import blocking_reason, class_blocking_reason
-from quorate.scheduling.model.task import Task
+from quorate.scheduling.model.task import Task, TaskId
 from quorate.scheduling.placement.constraints import format_constraint, satisfies
 from quorate.scheduling.placement.resources import to_units
 
@@ -55,6 +55,8 @@ class TaskExplanation(msgspec.Struct, frozen=True):
     quota: tuple[int, int] | None
     """(number of running tasks, maximum allowed) for the task's namespace, or None if there is no maximum."""
     throttle: ThrottleState | None
+    holders: list[TaskId]
+    """The tasks that hold the throttle, if it is at its concurrency limit."""
     breaker: Breaker | None
     """The circuit breaker of the task's handler, unless it is closed."""
 
@@ -74,6 +76,7 @@ def explain_task(store: Store, router: ArgumentRouter, task: Task) -> TaskExplan
         pauses.blocking_pauses(store, task),
         (store.attempts_in(task.namespace), namespace.running) if namespace is not None and namespace.running else None,
         None if throttle is None else store.throttles.records.get(throttle),
+        [] if throttle is None else sorted(store.throttle_index.list_blocking_holders(throttle)),
         breaker if breaker is not None and breaker.state != "closed" else None,
     )
 

@@ -73,6 +73,10 @@ class WorkflowRecord(msgspec.Struct, array_like=True, gc=False):
     """The moment at which the code set each value in `TaskRuntime.published`."""
     undeclared_signals: tuple[str, ...] = ()
     """`WorkflowStatus.undeclared_signals`. Peers accept any value for these names."""
+    awaited_children: bytes = b""
+    """`Suspend.awaited_children`, while the workflow is blocked."""
+    has_started: bool = False
+    """Whether an attempt has started since the submission or the latest retry."""
 
     @property
     def awaited_signals(self) -> tuple[str, ...]:
@@ -95,7 +99,10 @@ class JournalChunk(msgspec.Struct, array_like=True, gc=False):
 
 
 class AbandonedChildren(msgspec.Struct, array_like=True, gc=False):
-    """The children of a failed or cancelled workflow, until they and their descendants have stopped."""
+    """The children of a failed or cancelled workflow, until they and their descendants have stopped.
+
+    A workflow that holds a throttle also leaves the children that it has cancelled here when it returns or restarts.
+    """
 
     parent: TaskId
     children: list[TaskId] = []
@@ -105,6 +112,8 @@ class AbandonedChildren(msgspec.Struct, array_like=True, gc=False):
     """The workflow that waits for `parent`, and the outcome that it receives once no children are left."""
     schedule: str = ""
     """The full name of the schedule of `parent`, whose next run waits for the children."""
+    throttle: tuple[str, str] | None = None
+    """The namespace and key of the throttle that `parent` holds until the children have stopped."""
 
 
 class RetainedJournals:

@@ -52,8 +52,8 @@ def _tokens(store: Store, namespace: NamespaceRecord) -> int:
 def check_quotas(store: Store, tasks: Iterable[NewTask], *, is_only_child: bool = False) -> None:
     """Reject new tasks that would exceed a quota of any of their namespaces.
 
-    If started workflows alone fill the `live` quota, none of them could ever make a call and end. The only child of a
-    workflow is then accepted beyond it.
+    If started workflows and the tasks behind their throttles fill the `live` quota, no workflow could ever make a call
+    and end. The only child of a workflow is then accepted beyond it.
     """
     for namespace, count in _count_by_namespace(store, tasks):
         _check_quota(store, namespace, count, is_only_child)
@@ -70,7 +70,8 @@ def _check_quota(store: Store, namespace: NamespaceRecord, count: int, is_only_c
         raise Rejection("namespace_closed", field="namespace", namespace=name)
     if namespace.live and count > namespace.live:
         raise Rejection("quota_burst.live", field="namespace", count=count, limit=namespace.live, namespace=name)
-    is_exempt = is_only_child and live and store.namespace_counts[name].workflows >= namespace.live
+    throttled = store.throttle_index.held_back.get(name, 0)
+    is_exempt = is_only_child and live and store.namespace_counts[name].workflows + throttled >= namespace.live
     if namespace.live and live + count > namespace.live and not is_exempt:
         raise Rejection("quota", field="namespace", namespace=name, live=live, count=count, limit=namespace.live)
     if namespace.rate and count > namespace.burst:

@@ -91,7 +91,10 @@ def update_boost(store: Store, task: Task) -> None:
         runtime.tail_ms,
         task.failures,
     )
-    if (boost := boost_ms(inputs)) != runtime.boost_ms:
+    # A deadline or a dependent task must not let a workflow overtake an earlier one with the same throttle.
+    keeps_order = task.throttle is not None and store.is_workflow(task.handler)
+    boost = 0 if keeps_order else boost_ms(inputs)
+    if boost != runtime.boost_ms:
         runtime_of(task).boost_ms = boost
 
 

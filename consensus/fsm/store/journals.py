@@ -16,6 +16,7 @@ from quorate.consensus.fsm.records.workflows import AbandonedChildren, JournalCh
 from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import encode
+from quorate.consensus.fsm.store.throttles import held_key_of
 from quorate.conversion.blobs import REFERENCE_MARKER
 from quorate.scheduling.model.journal import JournalEntry, JournalEvent, Observed, Signalled
 from quorate.scheduling.model.task import Task, TaskId
@@ -132,15 +133,34 @@ def close(store: Store, task: Task, *, has_succeeded: bool) -> None:
     if record.obstacle is None and record.cancellation is not None:
         record.obstacle = "it was ended during its cleanup"
     if record.children and not has_succeeded:
-        earlier = store.abandoned.records.get(task.id) or AbandonedChildren(task.id)
-        children, to_cancel = record.children + earlier.children, record.children + earlier.to_cancel
-        store.abandoned.put(AbandonedChildren(task.id, children, to_cancel, schedule=task.schedule))
+        _abandon(store, task, record.children, to_cancel=record.children)
+    elif record.children:
+        abandon_cancelled(store, task, record)
     if record.unread_signals:
         runtime_of(task).unread_signals = record.unread_signals
     with store.workflows.edit(record):
         record.children, record.waiting_for, record.hold, record.has_succeeded = [], None, "", has_succeeded
         record.awaited = ()
         record.until_elapsed = ((store.now.elapsed + store.bounds.history_ms) // EXPIRY_STEP_MS + 1) * EXPIRY_STEP_MS
+
+
+def abandon_cancelled(store: Store, task: Task, record: WorkflowRecord) -> None:
+    """Let a workflow that returns or restarts keep its throttle, if any, until its cancelled children have stopped."""
+    if held_key_of(task) is None:
+        return
+    cancelled = [child for child in record.children if _is_stopping(store.tasks.records.get(child))]
+    if cancelled:
+        _abandon(store, task, cancelled, to_cancel=[])
+
+
+def _is_stopping(child: Task | None) -> bool:
+    return child is None or (child.runtime is not None and child.runtime.is_cancelling)
+
+
+def _abandon(store: Store, task: Task, children: list[TaskId], *, to_cancel: list[TaskId]) -> None:
+    earlier = store.abandoned.records.get(task.id) or AbandonedChildren(task.id)
+    children, to_cancel = children + earlier.children, to_cancel + earlier.to_cancel
+    store.abandoned.put(AbandonedChildren(task.id, children, to_cancel, None, task.schedule, held_key_of(task)))
 
 
 def drop(store: Store, task: TaskId) -> None:

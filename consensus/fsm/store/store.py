@@ -66,7 +66,7 @@ from quorate.consensus.fsm.records.workflows import AbandonedChildren, JournalCh
 from quorate.consensus.fsm.store.indexes import IdempotencyIndex, ResourceUsage, TaskTimers
 from quorate.consensus.fsm.store.ready_queue import ReadyQueue
 from quorate.consensus.fsm.store.tables import AnyTable, StateTable, Tables, TaskTable
-from quorate.consensus.fsm.store.throttles import ThrottleIndex, key_of
+from quorate.consensus.fsm.store.throttles import ThrottleIndex, held_key_of, key_of, queue_key_of
 from quorate.consensus.protocol.commands import Applied, Limits, OwnerRecord, Rejection
 from quorate.consensus.protocol.commands.entry import SessionCommand
 from quorate.consensus.protocol.events import Event
@@ -453,6 +453,7 @@ class Store(Tables):
             self.blob_index.count(all_arguments(task), change)
         if task.options is not None:
             self.throttle_index.adjust(task, change)
+            self.throttle_index.adjust_holder(held_key_of(task), task.id, change)
             self.timers.adjust_limits(task, change)
             if (unique_key := unique_key_of(task)) is not None:
                 self.unique_keys.adjust(unique_key, task.seq, change)
@@ -501,7 +502,7 @@ class Store(Tables):
             self.resource_usage.attempts.adjust((task.peer, handler), change)
             if task.options is not None:
                 self.resource_usage.count_resources(task.peer, task.options.requires, change)
-                self.throttle_index.count(key_of(task), running=change)
+                self.throttle_index.adjust_holder(key_of(task), task.id, change)
         if state is SCHEDULED or (state is RUNNING and task.due_ms):
             self.timers.adjust(task, change)
         if change < 0 and task.namespace in self.parked:
@@ -521,7 +522,7 @@ class Store(Tables):
     def _index_ready(self, task: Task, change: int) -> None:
         if self.awaits_stop(task):
             return
-        if (throttle_key := key_of(task)) is None:
+        if (throttle_key := queue_key_of(task)) is None:
             self.ready.adjust(task, change)
         else:
             self.throttle_index.adjust_ready(task, throttle_key, change)
@@ -542,7 +543,7 @@ class Store(Tables):
             self.schedule_index.adjust_run(attempt.schedule, attempt.task, self.schedules.records, change)
         self.resource_usage.count_resources(attempt.peer, attempt.requires, change)
         if attempt.throttle is not None:  # The attempt keeps its throttle even if its task has ended.
-            self.throttle_index.count((attempt.namespace, attempt.throttle), running=change, live=change)
+            self.throttle_index.adjust_holder((attempt.namespace, attempt.throttle), attempt.task, change)
 
     def _index_tombstone(self, tombstone: Tombstone, change: int) -> None:
         if tombstone.result and REFERENCE_MARKER in tombstone.result:
@@ -630,6 +631,7 @@ class Store(Tables):
             self.blob_index.count(update.result, change)
 
     def _index_abandoned(self, record: AbandonedChildren, change: int) -> None:
+        self.throttle_index.adjust_holder(record.throttle, record.parent, change)
         if record.to_cancel:
             self.abandoning.adjust(record.parent, change)
         if record.schedule:

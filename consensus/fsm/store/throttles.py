@@ -3,6 +3,8 @@
 Invariants:
 - Ready tasks wait in their throttle's own queue. Only as many as the limits allow are admitted to the ready queue, so
   no claim can exceed a limit.
+- A task holds its throttle during each attempt. A workflow holds it from its start until it has ended and its cancelled
+  children have stopped, and its later attempts bypass the queue. A holder counts once, however many reasons it has.
 - The limits and the recent start times are stored. Lowering a rate limit does not discard start times, so switching
   between limits never starts more tasks than the highest limit allows. Starts are not recorded while there is no rate
   limit.
@@ -11,17 +13,20 @@ Invariants:
 """
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 
 from quorate.consensus.fsm.records.resources import ThrottleKey, ThrottleState
 from quorate.consensus.fsm.records.sort_keys import SortedInts, order_key, seq_in
-from quorate.consensus.fsm.records.sorted_index import SortedIndex
+from quorate.consensus.fsm.records.sorted_index import Counts, SortedIndex
 from quorate.consensus.fsm.store.ready_queue import ReadyQueue
 from quorate.consensus.fsm.store.tables import StateTable
 from quorate.consensus.fsm.store.task_records import TasksBySeq
 from quorate.consensus.protocol.commands import Rejection
-from quorate.scheduling.model.task import NewTask, Task
+from quorate.scheduling.model.task import NewTask, Task, TaskId
+
+WaitNode = TaskId | ThrottleKey
+"""A node of the wait-for graph in `tasks.deadlocks`."""
 
 MAX_STARTS = 1_000
 """Maximum number of start times stored per throttle. Higher rate limits are capped at this value."""
@@ -48,7 +53,8 @@ class ThrottleQueue:
     """Sort keys of the ready tasks."""
     admitted: int = 0
     """Number of tasks at the front of `waiting` that the throttle allows to start and has put in the ready queue."""
-    running: int = 0
+    holders: Counts[TaskId] = field(default_factory=Counts)
+    """The tasks that count against the concurrency limit, each with the number of reasons for which it does."""
     live: int = 0
     due: int | None = None
     """Cluster monotonic time (ms) at which the throttle's rate limit must be checked again, or None."""
@@ -62,6 +68,10 @@ class ThrottleIndex:
         self._queues: defaultdict[ThrottleKey, ThrottleQueue] = defaultdict(ThrottleQueue)
         self.timers: SortedIndex[tuple[int, ThrottleKey]] = SortedIndex()
         """(cluster monotonic time in ms, throttle key) for each pending timer."""
+        self.held_back: Counts[str] = Counts()
+        """The number of ready tasks that throttles hold back, by namespace."""
+        self.suspects: set[WaitNode] = set()
+        """The tasks and throttles whose waits the current log entry has changed."""
         self._loading = False
 
     def check_capacity(self, tasks: Sequence[NewTask]) -> None:
@@ -83,26 +93,41 @@ class ThrottleIndex:
             starts, old = min(limits.starts, MAX_STARTS) if limits.per_ms else 0, self._table.records.get(key)
             recent = old.recent if old is not None and starts else []
             self._table.put(ThrottleState(*key, limits.running, starts, limits.per_ms, recent))
-        self.count(key, live=change)
+        self._queues[key].live += change
+        self._rebalance(key)
 
     def adjust_ready(self, task: Task, key: ThrottleKey, change: int) -> None:
         queue, sort_key = self._queues[key], order_key(task)
         if queue.waiting.bisect_left(sort_key) < queue.admitted:
             self._ready.adjust(task, change)
             queue.admitted += change
+        else:
+            self.held_back.adjust(task.namespace, change)
         queue.waiting.adjust(sort_key, change)
         self._rebalance(key)
 
-    def count(self, key: ThrottleKey | None, *, running: int = 0, live: int = 0) -> None:
-        """Change the number of attempts and tasks that use a throttle, if there is one."""
+    def adjust_holder(self, key: ThrottleKey | None, task: TaskId, change: int) -> None:
+        """Add or remove one reason for which a task holds a throttle, if there is one."""
         if key is not None:
-            self._queues[key].running += running
-            self._queues[key].live += live
+            self._queues[key].holders.adjust(task, change)
             self._rebalance(key)
 
+    def list_blocking_holders(self, key: ThrottleKey) -> Collection[TaskId]:
+        """List the holders of a throttle in any order, or none if it is below its concurrency limit."""
+        state = self._table.records.get(key)
+        if state is None:
+            return ()
+        holders = self._queues[key].holders
+        return holders if 0 < state.running <= len(holders) else ()
+
+    def suspect(self, node: WaitNode) -> None:
+        """Check at the end of the log entry whether a task or throttle has become part of a deadlock."""
+        if self.held_back:
+            self.suspects.add(node)
+
     def start(self, task: Task, elapsed: int) -> None:
-        """Record the start of an attempt for rate limiting."""
-        key = key_of(task)
+        """Record the start of an attempt for rate limiting, unless it continues a workflow."""
+        key = queue_key_of(task)
         state = self._table.records.get(key) if key is not None else None
         if key is None or state is None or not state.starts:
             return
@@ -115,7 +140,7 @@ class ThrottleIndex:
 
         `task` may be an outdated copy of a task that has ended, in which case its throttle may no longer exist.
         """
-        key = key_of(task)
+        key = queue_key_of(task)
         queue = None if key is None else self._queues.get(key)
         return queue is not None and queue.waiting.bisect_left(order_key(task)) >= queue.admitted
 
@@ -125,7 +150,7 @@ class ThrottleIndex:
 
     def queued_with(self, task: Task) -> list[SortedInts]:
         """Return the sort keys of the ready tasks that share a task's throttle, if it has one."""
-        key = key_of(task)
+        key = queue_key_of(task)
         return [] if key is None else [self._queues[key].waiting]
 
     def wake(self, key: ThrottleKey, elapsed: int) -> None:
@@ -143,13 +168,16 @@ class ThrottleIndex:
             return
         state, queue = self._table.records[key], self._queues[key]
         capacity = _capacity(state, queue)
+        self.held_back.adjust(state.namespace, queue.admitted - capacity)
+        if queue.waiting.head and not capacity:
+            self.suspect(key)
         while queue.admitted > capacity:
             queue.admitted -= 1
             self._ready.adjust(self._by_seq[seq_in(queue.waiting[queue.admitted])], -1)
         while queue.admitted < capacity:
             self._ready.adjust(self._by_seq[seq_in(queue.waiting[queue.admitted])], 1)
             queue.admitted += 1
-        is_idle = not queue.live
+        is_idle = not (queue.live or queue.holders)
         if queue.due is not None:
             self.timers.remove((queue.due, key))
             queue.due = None
@@ -164,7 +192,7 @@ class ThrottleIndex:
 
     def waiting(self) -> int:
         """Return the number of ready tasks held back by throttles."""
-        return sum([len(queue.waiting) - queue.admitted for queue in self._queues.values()])
+        return sum(self.held_back.values())
 
     def begin_loading(self) -> None:
         self._loading = True
@@ -173,6 +201,7 @@ class ThrottleIndex:
         self._loading = False
         for key in sorted(self._table.records):
             self._rebalance(key)
+        self.suspects.clear()
 
 
 def key_of(task: Task) -> ThrottleKey | None:
@@ -181,10 +210,23 @@ def key_of(task: Task) -> ThrottleKey | None:
     return task.namespace, throttle.key
 
 
+def held_key_of(task: Task) -> ThrottleKey | None:
+    """Return the throttle that a started workflow holds, also between its attempts."""
+    if task.runtime is None or task.runtime.held_throttle is None:
+        return None
+    return task.namespace, task.runtime.held_throttle
+
+
+def queue_key_of(task: Task) -> ThrottleKey | None:
+    """Return the throttle that must admit a task's next attempt."""
+    key = key_of(task)
+    return None if key is None or key == held_key_of(task) else key
+
+
 def _capacity(state: ThrottleState, queue: ThrottleQueue) -> int:
     capacity = min(MAX_ADMITTED, len(queue.waiting))
     if state.running:
-        capacity = min(capacity, state.running - queue.running)
+        capacity = min(capacity, state.running - len(queue.holders))
     if state.starts:
         capacity = min(capacity, state.starts - len(state.recent))
     return max(0, capacity)

@@ -112,3 +112,4 @@ def _release(store: Store, task: Task, command: MakeReady) -> None:
             task.runtime.delay_until_age = 0
     workflows.release(store, task, Released(command.skip, command.accept))
     transitions.enqueue(store, task, "made_ready")
+    store.throttle_index.suspect(task.id)

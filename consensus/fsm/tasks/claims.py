@@ -7,6 +7,7 @@ than all earlier ones.
 
 from quorate.consensus.fsm.records.core import PeerSession
 from quorate.consensus.fsm.resources.rollouts import override_version
+from quorate.consensus.fsm.store import journals
 from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import BLOCKED, READY, Store
 from quorate.consensus.fsm.store.versions import allowed_versions, pinned_version
@@ -59,7 +60,8 @@ def claim(store: Store, command: Claim) -> Done:
 def _adopt_throttle(store: Store, task: Task, declared: Throttle | None) -> None:
     """Give a ready task the throttle that its current handler declares.
 
-    A task lacks it if it was accepted before the declaration, or if it is to run its failure handler.
+    A task lacks it if it was accepted before the declaration, or if it is to run its failure handler. A workflow
+    that has already started becomes a holder at once, even beyond the limit.
     """
     if declared is None or task.throttle == declared or not (task.throttle is None or is_in_failure_handler(task)):
         return
@@ -68,6 +70,9 @@ def _adopt_throttle(store: Store, task: Task, declared: Throttle | None) -> None
     store.throttle_index.adjust(task, -1)
     task.options, runtime_of(task).throttle = task.options or TaskOptions(), declared
     store.throttle_index.adjust(task, 1)
+    record = journals.find_open(store, task.id)
+    if record is not None and record.has_started:
+        workflows.hold_throttle(store, task)
     store.enter(task)
 
 

@@ -53,6 +53,8 @@ def _notify(store: Store, task: Task, ended: Tombstone) -> None:
         fail_dependent(store, task, ended)
     elif task.state is BLOCKED and not task.pending_dependencies:
         unblock(store, task)
+    else:
+        store.throttle_index.suspect(task.id)
 
 
 def fails_dependent(task: Task, ended: Tombstone) -> bool:

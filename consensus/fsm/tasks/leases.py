@@ -81,6 +81,7 @@ def _record_stack(store: Store, attempt: StoppingAttempt, stack: str) -> None:
 
 def _end(store: Store, attempt: StoppingAttempt) -> None:
     store.stopping.drop(attempt.task)
+    store.throttle_index.suspect(attempt.task)
     store.orphan(attempt_owner_id(attempt.task, attempt.fence))
     if attempt.call is not None:
         end_call(store, *attempt.call)

@@ -557,6 +557,7 @@ def replace_submission(store: Store, task: Task, new: NewTask) -> None:
     runtime = runtime_of(task)
     runtime.expires_at_ms = runtime.expires_at_age = runtime.total_due = 0
     runtime.escalated = False
+    runtime.held_throttle = None  # A workflow has one if its first claim was withdrawn.
     start_expiry(store, task, new.waited_ms)
     start_total_timeout(store, task)
     postpone(store, task, new.waited_ms)

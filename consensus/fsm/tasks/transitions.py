@@ -349,6 +349,7 @@ def withhold_outcome(store: Store, task: TaskId, call: tuple[TaskId, Ended] | No
 def _forget_abandoned(store: Store, abandoned: AbandonedChildren, child: TaskId) -> tuple[TaskId, Ended] | None:
     """Note that a child has stopped. If it was the last one, return the withheld outcome of its workflow."""
     store.abandoned.touch(abandoned.parent)
+    store.throttle_index.suspect(abandoned.parent)
     abandoned.children = [each for each in abandoned.children if each != child]
     return None if abandoned.children else store.abandoned.drop(abandoned.parent).call
 
@@ -407,6 +408,7 @@ def _end(store: Store, task: Task, state: State, detail: str) -> None:
     if store.workflows.records or store.abandoned.records:
         hand_over_signals(store, task, state)
         journals.close(store, task, has_succeeded=state is SUCCEEDED)
+        store.throttle_index.suspect(task.id)
         if task.lineage is not None:
             if state is FAILED and (parent := journals.find_open(store, task.lineage.parent)) is not None:
                 runtime_of(task).failed_while_awaited |= task.id in parent.children

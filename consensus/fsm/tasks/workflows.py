@@ -17,6 +17,7 @@ from quorate.consensus.fsm.store import journals, unread_signals, updates
 from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import encode
+from quorate.consensus.fsm.store.throttles import held_key_of, queue_key_of
 from quorate.consensus.fsm.store.versions import versions_of
 from quorate.consensus.fsm.tasks import transitions
 from quorate.consensus.protocol.commands import Rejection, SendSignal
@@ -57,6 +58,8 @@ PARENT_ENDED = "parent_ended"
 def start(store: Store, task: Task) -> WorkflowRecord:
     """Return the record of a running workflow for changing it. The first call pins the version and the seed."""
     record = journals.open_journal(store, task)
+    record.has_started = True
+    hold_throttle(store, task)
     if not record.version:
         store.tasks.touch(task.id)
         runtime = runtime_of(task)
@@ -71,6 +74,15 @@ def start(store: Store, task: Task) -> WorkflowRecord:
         seed = blake2b(store.now.id_key + source, digest_size=16, person=b"workflow").digest()
         journals.append(store, record, Started(seed, (store.bounds.journal_entries, store.bounds.journal_bytes)))
     return record
+
+
+def hold_throttle(store: Store, task: Task) -> None:
+    """Let a workflow keep its throttle, if it has one, until it ends. The workflow must not be in a ready queue."""
+    if task.throttle is None or held_key_of(task) is not None:
+        return
+    store.tasks.touch(task.id)
+    runtime_of(task).held_throttle = task.throttle.key
+    store.throttle_index.adjust_holder(held_key_of(task), task.id, 1)
 
 
 def begin_attempt(store: Store, task: Task) -> None:
@@ -176,7 +188,8 @@ def suspend(store: Store, task: Task, outcome: Suspend) -> None:
     elif outcome.wake_at_ms is None and not record.children and _is_full(store, record, is_awaited=True):
         task.state, task.reason, record.hold = State.HELD, "journal_full", "journal_full"  # No signal could wake it.
     elif outcome.wake_at_ms is None:
-        task.state = State.BLOCKED
+        task.state, record.awaited_children = State.BLOCKED, outcome.awaited_children
+        store.throttle_index.suspect(task.id)
     else:
         # Like a delay, a timer counts real time, so that a change of the clocks does not strand the workflow.
         delay_ms = outcome.wake_at_ms - store.scheduling_ms
@@ -241,6 +254,7 @@ def restart(store: Store, task: Task, outcome: Restart) -> None:
     record.signals_inherited = backlog.inherited
     if record.cancellation is not None:
         journals.append(store, record, CancelRequested(record.cancellation))
+    journals.abandon_cancelled(store, task, record)
     record.restarts += 1
     if record.published_moments:
         record.published_moments = dict.fromkeys(record.published_moments, BEFORE_START)
@@ -348,6 +362,8 @@ def request_cancellation(store: Store, task: Task, reason: str, error: TaskError
         return False
     if record.cancellation is not None:
         return True
+    if queue_key_of(task) is not None:
+        return False  # A retry that still waits for its throttle has done nothing since the workflow failed.
     store.tasks.touch(task.id)
     with store.timers.edit_limits(task) as runtime:
         runtime.is_cancelling, runtime.total_due = True, 0
@@ -361,8 +377,11 @@ def request_cancellation(store: Store, task: Task, reason: str, error: TaskError
 
 def cancel_one_abandoned(store: Store, abandoned: AbandonedChildren) -> None:
     """Cancel one child of a workflow that has failed or was cancelled."""
-    with store.abandoned.edit(abandoned):
-        child = store.tasks.records.get(abandoned.to_cancel.pop())
+    store.abandoned.touch(abandoned.parent)  # `edit` would release the throttle for a moment, which can delete it.
+    child = store.tasks.records.get(abandoned.to_cancel.pop())
+    if not abandoned.to_cancel:
+        store.abandoning.remove(abandoned.parent)
+        store.throttle_index.suspect(abandoned.parent)
     if child is not None:
         cancel(store, child, PARENT_ENDED)
 
@@ -390,11 +409,13 @@ def check_retry(store: Store, task: Task) -> None:
 def reopen(store: Store, task: Task) -> None:
     """Let a task that is being retried continue from its journal, if it has one."""
     transitions.withhold_outcome(store, task.id, None)  # Its parent receives the outcome of the retry instead.
+    if task.runtime is not None:
+        task.runtime.held_throttle = None
     record = store.workflows.records.get(task.id)
     if record is None:
         return
     with store.workflows.edit(record):
-        record.until_elapsed, record.timed_out = 0, False
+        record.until_elapsed, record.timed_out, record.has_started = 0, False, False
     if record.version or record.cancellation is not None:
         journals.append(store, record, Retried())
     record.obstacle = record.cancellation = record.cancellation_error = None

@@ -34,10 +34,11 @@ from quorate.node.security.authorization import Caller
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.lifecycle import RETRIED_HOLDS, VALUE_LOST, describe_hold
 from quorate.scheduling.model.options import TaskRuntime
-from quorate.scheduling.model.task import State, Task, TaskError, decode_timeline
+from quorate.scheduling.model.task import State, Task, TaskError, TaskId, decode_timeline
 
 MAX_LISTED_DEPENDENCIES: Final = 20
 MAX_NAMED_DESCENDANTS: Final = 3
+MAX_NAMED_HOLDERS: Final = 3
 MAX_NAMED_PEERS: Final = 5
 """Maximum number of peers named in the text. The structured fields list all of them."""
 _AT_DEADLINE: Final = {
@@ -304,6 +305,13 @@ class _Explainer:
             start = info.expected_start = format_time(self.now.wall_ms + waves * found.run_ms)
             yield f"its handler usually takes about {found.run_ms / 1000:.1f} s, so it should start by {start}"
 
+    def _describe_holder(self, holder: TaskId) -> str:
+        task = self.machine.tasks.get(holder)
+        if task is None:
+            return f"task {holder} has ended, but holds the throttle until its handler and children have stopped"
+        kind = "task" if self.machine.workflows.get(holder) is None else "workflow"
+        return f"{kind} {holder} ({task.handler}) holds the throttle"
+
     def _blocker(self, blocker: BlockerInfo, found: TaskExplanation) -> Iterator[str]:
         task = self.task
         match blocker.reason:
@@ -319,9 +327,11 @@ class _Explainer:
             case "throttled" if throttle := found.throttle:
                 blocker.key, blocker.allowed = throttle.key, throttle.running or None
                 blocker.starts, blocker.per_s = throttle.starts or None, throttle.per_ms / 1000 or None
-                limits = [f"{throttle.running} concurrent attempts"] if throttle.running else []
+                blocker.holders = found.holders[:MAX_LISTED_DEPENDENCIES]
+                limits = [f"{throttle.running} at a time"] if throttle.running else []
                 limits += [f"{throttle.starts} starts in {throttle.per_ms / 1000:g} s"] if throttle.starts else []
                 yield f"throttle {throttle.key!r} limits its tasks to {' and '.join(limits)}"
+                yield from map(self._describe_holder, found.holders[:MAX_NAMED_HOLDERS])
                 yield f"{found.ahead} throttled tasks are ahead of it"
             case "circuit_open" if breaker := found.breaker:
                 until_ms = self.now.wall_ms + max(0, breaker.due - self.now.elapsed)

@@ -330,10 +330,14 @@ class Body:
     def block(self, *triggers: Trigger, is_shielded: bool = False) -> None:
         """Block until one of the triggers has fired. Unless the wait is shielded, raise `Cancelled` once."""
         self.check_active()
-        while not any(trigger.has_fired for trigger in triggers):
-            if not is_shielded:
-                self._check_cancellation()
-            self.advance(is_blocking=True)
+        self.replay.watched.append(triggers)
+        try:
+            while not any(trigger.has_fired for trigger in triggers):
+                if not is_shielded:
+                    self._check_cancellation()
+                self.advance(is_blocking=True)
+        finally:
+            self.replay.watched.remove(triggers)
 
     def _check_cancellation(self) -> None:
         is_due = self.replay.cancellation.has_fired and not self.has_seen_cancellation

@@ -44,6 +44,7 @@ from quorate.scheduling.model.journal import (
     Suspend,
     Tick,
     WorkflowStatus,
+    encode_subset,
 )
 from quorate.scheduling.model.task import Failed, Returned
 from quorate.scheduling.workflows.replay import Replay
@@ -232,7 +233,11 @@ class Driver:
 
     def _suspend(self, wake_at_ms: int | None, reason: str, hold: Hold = "") -> EndAttempt:
         may_cache = not hold and not self.journal.page.is_draining and self._final_records is None
-        return EndAttempt(Suspend(self.journal.report(), wake_at_ms, reason[:1_000], hold), may_cache)
+        awaited = b""
+        if wake_at_ms is None and not hold:
+            awaited = encode_subset(self._replay.find_awaited_children(), self._replay.unfinished_children)
+        outcome = Suspend(self.journal.report(), wake_at_ms, reason[:1_000], hold, awaited_children=awaited)
+        return EndAttempt(outcome, may_cache)
 
     def _find_wake_time(self, *, may_start: bool) -> int | None:
         """Return the Unix time of the next timer, or that at which delayed children are submitted again."""

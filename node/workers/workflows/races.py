@@ -37,6 +37,7 @@ class Race:
 
     def add_call(self, handle: object, call: Call) -> None:
         self._calls[handle] = call
+        call.races += 1
         call.on_fire(lambda: self._on_end(handle, call.position, -1))
 
     def add_future(self, future: asyncio.Future[Any]) -> None:
@@ -74,6 +75,9 @@ class Race:
         """Yield a trigger that fires when an item may have completed."""
         self._change = Trigger()
         with contextlib.ExitStack() as stack:
+            calls = self._calls.values()
+            self._replay.watched.append(calls)
+            stack.callback(self._replay.watched.remove, calls)
             for signal in self._signals:
                 arrival = self._replay.wait_for_signal(signal.name, find_source_line())
                 stack.enter_context(listening(arrival, self._on_change))

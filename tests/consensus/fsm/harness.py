@@ -11,6 +11,7 @@ from quorate.consensus.fsm.records.core import Tombstone
 from quorate.consensus.fsm.records.sorted_index import SortedIndex
 from quorate.consensus.fsm.store.tables import AnyTable, Tables
 from quorate.consensus.fsm.store.throttles import ThrottleQueue
+from quorate.consensus.fsm.tasks import deadlocks
 from quorate.consensus.protocol.commands import (
     Applied,
     Cancel,
@@ -243,7 +244,7 @@ def dump_index(index: object) -> object:
     if isinstance(index, dict):
         return {key: dump_index(value) for key, value in index.items()}
     if isinstance(index, ThrottleQueue):
-        return list(index.waiting), index.admitted, index.running, index.live, index.due
+        return list(index.waiting), index.admitted, dict(index.holders), index.live, index.due
     return (
         dump_index(vars(index)) if hasattr(index, "__dict__") and not isinstance(index, msgspec.Struct | str) else index
     )
@@ -318,5 +319,7 @@ def check_invariants(machine: StateMachine) -> None:
     assert [task.id for task in heads[0]] == [task.id for task in heads[1]]
     assert len(heads[0]) == machine.ready_count
     assert dump_index(restored.throttle_index._queues) == dump_index(store.throttle_index._queues)
+    assert restored.throttle_index.held_back == store.throttle_index.held_back
+    assert not any(deadlocks._find_knot(store, key, ()) for key in store.throttles.records), "a deadlock was missed"
     for session in machine.sessions.values():
         assert session.running == len(machine.running_on(session.peer)) <= 999

@@ -102,9 +102,9 @@ def ignore_throttle_concurrency(patch: Patcher) -> None:
     original = throttles._capacity
 
     def mutated(state: Any, queue: Any) -> int:
-        running, queue.running = queue.running, 0
+        holders, queue.holders = queue.holders, {}
         found = original(state, queue)
-        queue.running = running
+        queue.holders = holders
         return found
 
     patch.setattr(throttles, "_capacity", mutated)
@@ -112,12 +112,12 @@ def ignore_throttle_concurrency(patch: Patcher) -> None:
 
 def leak_throttle_slots(patch: Patcher) -> None:
     """Do not free a throttle slot when an attempt ends."""
-    count = ThrottleIndex.count
+    adjust = ThrottleIndex.adjust_holder
 
-    def mutated(self: ThrottleIndex, key: Any, *, running: int = 0, live: int = 0) -> None:
-        count(self, key, running=running if live else max(0, running), live=live)
+    def mutated(self: ThrottleIndex, key: Any, task: Any, change: int) -> None:
+        adjust(self, key, task, max(0, change))
 
-    patch.setattr(ThrottleIndex, "count", mutated)
+    patch.setattr(ThrottleIndex, "adjust_holder", mutated)
 
 
 def ignore_throttle_rate(patch: Patcher) -> None:

@@ -95,7 +95,7 @@ def _outcome(rng: Random, machine: StateMachine, status: WorkflowStatus) -> Outc
     return rng.choice(
         (
             Suspend(status, wake_at_ms, "an event"),
-            Suspend(status, wake_at_ms, "an event"),
+            Suspend(status, wake_at_ms, "an event", awaited_children=b"\x07"),
             Suspend(status, None, "an operator", rng.choice(get_args(Hold)[1:])),
             Restart(status, b"[1, 2]"),
             AcceptCancel(),

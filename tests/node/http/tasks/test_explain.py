@@ -220,7 +220,7 @@ async def test_explains_throttle_limits_and_queue_position(site: Site) -> None:
         site.peer.put(options=options)
     data = await explain(site, site.peer.put(options=options))
     assert data["blocked_by"] == {"reason": "throttled", "key": "bank", "allowed": 1, "starts": 10, "per_s": 60.0}
-    assert "'bank' limits its tasks to 1 concurrent attempts and 10 starts in 60 s" in data["explanation"]
+    assert "'bank' limits its tasks to 1 at a time and 10 starts in 60 s" in data["explanation"]
     assert data["position"]["ahead"] == 2
 
 

@@ -76,7 +76,6 @@ async def problems(site: Site) -> set[str]:
     ("fields", "field"),
     [
         ({"handler": FLOW, "retry": {"max": 1}}, "retry"),
-        ({"handler": FLOW, "throttle": {"running": 1}}, "throttle"),
         ({"handler": FLOW, "partition": {"on_partition": "continue"}}, "partition"),
         ({"on_failure": {"handler": FLOW}}, "on_failure.handler"),
         ({"partition": {"on_conflict": "merge", "merge": FLOW}}, "partition.merge"),

@@ -1,0 +1,126 @@
+"""Detection of workflows that would wait forever for a throttle.
+
+In the wait-for graph, a full throttle waits for its holders, a queued task for its throttle, a suspended workflow for
+the children that it awaits, and such a child for its dependencies. The end of any one of them may end the wait, so a
+deadlock is a *knot* (Holt 1972): a set of waiting nodes that all reach each other, and reach nothing else.
+
+Invariants:
+- No knot with a throttle outlasts the log entry that forms it. A new knot contains a node whose edges have changed, so
+  code that changes a wait calls `ThrottleIndex.suspect`.
+- One task of a knot fails. A task that only waits behind the knot is not affected.
+- The outcome does not depend on the order in which the edges are visited.
+"""
+
+from collections import defaultdict
+from collections.abc import Collection
+
+from quorate.consensus.fsm.store import journals
+from quorate.consensus.fsm.store.indexes import EMPTY_RUNTIME, runtime_of
+from quorate.consensus.fsm.store.store import BLOCKED, READY, Store
+from quorate.consensus.fsm.store.throttles import WaitNode, queue_key_of
+from quorate.consensus.fsm.tasks import transitions
+from quorate.consensus.fsm.tasks.failures import is_in_failure_handler
+from quorate.scheduling.model.journal import decode_subset
+from quorate.scheduling.model.task import Task, TaskError
+
+ERROR_TYPE = "ThrottleDeadlockError"
+ERROR_CLASSES = (f"quorate.errors:{ERROR_TYPE}", "quorate.errors:PicklableError")
+
+
+def resolve(store: Store) -> None:
+    """Fail one task of each deadlock that the current log entry has formed."""
+    suspects = store.throttle_index.suspects
+    while suspects:
+        nodes = sorted(suspects, key=ascii)
+        suspects.clear()
+        cleared: set[WaitNode] = set()
+        for node in nodes:
+            knot = _find_knot(store, node, cleared)
+            cleared.add(node)
+            if any(isinstance(member, tuple) for member in knot):
+                _fail_victim(store, knot)
+
+
+def _find_knot(store: Store, start: WaitNode, cleared: Collection[WaitNode]) -> Collection[WaitNode]:
+    """Return the knot that contains a node, which is empty if there is none. The `cleared` nodes are in no knot."""
+    waiters = defaultdict[WaitNode, list[WaitNode]](list, {start: []})
+    path = [(start, iter(_list_awaited(store, start)))]
+    while path:
+        waiter, edges = path[-1]
+        node = next(edges, None)
+        if node is None:
+            path.pop()
+            continue
+        if node not in waiters:
+            awaited = _list_awaited(store, node)
+            if not awaited or node in cleared:
+                return ()
+            path.append((node, iter(awaited)))
+        waiters[node].append(waiter)
+    # Everything that `start` reaches is waiting. Follow the edges backwards to see whether all of it waits for `start`.
+    knot: set[WaitNode] = set()
+    pending = waiters.pop(start)
+    while pending:
+        node = pending.pop()
+        knot.add(node)
+        pending += waiters.pop(node, ())
+    return () if waiters else knot
+
+
+def _list_awaited(store: Store, node: WaitNode) -> Collection[WaitNode]:
+    """List what a node waits for. The list is empty if the node can make progress in any other way."""
+    if isinstance(node, tuple):
+        return store.throttle_index.list_blocking_holders(node)
+    task, abandoned = store.tasks.records.get(node), store.abandoned.records.get(node)
+    if node in store.stopping.records or (abandoned is not None and abandoned.to_cancel):
+        return ()
+    cancelled = [] if abandoned is None else abandoned.children
+    if task is None:
+        return cancelled
+    awaited = _list_awaited_by_task(store, task)
+    return [*awaited, *cancelled] if awaited else ()
+
+
+def _list_awaited_by_task(store: Store, task: Task) -> Collection[WaitNode]:
+    if task.state not in (READY, BLOCKED) or _has_time_limit(task):
+        return ()
+    if task.state is READY:
+        key = queue_key_of(task)
+        return () if key is None else [key]
+    if not task.pending_dependencies:
+        record = journals.find_open(store, task.id)
+        return () if record is None else decode_subset(record.awaited_children, record.children)
+    if not _is_child(store, task):
+        return ()  # Unlike the children of a workflow, other graphs of tasks can be too large to search.
+    unfinished = [dependency for dependency in task.after if dependency in store.tasks.records]
+    return unfinished if len(unfinished) == task.pending_dependencies else ()
+
+
+def _has_time_limit(task: Task) -> bool:
+    runtime = task.runtime or EMPTY_RUNTIME
+    ends_at_deadline = task.deadline_ms and task.options is not None and task.options.at_deadline == "cancel"
+    return bool(runtime.total_due or runtime.expires_at_ms or (ends_at_deadline and not runtime.is_cancelling))
+
+
+def _is_child(store: Store, task: Task) -> bool:
+    parent = None if task.lineage is None else journals.find_open(store, task.lineage.parent)
+    return parent is not None and task.id in parent.children
+
+
+def _fail_victim(store: Store, knot: Collection[WaitNode]) -> None:
+    """Fail the newest task that waits to start. Prefer a child, because its workflow can handle the error."""
+    tasks = [store.tasks.records.get(node) for node in knot if not isinstance(node, tuple)]
+    queued = [task for task in tasks if task is not None and (task.state is READY or task.pending_dependencies)]
+    victim = max(queued, key=lambda task: (_is_child(store, task), task.state is READY, task.seq))
+    key = queue_key_of(victim) if victim.state is READY else None
+    throttle = "the throttle of a dependency" if key is None else f"the throttle {key[1]!r}"
+    message = (
+        f"{victim.current_handler} can never start, because every workflow that holds {throttle} waits for it, "
+        "directly or through other tasks; give the call another throttle key, or do not wait for it"
+    )
+    error = TaskError(ERROR_TYPE, message, classes=ERROR_CLASSES)
+    if is_in_failure_handler(victim):
+        store.tasks.touch(victim.id)
+        runtime_of(victim).handling_error = error
+        error = victim.error or error
+    transitions.fail(store, victim, error, "")  # A failure handler would wait for the same throttle.
