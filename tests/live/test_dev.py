@@ -54,10 +54,10 @@ class Project:
         path.write_text(text)
         os.utime(path, (1_000_000_000, 1_000_000_000))  # Like several saves within one second.
 
-    def start(self, module: str) -> None:
+    def start(self, module: str, *options: str) -> None:
         environment = {**os.environ, "PYTHONPATH": str(ROOT), "TMPDIR": str(self.temporary)}
         environment.pop("PYTHONDONTWRITEBYTECODE", None)
-        command = [*QUORATE_COMMAND, "dev", module, "--port", str(self.port)]
+        command = [*QUORATE_COMMAND, "dev", module, "--port", str(self.port), *options]
         self.processes.start("dev", command, cwd=self.directory, env=environment)
 
     def output(self) -> str:
@@ -103,6 +103,25 @@ def test_reload_survives_a_syntax_error_and_keeps_tasks(project: Project) -> Non
     project.client.ready(queued.id)
     assert queued.result(60) == 3
     assert project.client.task(finished.id).info().result == 1
+
+
+def test_waiting_workflow_survives_a_restart_with_a_data_directory(project: Project) -> None:
+    step = "@quorate.step\ndef reserve():\n    with open('reserved', 'x'):\n        pass\n"
+    workflow = "@quorate.workflow('app.flow')\ndef flow():\n    reserve()\n    return quorate.Signal('go', int).get()\n"
+    project.write("app.py", f"import quorate\n{step}{workflow}")
+    project.start("app", "--data", "state/kept")
+    project.wait_for("Ready at")
+    handle = project.client.submit("app.flow")
+    eventually(lambda: handle.info().state == "blocked", START_TIMEOUT_S, "the workflow waits")
+    assert project.processes.terminate_all(START_TIMEOUT_S)
+
+    (project.port,) = free_ports(1)
+    project.start("app", "--data", "state/kept")
+    project.wait_for("Ready at", 2)
+    with quorate.Client(f"127.0.0.1:{project.port}") as client:
+        client.signal(handle.id, "go", 7)
+        assert client.task(handle.id).result(60) == 7
+    assert (project.directory / "state/kept/.gitignore").read_text() == "*\n"
 
 
 def test_step_that_changes_its_argument_is_reported(project: Project) -> None:

@@ -1,9 +1,9 @@
-"""The `quorate dev` command, which runs a temporary one-peer cluster and restarts it when source files change.
+"""The `quorate dev` command, which runs a one-peer cluster and restarts it when source files change.
 
 Invariants:
 - This process never imports user code, so an error in that code cannot stop it.
 - Every restart uses the same data directory, so tasks and results survive a reload.
-- The peer and the data directory do not outlive the command.
+- The peer does not outlive the command, and its data does so only with `--data`.
 """
 
 import contextlib
@@ -41,12 +41,14 @@ POLL_INTERVAL_MS = 200
 class DevServer:
     """Runs the peer as a child process and replaces it when a file that the handlers import changes."""
 
-    def __init__(self, modules: Sequence[str], import_path: Sequence[Path], port: int, data: Path) -> None:
+    def __init__(
+        self, modules: Sequence[str], import_path: Sequence[Path], port: int, data: Path, scratch: Path
+    ) -> None:
         # With -P, a file such as `queue.py` in the project cannot replace a module that the peer itself imports.
         self._command = [sys.executable, "-P", "-m", "quorate.cli.cluster.dev_peer", str(data / PEER), str(port)]
         self._command += [*modules, *(f"--path={directory}" for directory in import_path)]
         self._port = port
-        self._imports = ImportLog(data / "imports")
+        self._imports = ImportLog(scratch / "imports")
         self._processes = ProcessLauncher()
         self._forwarder: threading.Thread | None = None
 
@@ -184,22 +186,40 @@ def _listen(port: int) -> socket.socket:
         raise CommandError(f"cannot listen on {HOST}:{port}: {reason}", hint) from error
 
 
-@click.command(epilog=examples("dev shop", "dev shop.py", "dev shop.tasks billing.tasks"))
+def _create_data_directory(data: Path) -> None:
+    if data.exists():
+        return
+    try:
+        data.mkdir(parents=True)
+        (data / ".gitignore").write_text("*\n", "utf-8")  # The directory usually lies in the project.
+    except OSError as error:
+        raise click.BadParameter(f"cannot create {data}: {error.strerror}", param_hint="--data") from error
+
+
+@click.command(epilog=examples("dev shop", "dev shop.py", "dev shop.tasks billing.tasks", "dev shop --data .quorate"))
 @click.argument("modules", metavar="MODULE...", nargs=-1, required=True)
 @click.option("--port", type=click.IntRange(1, 65535), default=DEFAULT_PORT, show_default=True, help="HTTP port.")
-def dev(modules: tuple[str, ...], port: int) -> None:
+@click.option(
+    "--data",
+    type=click.Path(file_okay=False, writable=True, resolve_path=True, path_type=Path),
+    help="Keep the cluster's data in this directory, so that tasks and waiting workflows outlive the command.",
+)
+def dev(modules: tuple[str, ...], port: int, data: Path | None) -> None:
     """Run a development cluster that reloads on changes.
 
     MODULE is the name or the file of a Python module that defines handlers. The cluster has one peer and needs no
-    cluster file. It restarts when a file that the handlers import changes. Tasks and results survive these restarts,
-    and are deleted when the command exits. A workflow is replayed after every wait, which reveals one that is not
-    deterministic.
+    cluster file. It restarts when a file that the handlers import changes. Tasks and results survive these restarts.
+    Without --data, they are deleted when the command exits. A workflow is replayed after every wait, which reveals one
+    that is not deterministic.
     """
     require_posix()
     names, roots = zip(*map(resolve_module, modules), strict=True)
     import_path = list(dict.fromkeys([*roots, Path.cwd()]))
     watched = watched_directories(names, import_path)
     _listen(port).close()
+    if data is not None:
+        _create_data_directory(data)
     relay_standard_streams(may_wait=True)
-    with tempfile.TemporaryDirectory(prefix="quorate-dev-", ignore_cleanup_errors=True) as data:
-        DevServer(names, import_path, port, Path(data)).run(watched)
+    _report("The data is deleted on exit; use --data to keep it." if data is None else f"The data is kept in {data}.")
+    with tempfile.TemporaryDirectory(prefix="quorate-dev-", ignore_cleanup_errors=True) as scratch:
+        DevServer(names, import_path, port, data or Path(scratch), Path(scratch)).run(watched)
