@@ -119,6 +119,7 @@ from quorate.netsim.checkers.workflows import (
     SignalsDeliveredOnce,
     StepsCommittedOnce,
     WorkflowsContinue,
+    WorkflowsTakeTurns,
 )
 
 _LOG_CHECKERS: tuple[type[Checker], ...] = (
@@ -156,6 +157,7 @@ _SCRIPT_CHECKERS: tuple[type[Checker], ...] = (
     ScriptsFollowed,
     DescendantsEnd,
     WorkflowsContinue,
+    WorkflowsTakeTurns,
 )
 """The checkers for scripted workflows and their journals."""
 ALL_CHECKERS: tuple[type[Checker], ...] = (

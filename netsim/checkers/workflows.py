@@ -9,6 +9,7 @@ Invariants:
 - A function runs only during an attempt, and continues only after an attempt that has left it in the cache.
 - A compensation runs only after a failure or a cancellation. A saga that ends has run all of them, in reverse order.
 - A workflow ends only as its script allows, and no timer fires early.
+- Workflows with one throttle start in order, each after the previous one and its cancelled children have ended.
 - A suspended workflow has seen its whole journal.
 - After all faults, the children of a failed or cancelled workflow end, and so does every workflow.
 """
@@ -16,8 +17,9 @@ Invariants:
 from collections import defaultdict
 
 from quorate.consensus.protocol.events import TaskEvent
-from quorate.netsim.checkers.core.checker import Checker, TaskEventChecker
+from quorate.netsim.checkers.core.checker import Checker, LedgerChecker, TaskEventChecker
 from quorate.netsim.checkers.core.invariant import CheckTrigger
+from quorate.netsim.checkers.core.ledger import LedgerEntry
 from quorate.netsim.checkers.deadlines import TOTAL_TIMEOUT
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.workers import ERROR, REMOVED
@@ -263,6 +265,43 @@ class ScriptsFollowed(TaskEventChecker):
             return True  # It never started, or has passed on the error of a child.
         has_progress = any(isinstance(event, Called) for event in since_last(TimedOut, observed.journal))
         return TimedOut() in observed.journal and not has_progress
+
+
+class WorkflowsTakeTurns(LedgerChecker):
+    """The throttles of scripted workflows have the limit 1, and all such workflows have the same priority."""
+
+    name = "workflows_take_turns"
+
+    _keys: dict[TaskId, str] = {}
+    _queued: dict[TaskId, tuple[int, int]] = {}
+    """The time at which each workflow that has yet to start became ready, and its sequence number."""
+    _occupants: dict[TaskId, str] = {}
+    """The throttle of each started workflow, and of each of its children that is cleaning up."""
+
+    def on_task_event(self, entry: LedgerEntry, event: TaskEvent) -> None:
+        task = event.record
+        if event.handler not in WORKFLOWS:
+            return
+        if event.state in TERMINAL_STATES:
+            self._queued.pop(task.id, None)
+            self._occupants.pop(task.id, None)
+        elif event.kind in ("submitted", "retried") and task.throttle is not None:
+            self._keys[task.id] = task.throttle.key
+            self._queued[task.id] = entry.elapsed, task.seq
+        elif event.kind == "cancel_requested" and task.lineage is not None and task.lineage.parent in self._keys:
+            self._occupants[task.id] = self._keys[task.lineage.parent]
+        elif event.kind == "running" and task.id in self._queued:
+            self._check_start(task.id)
+
+    def _check_start(self, task: TaskId) -> None:
+        key, position = self._keys[task], self._queued.pop(task)
+        for other, other_key in self._occupants.items():
+            if other_key == key:
+                raise self.bad_entry(f"starts workflow {task}, although {other} still occupies its throttle")
+        for other, other_position in self._queued.items():
+            if self._keys[other] == key and other_position < position:
+                raise self.bad_entry(f"starts workflow {task}, although {other} has waited longer for its throttle")
+        self._occupants[task] = key
 
 
 class DescendantsEnd(Checker):

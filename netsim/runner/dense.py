@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from quorate.netsim.runner.aimed import Weighted, choose_subset, disrupt, draft, log_uniform
 from quorate.netsim.runner.profiles import Profile
+from quorate.netsim.scenario.operations import WorkflowParams
 from quorate.netsim.scenario.scenario import Fault, Operation, Scenario, peer_names
 from quorate.netsim.workload.generators import generate_workflow
 from quorate.netsim.world.clock import SeededEntropy
@@ -18,6 +19,9 @@ START_S = 0.7
 """Faults and operations start after this time, at about which the first leader is elected."""
 SUBMISSION_S = 0.3
 """The workflows are submitted within this time, so that they share log entries and faults."""
+THROTTLE_PROBABILITY = 0.2
+THROTTLED_COUNT = 3
+"""How many workflows share a throttle, if any do."""
 TOPOLOGIES: Weighted[tuple[int, int]] = ((4, (1, 5)), (1, (2, 3)), (4, (3, 3)))
 """The numbers of peers and workflows. Each peer applies every entry, so a smaller cluster affords more workflows."""
 UNKNOWN_WRITE_SHARES = (0.0, 0.1, 0.3, 0.5)
@@ -80,4 +84,14 @@ def add_dense_workflows(scenario: Scenario, profile: Profile, rng: SeededEntropy
     if conditions.workflow_cache:
         for at in rng.arrivals(START_S, profile.seconds, rng.choice(EVICTION_GAPS_S)):
             faults.append(Fault(at=at, do="evict", on=(rng.choice(peer_names(peers)),)))
+    if rng.with_probability(THROTTLE_PROBABILITY):
+        operations[-THROTTLED_COUNT:] = [_add_throttle(rng, operation) for operation in operations[-THROTTLED_COUNT:]]
     return replace(scenario, conditions=conditions, faults=tuple(faults), operations=tuple(operations))
+
+
+def _add_throttle(rng: SeededEntropy, operation: Operation) -> Operation:
+    params = operation.params_as(WorkflowParams)
+    actions = list(params.actions)
+    if rng.with_probability(0.4):
+        actions.insert(rng.below(len(actions)), "deadlock")
+    return replace(operation, params=replace(params, throttle="shared", actions=tuple(actions)))

@@ -24,6 +24,7 @@ from quorate.netsim.scenario.operations import WorkflowParams
 from quorate.netsim.workload.base import Connection, SimClient
 from quorate.netsim.world.clock import WALL_START_MS
 from quorate.netsim.world.workflows import ASYNC_WORKFLOW, CHANGE_S, SIGNAL, SYNC_WORKFLOW, WorkflowScript
+from quorate.scheduling.model.options import Throttle
 from quorate.scheduling.model.task import TERMINAL_STATES, NewTask, State, TaskId, TaskOptions
 
 RESEND_S = 0.7
@@ -78,7 +79,10 @@ class WorkflowClient(SimClient):
         params, stop_ms = self._params, max(1, round(self._params.stop_s * 1000))
         changed_at = self._started_at + params.change_s if params.change_s else -CHANGE_S
         deadline_ms = WALL_START_MS + round((self._started_at + params.stop_s) * 1000)
-        script = WorkflowScript(params.actions, params.is_saga, params.run_s, changed_at, params.needs_operator)
+        script = WorkflowScript(
+            params.actions, params.is_saga, params.run_s, changed_at, params.needs_operator, throttle=params.throttle
+        )
+        throttle = Throttle(params.throttle, running=1) if params.throttle else None
         total_timeout_ms = stop_ms if params.stop in ("total_timeout", "revive") else 0
         task = NewTask(
             connection.peer.new_id(),
@@ -87,7 +91,7 @@ class WorkflowClient(SimClient):
             key=self.key,
             timeout_ms=TIMEOUT_MS,
             deadline_ms=deadline_ms * (params.stop == "deadline"),
-            options=TaskOptions(at_deadline="cancel", total_timeout_ms=total_timeout_ms),
+            options=TaskOptions(at_deadline="cancel", total_timeout_ms=total_timeout_ms, throttle=throttle),
         )
         connection.peer.submit(connection.upload_arguments([task]), connection.deadline, reply)
 

@@ -74,6 +74,7 @@ class WorkflowScript(msgspec.Struct, frozen=True, omit_defaults=True):
     changed_at: float = -CHANGE_S
     needs_operator: bool = False
     depth: int = 0
+    throttle: str = ""
     start: int = 0
     signals_read: int = 0
 

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from quorate import context, tasks, workflows
 from quorate.client.handle import as_completed
+from quorate.errors import ThrottleDeadlockError
 from quorate.netsim.scenario.operations import WorkflowAction
 from quorate.netsim.world.cluster import SimProcess, WorkflowWorkersFactory
 from quorate.netsim.world.workers import HANDLER
@@ -189,6 +190,9 @@ class _Performer:
             child = WorkflowScript(nested[action], is_saga, script.run_s, script.changed_at, depth=depth)
             function = run_script if self._is_async == self.index % 2 else run_script_async
             handle: Any = function.submit(child, self._token)
+        elif action == "deadlock":
+            throttled = simulated_task.options(throttle={"key": script.throttle, "running": 1})
+            handle = throttled.submit(run_s=script.run_s, failures=0)
         else:
             run_s = {"hang": FOREVER_S, "spawn": 3 * script.run_s}.get(action, script.run_s)
             stalls = 2 if action == "child" and script.changed_at > 0 else 0
@@ -242,6 +246,9 @@ def _perform(performer: _Performer, action: WorkflowAction) -> None:
         performer.see_timer(started_ms)
     elif action == "long_sleep":
         workflows.sleep(FOREVER_S)
+    elif action == "deadlock":
+        with contextlib.suppress(ThrottleDeadlockError):
+            performer.submit(action).result()
     elif action == "signal":
         performer.see_signal(number.get())
     elif action == "race":
@@ -290,6 +297,9 @@ async def _perform_async(performer: _Performer, action: WorkflowAction) -> None:
         performer.see_timer(started_ms)
     elif action == "long_sleep":
         await asyncio.sleep(FOREVER_S)
+    elif action == "deadlock":
+        with contextlib.suppress(ThrottleDeadlockError):
+            await performer.submit(action)
     elif action == "signal":
         performer.see_signal(await number)
     elif action == "race":

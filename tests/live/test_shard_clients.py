@@ -17,7 +17,7 @@ from quorate.client.aio import gather
 from quorate.client.protocol.messages import ClientRequest, ClientResponse
 from quorate.client.transport.backend import MAX_CONNECTIONS
 from quorate.client.transport.routing import ShardRouter
-from quorate.errors import RequestRejectedError
+from quorate.errors import RequestRejectedError, ThrottleDeadlockError
 from tests.live.shards import ShardedCluster
 from tests.polling import eventually, eventually_async
 
@@ -184,3 +184,15 @@ def test_cli_needs_a_shard_for_a_write_without_a_namespace(
     assert paused == [[], ["unused"]]
     monkeypatch.setenv("QUORATE_SHARD", "north")
     assert main(["cluster", "resume", "handler", "unused"]) == 0
+
+
+async def test_throttled_workflows_take_turns_in_another_shard(cluster: ShardedCluster) -> None:
+    throttle = {"key": "web", "running": 1}
+    async with AsyncClient(cluster.url("a")) as client:
+        north = client.options(namespace="north", throttle=throttle)
+        holder = await north.submit("builtin.sequential", steps=[{"handler": "builtin.noop", "delay": 3_600}])
+        waiter = await north.submit("builtin.sequential", steps=[{"handler": "builtin.noop", "throttle": throttle}])
+        assert (await waiter.info()).reason == "throttled"
+        await holder.cancel()
+        with pytest.raises(ThrottleDeadlockError):
+            await waiter.result(60)

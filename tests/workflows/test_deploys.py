@@ -153,6 +153,11 @@ CHANGES = [
     Change(
         "Change code that no workflow has reached", Verdict.SAFE, {"    return [each": "    audit()\n    return [each"}
     ),
+    Change(
+        "Add or change the `throttle` of a workflow",
+        Verdict.SAFE,
+        {'workflow("deploy.sale")': 'workflow("deploy.sale", throttle={"running": 1})'},
+    ),
     Change("Change the duration of a sleep", Verdict.SAFE, {"quorate.sleep(20)": "quorate.sleep(35)"}),
     change_record("Add a field with a default", Verdict.SAFE, {NOTE: f'{NOTE}    currency: str = "EUR"\n'}),
     change_record(

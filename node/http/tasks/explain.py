@@ -327,7 +327,7 @@ class _Explainer:
             case "throttled" if throttle := found.throttle:
                 blocker.key, blocker.allowed = throttle.key, throttle.running or None
                 blocker.starts, blocker.per_s = throttle.starts or None, throttle.per_ms / 1000 or None
-                blocker.holders = found.holders[:MAX_LISTED_DEPENDENCIES]
+                blocker.holders = tuple(found.holders[:MAX_LISTED_DEPENDENCIES])
                 limits = [f"{throttle.running} at a time"] if throttle.running else []
                 limits += [f"{throttle.starts} starts in {throttle.per_ms / 1000:g} s"] if throttle.starts else []
                 yield f"throttle {throttle.key!r} limits its tasks to {' and '.join(limits)}"

@@ -157,3 +157,10 @@ def test_commands_run_against_a_real_peer(
             command = [*QUORATE_COMMAND, *shlex.split(line, comments=True)[1:]]
             if "replay" in command:
                 subprocess.run(command, cwd=folder, env=peer.environment({}), check=True, timeout=90)
+
+
+def test_one_deployment_per_service_runs_at_a_time(cluster: Cluster, app: Any) -> None:
+    handles = [app.request_deployment(*each) for each in (("web", "v1"), ("web", "v2"), ("api", "v1"))]
+    cluster.run(timedelta(minutes=31))
+    assert [handle.done() for handle in handles] == [True, False, True]
+    assert handles[1].result() == "v2"

@@ -10,7 +10,7 @@ from quorate.consensus.fsm import dispatch
 from quorate.consensus.fsm.records.workflows import WorkflowRecord
 from quorate.consensus.fsm.store import journals
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks import failures, journal_appends, transitions, workflows
+from quorate.consensus.fsm.tasks import deadlocks, failures, journal_appends, transitions, workflows
 from quorate.consensus.protocol.commands import AppendJournal, Done
 from quorate.consensus.protocol.handler_rpc import RpcResponse
 from quorate.node.workers.workflows.actions import Action, Event, Proceed
@@ -278,6 +278,21 @@ def ignore_pushed_entries(patch: Patcher) -> None:
         handle(self, event)
 
     patch.setattr(Driver, "handle", mutated)
+
+
+def release_throttle_while_waiting(patch: Patcher) -> None:
+    """Count only the attempts of a workflow against its throttle."""
+    patch.setattr(workflows, "hold_throttle", lambda _store, _task: None)
+
+
+def release_throttle_before_cleanup(patch: Patcher) -> None:
+    """Free the throttle of an ended workflow while its cancelled children still run."""
+    patch.setattr(journals, "held_key_of", lambda _task: None)
+
+
+def ignore_throttle_deadlocks(patch: Patcher) -> None:
+    """Let a workflow wait forever for a child that needs its throttle."""
+    patch.setattr(deadlocks, "_fail_victim", lambda _store, _knot: None)
 
 
 def keep_cancellation_on_retry(patch: Patcher) -> None:

@@ -8,13 +8,15 @@ from quorate.consensus.protocol.commands import ChangeValue, Command, DeleteSche
 from quorate.consensus.protocol.events import TaskEvent
 from quorate.consensus.replica.reactor import IndexedEvent
 from quorate.netsim.checkers.claims import MAX_ROUNDS
+from quorate.netsim.scenario.operations import WorkflowParams
+from quorate.netsim.scenario.scenario import Conditions, Operation, Scenario
 from quorate.netsim.world.workers import HANDLER
 from quorate.scheduling.cron.schedule import ScheduleSpec
 from quorate.scheduling.model.configs import TaskConfig
 from quorate.scheduling.model.effects import DeleteValue, PutValue
 from quorate.scheduling.model.options import Constraint, PrecomputedRecovery, TaskOptions, Throttle
 from quorate.scheduling.model.task import NewTask, State, TaskId
-from tests.mutation.scenarios.harness import SETUP, ReplyRecorder, ScenarioCluster, require
+from tests.mutation.scenarios.harness import SETUP, ReplyRecorder, ScenarioCluster, play_or_raise, require
 from tests.netsim.checkers.rounds import LoggedTaskEvent, rounds_waited
 
 NAMESPACES, TASKS_PER_NAMESPACE = 30, 15
@@ -65,6 +67,22 @@ def claims_race_with_expiry() -> None:
         cluster.submit(leader, [replace(cluster.new_task(leader), options=TaskOptions(expires_in_ms=expires_ms))])
         cluster.run(0.1)
     cluster.finish()
+
+
+_FORCED = WorkflowParams(
+    actions=("deadlock", "sleep", "hang"), is_saga=True, throttle="shared", stop="force", stop_s=0.5, stop_at=2
+)
+SHARED_THROTTLE = Scenario(
+    name="workflows share a throttle",
+    seconds=4.0,
+    conditions=Conditions(workflows=True, workflows_only=True),
+    operations=tuple([Operation(at=2.0, do="run_workflow", key=key, params=_FORCED) for key in ("first", "second")]),
+)
+
+
+def workflows_share_a_throttle() -> None:
+    """Each workflow calls a child with its own key, sleeps, and is cancelled by force while a child saga runs."""
+    play_or_raise(SHARED_THROTTLE)
 
 
 def throttled_tasks_with_idle_workers() -> None:

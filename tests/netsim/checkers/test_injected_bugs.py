@@ -59,6 +59,7 @@ from tests.mutation.mutants import (
     workflows,
 )
 from tests.mutation.scenarios.disks import HUNG_FOLLOWER, HUNG_LEADER, RESTART_AFTER_PAUSE
+from tests.mutation.scenarios.scheduler import SHARED_THROTTLE
 from tests.netsim.checkers import bugs
 
 
@@ -365,6 +366,7 @@ SCENARIOS = (
     SUBSCRIBERS,
     TASK_OPTIONS,
     THROTTLED,
+    SHARED_THROTTLE,
     FLOODED,
     CALENDAR,
     DEPLOYS,
@@ -540,6 +542,9 @@ INJECTED_BUGS = [
     InjectedBug("cancellations_delivered", workflows.drop_cancellation_on_restart, CANCELLED_AT_RESTART),
     InjectedBug("outcomes_wait_for_cleanup", workflows.deliver_outcome_of_stopping_child, CANCELLED_SAGA),
     InjectedBug("sagas_compensate", workflows.compensate_in_order_of_registration, CANCELLED_SAGA),
+    InjectedBug("workflows_take_turns", workflows.release_throttle_while_waiting, SHARED_THROTTLE),
+    InjectedBug("workflows_take_turns", workflows.release_throttle_before_cleanup, SHARED_THROTTLE),
+    InjectedBug("workflows_continue", workflows.ignore_throttle_deadlocks, SHARED_THROTTLE),
     InjectedBug("scripts_followed", workflows.fire_timers_early, SLEEPS),
     InjectedBug("cache_is_current", workflows.resume_after_any_attempt, RESTARTED),
     InjectedBug("cache_is_current", workflows.continue_stale_cached_function, DEPLOYED),

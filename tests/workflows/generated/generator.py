@@ -83,6 +83,7 @@ def _add_faults(random: Random, program: Program, prediction: Prediction, deploy
         peers=3 if random.random() < (0.15 if crashes else 0.01) else 1,
         eviction_probability=_pick(random, {0.15: 1, 0.4: 1, 1.0: 1}),
         cluster_seed=random.randrange(1_000),
+        is_throttled=random.random() < 0.3,
     )
 
 

@@ -92,7 +92,7 @@ class World:
 
     def run(self, program: Program) -> Prediction:
         World.current, loop = self, self.loop
-        vars(self._module).update(self.outside.list_globals(), see=self._see)
+        vars(self._module).update(self.outside.list_globals(), see=self._see, submit_with_own_key=lambda: None)
         loop.on_idle = self._advance_endings
         # A `TaskGroup` cancels its tasks in the order of their hashes, on which the outcome must not depend.
         has_group = any(isinstance(node, Parallel) and node.how == "group" for node in walk(program.root))

@@ -93,6 +93,8 @@ class Program:
     eviction_probability: float = 0
     """The probability that each `Outside.progress` is followed by evictions, both at once and during the next wait."""
     cluster_seed: int = 0
+    is_throttled: bool = False
+    """Whether the root holds a throttle, for which another workflow and a child that it never awaits have to wait."""
 
     def list_cache_modes(self) -> list["Program"]:
         """Return this program with the workflow cache on, with its evictions, and with the cache off."""
@@ -142,6 +144,8 @@ class Program:
             body.append("order = make(1)")
         if any(isinstance(node, Locked) for node in nodes):
             body.append("lock = asyncio.Lock()")
+        if self.is_throttled and workflow is self.root:
+            body.append("submit_with_own_key()")
         body += render_block(workflow.body, scope)
         body.append("return order" if workflow.takes_order else f'return "{workflow.name}"')
         # A restart passes on the latest order.

@@ -26,8 +26,14 @@ PATIENCE_S = 20 * MINUTE
 PAUSES_S = (0, 0.01, 0.1)
 EVICTION_DELAYS_S = (0.01, 0.04, 0.15, 40 * MINUTE)
 """The limits of the random delays between a progress and the evictions that it causes."""
+THROTTLE = {"key": "root", "running": 1}
 ASSIGNMENT_S = 0.1
 """An attempt that starts this soon after a deploy may have been given to its worker before it."""
+
+
+@quorate.task("generated.queued_child", throttle=THROTTLE)
+def queued_child() -> None:
+    pass
 
 
 class ScriptError(Exception):
@@ -63,15 +69,20 @@ class System:
         with self._stack, cluster:
             cluster.force_replays = program.forces_replays
             cluster.latency = 0.001, 0.01
-            cluster.register(self._load(NO_CHANGE))
+            cluster.register(self._load(NO_CHANGE), queued_child)
             arguments = {"order": make_json(2)} if program.root.takes_order else {}
-            self._root = cluster.submit(f"generated.{program.root.name}", **arguments).id
+            client = cluster.options(throttle=THROTTLE) if program.is_throttled else cluster
+            self._root = client.submit(f"generated.{program.root.name}", **arguments).id
+            if program.is_throttled:
+                client.submit("builtin.parallel", tasks=[])
             self._started_at = cluster.now
             for at_s, action in sorted(self._list_actions(), key=lambda pair: pair[0]):
                 self._advance_to(at_s)
                 action()
             # Anything that happens by mistake is due within the longest wait of a program.
             self._advance_to((max(self._prediction.hours) + 24) * HOUR)
+            if program.is_throttled:
+                self._check_throttle()
             return Observation.collect(self._read_outcome(), self.outside, self._rejected)
 
     def _list_actions(self) -> list[tuple[float, Callable[[], None]]]:
@@ -98,10 +109,26 @@ class System:
             return f"{info.state} ({info.reason})", self.cluster.why(self._root).explanation
         return "waiting", None
 
+    def _check_throttle(self) -> None:
+        """Check that the root has held its key until it and its cancelled children ended, and no longer."""
+        root = self.cluster.info(self._root)
+        for child in self.cluster.tasks(handler=queued_child.name, state="failed"):
+            raise ScriptError(f"a child that was never awaited failed with {child.error}")
+        if any(each.kind == "retry" for each in self._prediction.interventions):
+            return  # The root gave up its key when it failed.
+        (follower,) = self.cluster.tasks(handler="builtin.parallel")
+        children = [each for each in self.cluster.tasks(parent=root.id) if each.state == "cancelled"]
+        if follower.started_at is None:
+            if root.has_ended and all(each.has_ended or each.throttle for each in self.cluster.tasks(root=root.id)):
+                raise ScriptError("the root has ended, but the next workflow has not started")
+        elif any(each.ended_at is None or each.ended_at > follower.started_at for each in (root, *children)):
+            raise ScriptError("the next workflow started while the root held its key")
+
     # --- The program's view of the outside ---
 
     def _load(self, change: Change) -> ModuleType:
         names = self.outside.list_globals() | {"quorate": quorate, "execute": self._execute, "pause": self._pause}
+        names["submit_with_own_key"] = queued_child.submit
         names["RETRY"] = quorate.Retry(max=3, schedule=[0.1], on=[FlakyError])
         name = f"generated_release_{len(self._releases) + 1}"
         names["see"] = functools.partial(self._see, name)

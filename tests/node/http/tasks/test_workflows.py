@@ -26,6 +26,7 @@ from quorate.scheduling.model import journal
 from quorate.scheduling.model.declaration import ClusterDefaults, Declaration
 from quorate.scheduling.model.islands import PartitionRule
 from quorate.scheduling.model.journal import Hold, JournalEntry, Suspend, WorkflowStatus
+from quorate.scheduling.model.options import TaskOptions, Throttle
 from quorate.scheduling.model.task import NewTask, Retry, TaskError, TaskId
 from quorate.scheduling.model.types import RaisedError
 from quorate.testing.journals.files import parse_entry
@@ -162,6 +163,19 @@ async def test_journal_hides_the_result_of_a_child_in_an_unreadable_namespace(
     site.peer._apply(AppendJournal(task, fence, 1, WorkflowStatus(3), (restored,)))
     *_, ended, observed = (await site.get(f"/v1/tasks/{task}/journal"))[1]["entries"]
     assert (ended["outcome"], ended.get("value"), observed.get("value")) == ("succeeded", value, value)
+
+
+async def test_throttle_neither_counts_nor_names_the_workflow_of_another_tenant(open_site: OpenSite) -> None:
+    site = await open_site(HttpSettings(principals={"anonymous": Permissions(frozenset({"default"}))}))
+    declare(site)
+    foreign = site.peer.put(handler=FLOW, namespace="bank", options=TaskOptions(throttle=Throttle("web", 1)))
+    site.peer.start(foreign)
+    request = {"handler": FLOW, "throttle": {"key": "web", "running": 1}}
+    holder, waiter = [(await site.post("/v1/tasks", request))[1]["id"] for _ in range(2)]
+    site.peer._apply(Finish(holder, site.peer.start(holder), (Suspend(WorkflowStatus(1), None, "a signal"),)))
+    why = (await site.get(f"/v1/tasks/{waiter}/why"))[1]
+    assert why["blocked_by"] == {"reason": "throttled", "key": "web", "allowed": 1, "holders": [holder]}
+    assert foreign not in str(why)
 
 
 async def test_journal_is_paged_by_count_and_by_size(site: Site) -> None:
