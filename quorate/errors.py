@@ -166,11 +166,8 @@ class TaskCancelledError(QuorateError):
             self.add_note(f"\n{traceback.rstrip()}")
 
 
-class ThrottleDeadlockError(PicklableError):
-    """A task could never start, because the workflows that hold its throttle wait for it.
-
-    The cluster fails the task with this error, so the exception that its caller receives is also a `TaskFailedError`.
-    """
+class ThrottleDeadlockError(TaskFailedError):
+    """The awaited task could never start, because the workflows that hold its throttle were waiting for it."""
 
 
 class UpdateRejectedError(QuorateError):

@@ -16,6 +16,7 @@ from collections.abc import Collection
 
 from quorate.consensus.fsm.store import journals
 from quorate.consensus.fsm.store.indexes import EMPTY_RUNTIME, runtime_of
+from quorate.consensus.fsm.store.quotes import quoted
 from quorate.consensus.fsm.store.store import BLOCKED, READY, Store
 from quorate.consensus.fsm.store.throttles import WaitNode, queue_key_of
 from quorate.consensus.fsm.tasks import transitions
@@ -24,7 +25,6 @@ from quorate.scheduling.model.journal import decode_subset
 from quorate.scheduling.model.task import Task, TaskError
 
 ERROR_TYPE = "ThrottleDeadlockError"
-ERROR_CLASSES = (f"quorate.errors:{ERROR_TYPE}", "quorate.errors:PicklableError")
 
 
 def resolve(store: Store) -> None:
@@ -113,12 +113,12 @@ def _fail_victim(store: Store, knot: Collection[WaitNode]) -> None:
     queued = [task for task in tasks if task is not None and (task.state is READY or task.pending_dependencies)]
     victim = max(queued, key=lambda task: (_is_child(store, task), task.state is READY, task.seq))
     key = queue_key_of(victim) if victim.state is READY else None
-    throttle = "the throttle of a dependency" if key is None else f"the throttle {key[1]!r}"
+    throttle = "the throttle of a dependency" if key is None else f"the throttle {quoted(key[1])}"
     message = (
         f"{victim.current_handler} can never start, because every workflow that holds {throttle} waits for it, "
         "directly or through other tasks; give the call another throttle key, or do not wait for it"
     )
-    error = TaskError(ERROR_TYPE, message, classes=ERROR_CLASSES)
+    error = TaskError(ERROR_TYPE, message)
     if is_in_failure_handler(victim):
         store.tasks.touch(victim.id)
         runtime_of(victim).handling_error = error

@@ -29,7 +29,7 @@ from quorate.conversion.exceptions.attributes import (
 )
 from quorate.conversion.exceptions.classes import ErrorFields, describe_changed_class, find_classes, name_class
 from quorate.conversion.exceptions.declarations import is_new_attribute
-from quorate.errors import ORIGIN, ErrorOrigin, TaskFailedError
+from quorate.errors import ORIGIN, ErrorOrigin, TaskFailedError, ThrottleDeadlockError
 
 CACHED_CLASSES_MAX = 256
 _BASE_TYPE = 1 << 10
@@ -129,8 +129,9 @@ class _RemoteValidationError(_RemoteError):
 
 def make_task_error(task: str, error: ErrorFields, listener: AttributeListener | None = None) -> TaskFailedError:
     """Create the exception for a failed task, given the fields of its `ErrorInfo`."""
-    if not error.get("classes"):
-        return TaskFailedError(task, error)
+    if not error.get("classes"):  # The cluster has failed the task.
+        is_deadlock = error.get("type") == ThrottleDeadlockError.__name__
+        return ThrottleDeadlockError(task, error) if is_deadlock else TaskFailedError(task, error)
     classes: list[Any] = find_classes(error)
     attributes = decode_attributes(error.get("attributes", {}))
     members = [make_task_error(task, member, listener) for member in error.get("members", ())]
