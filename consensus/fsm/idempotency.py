@@ -62,7 +62,7 @@ def find_duplicate(store: Store, task: NewTask) -> KeyUse | None:
     if task.signal is not None:
         for number in store.update_index.by_submission.get((task.namespace, task.key), ()):
             update = store.updates.records[number]
-            return KeyUse(update.run, update.submission_digest or b"")
+            return KeyUse(update.first_run, update.submission_digest or b"")
     known = store.idempotency.records.get(_submission_key(task)) if store.idempotency.records else None
     if known is None or not known.result.value:
         return None

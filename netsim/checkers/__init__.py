@@ -108,6 +108,7 @@ from quorate.netsim.checkers.submissions import (
     UniqueWhilePending,
 )
 from quorate.netsim.checkers.timestamps import BoundedTimestamps, ClusterTimeFollows
+from quorate.netsim.checkers.updates import StartSignalsDelivered, UpdatesAnswered
 from quorate.netsim.checkers.workflows import (
     CacheIsCurrent,
     ChildrenSurviveDeploys,
@@ -148,6 +149,8 @@ _SCRIPT_CHECKERS: tuple[type[Checker], ...] = (
     DivergenceHeld,
     ChildrenSurviveDeploys,
     StepsCommittedOnce,
+    StartSignalsDelivered,
+    UpdatesAnswered,
     SignalsDeliveredOnce,
     ReplaysAgree,
     JournalsConsistent,

@@ -293,7 +293,7 @@ _RANGES = {
         always=("evict",),
         seconds=9.0,
         rate=(2.0, 4.0),
-        controls={"workflows": 2.0},
+        controls={"workflows": 2.0, "updates": 0.5},
         snapshot_entries=FREQUENT_SNAPSHOTS,
         keep_entries=(5, 30),
         conditions=Conditions(workflows=True, unknown_write_share=0.1, large_share=0.3),

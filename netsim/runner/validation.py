@@ -30,6 +30,7 @@ PARAMS_TAGS = {
     "deploy": "deploy",
     "submit_unique": "unique",
     "run_workflow": "workflow",
+    "send_updates": "workflow",
     "set_namespace": "namespace",
     "kv_put": "kv",
     "prioritize": "priority",
@@ -122,7 +123,7 @@ def _check_workload(scenario: Scenario) -> None:
         raise ScenarioProblem("conditions.versions", text, "install it on a peer, as in versions: {b: ['1', '2']}")
     if used & {*shards.OPERATIONS, "namespace_moves"} and not conditions.sharded:
         raise ScenarioProblem("conditions.sharded", "the scenario moves namespaces between shards", "set it to true")
-    if used & {"run_workflow", "workflows"} and not conditions.workflows:
+    if used & {"run_workflow", "send_updates", "updates", "workflows"} and not conditions.workflows:
         raise ScenarioProblem("conditions.workflows", "no peer can run the scenario's workflows", "set it to true")
 
 

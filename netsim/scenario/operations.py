@@ -250,7 +250,7 @@ class DeployParams(StrictSpec, frozen=True, tag="deploy"):
 
 WorkflowAction = Literal[
     "step", "stage", "child", "spawn", "parallel", "nested", "sleep", "signal", "race", "restart", "fail", "hang",
-    "long_sleep", "deadlock",
+    "long_sleep", "deadlock", "serve",
 ]  # fmt: skip
 WorkflowStop = Literal["", "cancel", "force", "deadline", "total_timeout", "retry", "revive"]
 
@@ -263,6 +263,7 @@ class WorkflowParams(StrictSpec, frozen=True, tag="workflow"):
             without waiting for it. `parallel` runs steps and children together. A `race` is between a child, a signal
             and a timer. `fail` calls a child that fails until it is retried manually. `hang` waits for descendants that
             end only if cancelled, and a `long_sleep` ends only if it is cancelled itself.
+            `serve` answers the next update, if one arrives within `run_s`.
         throttle: The key of a throttle that lets one workflow run at a time. The action `deadlock` calls a child with
             the same key, and catches the error.
         is_async: Whether the workflow is an `async def` function.

@@ -24,7 +24,7 @@ from quorate.netsim.workload.coordination.locks import LockClient
 from quorate.netsim.workload.slow_clients import SlowSubscriber, SlowWaiter
 from quorate.netsim.workload.submissions import OutboxClient, UniqueKeyClient
 from quorate.netsim.workload.tasks import TaskClient
-from quorate.netsim.workload.workflows import WorkflowClient
+from quorate.netsim.workload.workflows import UpdateClient, WorkflowClient
 
 BURST_GAP_S = 0.005
 """The time between the session requests of a burst, which gives each one its own log entry."""
@@ -50,6 +50,7 @@ CLIENTS: dict[str, type[SimClient]] = {
     "subscribe": SlowSubscriber,
     **ADMINISTRATIVE,
     "run_workflow": WorkflowClient,
+    "send_updates": UpdateClient,
     "submit_outbox": OutboxClient,
     "acquire": LockClient,
     "arrive": BarrierClient,

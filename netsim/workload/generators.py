@@ -313,6 +313,20 @@ def _workflows(rng: SeededEntropy, at: float, count: int, _conditions: Condition
     yield Operation(at=at, do="run_workflow", key=f"workflow{count}", params=generate_workflow(rng, longest_s=0.3))
 
 
+def _updates(rng: SeededEntropy, at: float, count: int, _conditions: Conditions) -> Iterator[Operation]:
+    choices: tuple[WorkflowAction, ...] = ("serve", "serve", "serve", "step", "sleep", "restart", "fail")
+    stops: tuple[WorkflowStop, ...] = ("", "cancel", "force", "total_timeout", "retry")
+    params = WorkflowParams(
+        actions=tuple([rng.choice(choices) for _ in range(2 + rng.below(4))]),
+        is_async=rng.with_probability(0.5),
+        run_s=rng.rounded(0.02, 0.2, 3),
+        signals=2 + rng.below(5),
+        stop=rng.choice(stops),
+        stop_s=rng.rounded(0.05, 0.5, 3),
+    )
+    yield Operation(at=at, do="send_updates", key=f"cart{count}", params=params)
+
+
 def generate_workflow(rng: SeededEntropy, longest_s: float) -> WorkflowParams:
     """Generate a script, and what its client does to it. `longest_s` limits the usual duration of an action."""
     actions = [rng.weighted_choice(ACTIONS) for _ in range(1 + rng.below(5))]
@@ -434,6 +448,7 @@ GENERATORS: dict[str, OperationGenerator] = {
     "unique_keys": _unique_keys,
     "debounce": _debounce,
     "workflows": _workflows,
+    "updates": _updates,
     "tenants": _tenants,
     "pauses": _pauses,
     "priorities": _priorities,

@@ -23,9 +23,9 @@ from quorate.consensus.replica.proposer import Reply
 from quorate.netsim.scenario.operations import WorkflowParams
 from quorate.netsim.workload.base import Connection, SimClient
 from quorate.netsim.world.clock import WALL_START_MS
-from quorate.netsim.world.workflows import ASYNC_WORKFLOW, CHANGE_S, SIGNAL, SYNC_WORKFLOW, WorkflowScript
+from quorate.netsim.world.workflows import ASYNC_WORKFLOW, CHANGE_S, SIGNAL, SYNC_WORKFLOW, UPDATE, WorkflowScript
 from quorate.scheduling.model.options import Throttle
-from quorate.scheduling.model.task import TERMINAL_STATES, NewTask, State, TaskId, TaskOptions
+from quorate.scheduling.model.task import TERMINAL_STATES, NewTask, StartSignal, State, TaskId, TaskOptions
 
 RESEND_S = 0.7
 OPERATOR_POLL_S = 0.3
@@ -143,6 +143,61 @@ class WorkflowClient(SimClient):
             send_now = self._request(self.rng.random() * SIGNAL_GAP_S, send, lambda _done: self._signal_after(number))
             if self.rng.with_probability(0.5):  # The signal then races with a suspension, a restart or the end.
                 self.world.workflows.watch(self._task, self.world.workflows.count_reached(self._task), send_now)
+
+
+class UpdateClient(WorkflowClient):
+    """Sends the values 1, 2, 3 and so on with start, and stops the first run. Two of three values are updates."""
+
+    def start(self) -> None:
+        self._params, self.via = self.operation.params_as(WorkflowParams), "any"
+        self._send_later(1)
+
+    def _send_later(self, number: int) -> None:
+        delay_s = self.rng.random() * self._params.run_s
+        self._request(delay_s, partial(self._send, number), partial(self._on_sent, number))
+
+    def _send(self, number: int, connection: Connection, reply: Reply) -> None:
+        params = self._params
+        total_timeout_ms = max(1, round(params.stop_s * 1000)) if params.stop == "total_timeout" else 0
+        task = NewTask(
+            connection.peer.new_id(),
+            ASYNC_WORKFLOW if params.is_async else SYNC_WORKFLOW,
+            WorkflowScript(params.actions, params.is_saga, params.run_s).encode_arguments(),
+            key=f"{self.key}/{number}",
+            options=TaskOptions(unique_key=self.key, total_timeout_ms=total_timeout_ms),
+            signal=StartSignal(UPDATE, b"%d" % number, is_update=number % 3 > 0),
+        )
+        connection.peer.submit(connection.upload_arguments([task]), connection.deadline, reply)
+
+    def _on_sent(self, number: int, done: Done) -> None:
+        task, params = TaskId(done.value[0]), self._params
+        if number % 3:
+            self._await_reply(task, number)
+        if (self.key, number) in self.record.start_signals:
+            return
+        self.record.start_signals[self.key, number] = task
+        self._request(params.stop_s, partial(self._send, number), partial(self._on_sent, number))
+        if number < params.signals:
+            self._send_later(number + 1)
+        if number == 1:
+            self._task = task
+            if params.stop in ("cancel", "force"):
+                self._cancel()
+            elif params.stop == "retry":
+                self._request(params.stop_s, self._retry)
+
+    def _await_reply(self, task: TaskId, number: int) -> None:
+        outcomes = self.record.update_outcomes.setdefault((self.key, number), set())
+
+        def poll(connection: Connection, reply: Reply) -> None:
+            update = connection.peer.machine.workflows.find_update(task, f"{self.key}/{number}")
+            if update is None or update.state == "pending":
+                reply(Refused("no_quorum", "the client waits for the reply"), 0)
+                return
+            outcomes.add((update.state, update.result))
+            reply(Done(), 0)
+
+        self._request(0.0, poll)
 
 
 def _propose(command: Command, connection: Connection, reply: Reply) -> None:

@@ -29,6 +29,7 @@ ASYNC_WORKFLOW = "sim.async_workflow"
 WORKFLOWS = (SYNC_WORKFLOW, ASYNC_WORKFLOW)
 """The names of the handlers of scripted workflows."""
 SIGNAL = "number"
+UPDATE = "item"
 CHANGE_S = 2.0
 """How long incompatible code stays deployed."""
 LATE_WRITE_S = (0.002, 0.06, 0.5)
@@ -122,6 +123,7 @@ class ObservedExecution:
         first: The attempt that called the function.
         fences: The attempts in which the function ran. The token 0 stands for a time without an attempt.
         signals: The values of the signals that it has read.
+        served: The value of each update that it has answered, by the index of the action.
         children: The ID of each child, by label.
         staged: The tasks that its completed steps have submitted.
         compensations: The labels of the compensations that it has registered.
@@ -133,6 +135,7 @@ class ObservedExecution:
     fences: list[int] = field(default_factory=list)
     seen: list[Observation] = field(default_factory=list)
     signals: list[int] = field(default_factory=list)
+    served: dict[int, int] = field(default_factory=dict)
     children: dict[str, TaskId] = field(default_factory=dict)
     staged: list[TaskId] = field(default_factory=list)
     compensations: list[str] = field(default_factory=list)

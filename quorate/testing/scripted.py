@@ -26,6 +26,7 @@ from quorate.netsim.world.workflows import (
     ASYNC_WORKFLOW,
     SIGNAL,
     SYNC_WORKFLOW,
+    UPDATE,
     WORKFLOWS,
     Observation,
     ObservedStep,
@@ -47,6 +48,7 @@ STEP_RETRY = Retry(max=1_000, schedule=[0.05], on=[ConnectionError, TimeoutError
 
 _CHANNEL = contextvars.ContextVar[WorkflowChannel]("quorate_simulated_process")
 number = workflows.Signal(SIGNAL, int)
+item = workflows.Update(UPDATE, int, str)
 
 
 class Token(msgspec.Struct):
@@ -217,6 +219,11 @@ class _Performer:
         self.execution.signals.append(value)
         self._see(self.label, value=value)
 
+    def serve(self, request: workflows.UpdateRequest[int, str]) -> None:
+        self.execution.served[self.index] = request.value
+        self._see(self.label, value=request.value)
+        request.reply(self.label)
+
     def see_timer(self, started_ms: int) -> None:
         self._see(self.label)
         self.execution.sleeps_ms.append(self.execution.seen[-1].now_ms - started_ms)
@@ -251,6 +258,9 @@ def _perform(performer: _Performer, action: WorkflowAction) -> None:
             performer.submit(action).result()
     elif action == "signal":
         performer.see_signal(number.get())
+    elif action == "serve":
+        with contextlib.suppress(TimeoutError):
+            performer.serve(item.get(performer.script.run_s))
     elif action == "race":
         _race(performer)
     elif action == "parallel":
@@ -302,6 +312,10 @@ async def _perform_async(performer: _Performer, action: WorkflowAction) -> None:
             await performer.submit(action)
     elif action == "signal":
         performer.see_signal(await number)
+    elif action == "serve":
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(performer.script.run_s):
+                performer.serve(await item)
     elif action == "race":
         await _race_async(performer)
     elif action == "parallel":

@@ -320,6 +320,10 @@ class ClientRecord:
         self.unique_responses: list[UniqueResponse] = []
         self.signals: dict[TaskId, tuple[int, int]] = {}
         """For each workflow, how many signals were acknowledged, and how many may have been committed."""
+        self.start_signals: dict[tuple[str, int], TaskId] = {}
+        """The workflow that first received each acknowledged signal with start, by unique key and value."""
+        self.update_outcomes: dict[tuple[str, int], set[tuple[str, bytes]]] = {}
+        """For those that are updates, the states and replies with which the client's waits have ended."""
         self.namespace_writes: list[NamespaceWrite] = []
         self.remote_owners: dict[str, OwnerRecord] = {}
         """The latest record of each namespace that the other shards have."""

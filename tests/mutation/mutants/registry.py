@@ -33,6 +33,7 @@ from tests.mutation.mutants import (
     schedules,
     shards,
     submissions,
+    updates,
     upgrades,
     workflows,
 )
@@ -386,6 +387,9 @@ _ALL = (
     Mutant(workflows.rerun_steps_on_replay, "", (), (("workflows", 0),)),
     Mutant(workflows.keep_read_signals_on_restart, "", (), (("workflows", 2),)),
     Mutant(workflows.drop_unread_signals_on_restart, "", (), (("workflows", 0),)),
+    Mutant(updates.lose_signals_with_start, "", (), (("mixed-workflows", 0),)),
+    Mutant(updates.leave_update_with_ended_run, "", (), (("mixed-workflows", 0),)),
+    Mutant(updates.drop_reply_before_return, "", (), (("mixed-workflows", 0),)),
     Mutant(workflows.replay_at_the_current_time, "", (), (("workflows", 0),)),
     Mutant(workflows.keep_children_of_ended_workflow, "", (), (("workflows", 2),)),
     Mutant(workflows.suspend_despite_unseen_entries, "", (), (("workflows", 0),)),

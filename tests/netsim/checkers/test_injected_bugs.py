@@ -56,6 +56,7 @@ from tests.mutation.mutants import (
     schedules,
     shards,
     submissions,
+    updates,
     workflows,
 )
 from tests.mutation.scenarios.disks import HUNG_FOLLOWER, HUNG_LEADER, RESTART_AFTER_PAUSE
@@ -120,6 +121,19 @@ SPAWNS = replace(
 RESTARTED = one_workflow(
     "a workflow restarts with unread signals",
     WorkflowParams(actions=("signal", "sleep", "restart", "race"), run_s=2.0, signals=3),
+)
+UPDATED = replace(
+    WORKFLOWS,
+    name="each run answers one update",
+    load=Load(rate=3.0),
+    operations=(
+        Operation(
+            at=2.0,
+            do="send_updates",
+            key="cart",
+            params=WorkflowParams(actions=("sleep", "sleep", "serve"), run_s=0.2, signals=5),
+        ),
+    ),
 )
 QUICK_CHILDREN = one_workflow("children end at once", WorkflowParams(actions=("child",) * 30, run_s=0.001))
 DEPLOYED = one_workflow("a deploy overtakes a child", WorkflowParams(actions=("child", "step"), change_s=0.5))
@@ -391,6 +405,7 @@ SCENARIOS = (
     SPAWNS,
     CHANGED,
     RESTARTED,
+    UPDATED,
     SLEEPS,
     DEPLOYED,
     CLOCKS_GO_BACK_DURING_CLEANUP,
@@ -531,6 +546,9 @@ INJECTED_BUGS = [
     InjectedBug("steps_committed_once", workflows.rerun_steps_on_replay, UNCACHED),
     InjectedBug("signals_delivered_once", workflows.keep_read_signals_on_restart, RESTARTED),
     InjectedBug("signals_delivered_once", workflows.drop_unread_signals_on_restart, RESTARTED),
+    InjectedBug("start_signals_delivered", updates.lose_signals_with_start, UPDATED),
+    InjectedBug("updates_answered", updates.leave_update_with_ended_run, UPDATED),
+    InjectedBug("updates_answered", updates.drop_reply_before_return, UPDATED),
     InjectedBug("replays_agree", workflows.replay_at_the_current_time, SLEEPS),
     InjectedBug("replays_agree", workflows.forget_observations, SLEEPS),
     InjectedBug("children_survive_deploys", workflows.fail_child_after_deploy, DEPLOYED),

@@ -12,6 +12,7 @@ Each program runs three times: with the workflow cache on, with evictions at ran
 | `oracle.py`, `branches.py`, `timeline.py` | Run a program on plain asyncio, without Quorate |
 | `system.py` | Runs the same source on a simulated cluster, through the public API |
 | `observation.py`, `comparison.py` | List the differences between the two runs |
+| `updates.py` | Sends signals as updates and with start, and compares their outcomes with the oracle |
 | `shrinker.py` | Reduces a failing program to a short one |
 | `campaign.py` | Checks a range of seeds, for the tests and the command |
 

@@ -62,6 +62,7 @@ class Prediction:
         fragile_hours: The hours in which a body produces an `Order`, first reads one from a signal, or needs the
             operator. Incompatible code has no defined outcome in them.
         progress: The final `Outside.progress`.
+        unread: The values of the signal `number` that the root workflow has received and not read.
     """
 
     observation: Observation
@@ -70,3 +71,4 @@ class Prediction:
     hours: set[int] = field(compare=False)
     fragile_hours: set[int] = field(compare=False)
     progress: int = field(compare=False)
+    unread: list[int] = field(default_factory=list)

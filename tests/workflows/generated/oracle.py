@@ -106,7 +106,7 @@ class World:
             loop.after(request.hour, functools.partial(self._send, root, request))
         try:
             loop.run_forever()
-            return self._conclude(root)
+            return replace(self._conclude(root), unread=root.mailboxes["number"].list_unread())
         finally:
             self._close()
 
@@ -545,6 +545,9 @@ class Mailbox:
         self._values.append(value)
         if not self.arrival.done():
             self.arrival.set_result(None)
+
+    def list_unread(self) -> list[Any]:
+        return list(self._values)
 
     async def take(self) -> Any:
         while not self._values:

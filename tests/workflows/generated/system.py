@@ -18,6 +18,7 @@ from tests.workflows.generated.observation import Intervention, Observation, Pre
 from tests.workflows.generated.outside import Behaviour, FlakyError, Outside, describe
 from tests.workflows.generated.program import HOUR, NO_CHANGE, BadDeploy, Crash, Program, Request, Upgrade, load_module
 from tests.workflows.generated.schemas import Change, make_json
+from tests.workflows.generated.updates import Updates
 
 MINUTE = 60
 DOWNTIME_S = 1
@@ -57,6 +58,7 @@ class System:
         self._rejected: list[Request] = []
         upgrades = [program.deploy] if isinstance(program.deploy, Upgrade) else []
         self._surprises: list[Crash | Upgrade] = sorted([*program.crashes, *upgrades], key=lambda each: each.progress)
+        self._updates = Updates(self.cluster)
         self._root = ""
         self._started_at = self._deployed_at = 0.0
         self._random = Random(program.cluster_seed)
@@ -72,7 +74,8 @@ class System:
             cluster.register(self._load(NO_CHANGE), queued_child)
             arguments = {"order": make_json(2)} if program.root.takes_order else {}
             client = cluster.options(throttle=THROTTLE) if program.is_throttled else cluster
-            self._root = client.submit(f"generated.{program.root.name}", **arguments).id
+            request = {"handler": f"generated.{program.root.name}", "args": arguments, "unique_key": "root"}
+            self._root = client.submit(request).id
             if program.is_throttled:
                 client.submit("builtin.parallel", tasks=[])
             self._started_at = cluster.now
@@ -83,6 +86,8 @@ class System:
             self._advance_to((max(self._prediction.hours) + 24) * HOUR)
             if program.is_throttled:
                 self._check_throttle()
+            for problem in self._updates.find_problems(self._root, self._prediction.unread):
+                raise ScriptError(problem)
             return Observation.collect(self._read_outcome(), self.outside, self._rejected)
 
     def _list_actions(self) -> list[tuple[float, Callable[[], None]]]:
@@ -197,8 +202,13 @@ class System:
             self.cluster.task(self._root).cancel()
             return
         value = make_json(request.hour) if request.kind == "payment" else request.hour
+        # The oracle retries a call in place, so it does not model what a failure does to the unread updates.
+        is_retried = any("retry" in each.kind for each in self._prediction.interventions)
         try:
-            self.cluster.signal(self._root, request.kind, value)
+            if request.kind == "number" and request.hour % 3 and not is_retried:
+                self._updates.send(self._root, request.hour)
+            else:
+                self.cluster.signal(self._root, request.kind, value)
         except quorate.ConflictError:
             self._rejected.append(request)
 

@@ -20,6 +20,7 @@ from quorate.consensus.protocol.commands import (
     SetError,
     SetResult,
     StageTasks,
+    Submit,
 )
 from quorate.scheduling.model.journal import (
     AcceptCancel,
@@ -30,13 +31,15 @@ from quorate.scheduling.model.journal import (
     Observed,
     Raised,
     Record,
+    Replied,
     Restart,
+    Signalled,
     Suspend,
     Tick,
     WorkflowStatus,
 )
 from quorate.scheduling.model.published import Publication
-from quorate.scheduling.model.task import NewTask, State, Task, TaskError, TaskId
+from quorate.scheduling.model.task import NewTask, StartSignal, State, Task, TaskError, TaskId, TaskOptions
 
 
 def workflow_command(rng: Random, machine: StateMachine, new_task: Callable[[], NewTask]) -> Command:
@@ -59,10 +62,20 @@ def workflow_command(rng: Random, machine: StateMachine, new_task: Callable[[], 
         session = machine.sessions[rng.choice(sorted(machine.sessions))]
         return Claim(session.peer, session.incarnation, ((target, live.started_attempts),))
     signal = SendSignal(target, "go", b"1" * rng.choice((1, 3_000)))
+    if machine.index % 5 == 0:
+        return _signal_with_start(machine, new_task())
+    if machine.index % 2:
+        signal = replace(signal, update_key=f"update-{machine.index % 7}")
     cancel = Cancel(target, "enough", force=rng.random() < 0.3)
     return rng.choice(
         (signal, signal, cancel, MakeReady(target, skip=True, accept="step"), RetryTask(target), RetryTask(target))
     )
+
+
+def _signal_with_start(machine: StateMachine, task: NewTask) -> Submit:
+    options = replace(task.options or TaskOptions(), unique_key="cart", debounce_ms=0, debounce_max_ms=0)
+    signal = StartSignal("go", b"2", is_update=bool(task.key))
+    return Submit((replace(task, after=(), options=options, signal=signal),), machine.index)
 
 
 def _append(
@@ -86,6 +99,9 @@ def _append(
         Raised(obstacle=rng.choice(("", "x"))),
     )
     records += rng.sample(others, rng.randrange(2))
+    for position, entry in enumerate(machine.workflows.read(task.id).entries):
+        if isinstance(entry.event, Signalled) and entry.event.update and (position + machine.index) % 2:
+            records.append(Replied(position, b"3") if position % 3 else Replied(position, rejection="no"))
     number = rng.choice((machine.index, machine.index, 0))
     return AppendJournal(task.id, task.fence, number, status, tuple(records), StageTasks(tuple(tasks), machine.index))
 

@@ -1,0 +1,86 @@
+"""Check signals with start and the replies to updates, from what the scripted workflows and their clients saw.
+
+Invariants:
+- Each acknowledged signal with start is read once and in order, or a run that has read none reports it as dropped.
+  Only a run that was ended by force may have read a signal without recording that.
+- An update has one outcome. It is the reply of the run that read it, or says that no run did.
+"""
+
+from collections import Counter, defaultdict
+
+from quorate.consensus.protocol.events import TaskEvent
+from quorate.netsim.checkers.core.checker import TaskEventChecker
+from quorate.netsim.world.workflows import WORKFLOWS
+from quorate.scheduling.model.journal import AcceptCancel
+from quorate.scheduling.model.task import State, Task, TaskId
+
+Reader = tuple[TaskId, int]
+"""A run and the index of one of its actions."""
+
+
+class _RunChecker(TaskEventChecker):
+    _submitted: list[TaskId] = []
+    _retried: set[TaskId] = set()
+
+    def on_task_event(self, event: TaskEvent) -> None:
+        if event.kind == "submitted" and event.handler in WORKFLOWS:
+            self._submitted.append(event.task)
+        elif event.kind == "retried":
+            self._retried.add(event.task)
+
+    def _list_runs(self) -> dict[TaskId, tuple[str, Task]]:
+        """Return the workflows that have a unique key, with that key."""
+        leader = self.world.leader()
+        tasks = [] if leader is None else filter(None, map(leader.find, self._submitted))
+        return {task.id: (task.options.unique_key, task) for task in tasks if task.options and task.options.unique_key}
+
+    def _list_readers(self) -> tuple[defaultdict[tuple[str, int], set[Reader]], set[TaskId]]:
+        """Return who has read each value of each unique key, and the runs that may not have recorded a read."""
+        log, runs = self.world.workflows, self._list_runs()
+        readers: defaultdict[tuple[str, int], set[Reader]] = defaultdict(set)
+        for execution in log.executions:
+            for index, value in execution.served.items() if execution.task in runs else ():
+                readers[runs[execution.task][0], value].add((execution.task, index))
+        cleaned_up = {fence for fence, attempt in log.attempts.items() if isinstance(attempt.outcome, AcceptCancel)}
+        forced = {run.id for _, run in runs.values() if run.state is State.CANCELLED and run.fence not in cleaned_up}
+        return readers, forced
+
+
+class StartSignalsDelivered(_RunChecker):
+    name = "start_signals_delivered"
+
+    def end(self) -> None:
+        runs, (readers, forced) = self._list_runs(), self._list_readers()
+        unread, latest = Counter[str](), dict[str, tuple[int, int]]()
+        for key, value in sorted(self.record.start_signals) if runs else ():
+            certain = sorted(reader for reader in readers[key, value] if reader[0] not in forced)
+            unread[key] += not readers[key, value]
+            if len(certain) > 1:
+                raise self.violation(f"the signal {value} for {key} was read by {certain}")
+            if not certain or certain[0][0] in self._retried:  # A retried run continues after later ones.
+                continue
+            task, index = certain[0]
+            run = runs[task][1]
+            if (run.seq, index) <= latest.get(key, (0, 0)):
+                raise self.violation(f"workflow {task} read the signal {value} for {key} before an earlier one")
+            if run.runtime is not None and run.runtime.dropped_signals:
+                raise self.violation(f"workflow {task} dropped signals although it had read the signal {value}")
+            latest[key] = run.seq, index
+        for key, run in runs.values():
+            unread[key] -= 0 if run.runtime is None else run.runtime.dropped_signals
+        for key, count in (+unread).items():
+            raise self.violation(f"{count} signals for {key} were neither read nor reported as dropped")
+
+
+class UpdatesAnswered(_RunChecker):
+    name = "updates_answered"
+
+    def end(self) -> None:
+        readers, forced = self._list_readers()
+        for update, outcomes in self.record.update_outcomes.items() if self.world.leader() else ():
+            certain = {reader for reader in readers[update] if reader[0] not in forced}
+            allowed = {("replied", f'"{task}/{index}"'.encode()) for task, index in certain or readers[update]}
+            if not certain:
+                allowed.add(("unread", b""))
+            if len(outcomes) > 1 or not outcomes <= allowed:
+                raise self.violation(f"the update {update} ended as {sorted(outcomes)}, not one of {sorted(allowed)}")
