@@ -34,7 +34,7 @@ from quorate.errors import OutcomeUnknownError
 @WAIT_TIMEOUT
 @BINARY
 @KEY
-@task_options()
+@task_options("signal", "update")
 @click.option("--signal", nargs=2, metavar="NAME VALUE", help="Signal the workflow with --unique-key, or start it.")
 @click.option("--update", nargs=2, metavar="NAME VALUE", help="Like --signal, but print the workflow's reply.")
 @click.option("--outbox", is_flag=True, help="Without a quorum, store the task on the peer. Print the outbox entry.")
