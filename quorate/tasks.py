@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, TypeVar, Un
 import msgspec
 
 from quorate.client.protocol.tasks import (
+    FindOptions,
     SharedOptions,
     TaskOptions,
     TypedSignal,
@@ -117,7 +118,7 @@ class ConfiguredTask(Generic[P, R_co]):
 
         Returns:
             A handle for the task. Inside a handler, it is a `StagedHandle`, which can only be passed to other tasks.
-            In a workflow, it has `result`, `exception`, `done` and `cancel`, and is awaitable.
+            In a workflow, it has `result`, `exception`, `done`, `cancel` and `signal`, and is awaitable.
 
         Raises:
             TypeError: The arguments do not match the handler's signature or annotations.
@@ -334,8 +335,10 @@ class TaskFunction(ConfiguredTask[P, R_co], HandlerDefinition):
                 `NotFoundError`.
 
         Returns:
-            A handle for reading, awaiting or cancelling the task.
+            A handle for reading, awaiting or cancelling the task. In the body of a workflow, it can only signal.
         """
+        if (body := find_workflow()) is not None:
+            return cast("Handle[Any]", body.open_handle(task, self.name))
         with LAZY_IMPORT_LOCK:
             from quorate.client import default
 
@@ -347,11 +350,53 @@ class TaskFunction(ConfiguredTask[P, R_co], HandlerDefinition):
     def ahandle(self, task: str) -> "AsyncHandle[R_co]": ...
     def ahandle(self, task: str) -> "AsyncHandle[Any]":
         """Like `handle`, but for async code, as in `await f.ahandle(task).cancel()`."""
+        if (body := find_workflow()) is not None:
+            return cast("AsyncHandle[Any]", body.open_handle(task, self.name))
         with LAZY_IMPORT_LOCK:
             from quorate.client import default
 
         runner = default.find_client()[0]._runner
         return default.ThreadedHandle(default.CheckedHandle(runner, task, "", self.handler.converter))
+
+    @overload
+    def find(self: "TaskFunction[P, Coroutine[Any, Any, R]]", **keys: Unpack[FindOptions]) -> "Handle[R]": ...
+    @overload
+    def find(self, **keys: Unpack[FindOptions]) -> "Handle[R_co]": ...
+    def find(self, **keys: Unpack[FindOptions]) -> "Handle[Any]":
+        """Find a task of this handler by its idempotency key or its unique key, as `Client.find` does.
+
+        This uses the default client. In the body of a workflow, the journal records the outcome instead.
+
+        Args:
+            **keys: See `FindOptions`.
+
+        Returns:
+            A handle for the task. In the body of a workflow, it can only signal.
+
+        Raises:
+            NotFoundError: No task of this handler has the key, or it has expired from history.
+        """
+        if (body := _prepare_find(keys)) is not None:
+            return cast("Handle[Any]", body.find(self.name, keys))
+        with LAZY_IMPORT_LOCK:
+            from quorate.client import default
+
+        return default.find(self, keys)
+
+    @overload
+    async def afind(
+        self: "TaskFunction[P, Coroutine[Any, Any, R]]", **keys: Unpack[FindOptions]
+    ) -> "AsyncHandle[R]": ...
+    @overload
+    async def afind(self, **keys: Unpack[FindOptions]) -> "AsyncHandle[R_co]": ...
+    async def afind(self, **keys: Unpack[FindOptions]) -> "AsyncHandle[Any]":
+        """Like `find`, but awaitable. The handle works on any event loop."""
+        if (body := _prepare_find(keys)) is not None:
+            return cast("AsyncHandle[Any]", await body.find_async(self.name, keys))
+        with LAZY_IMPORT_LOCK:
+            from quorate.client import default
+
+        return await default.find_async(self.handler.converter, keys)
 
     def __repr__(self) -> str:
         return f"<task {self.name} of {self.handler.source_location}>"
@@ -364,6 +409,15 @@ def _find_context() -> "Context | None":
     from quorate.node.handlers.threads import find_submitting_context
 
     return find_submitting_context()
+
+
+def _prepare_find(keys: FindOptions) -> "Body | None":
+    """Default to the namespace of the running handler, as `submit` does. Return the running workflow, if any."""
+    context = _find_context()
+    if context is None:
+        return None
+    keys.setdefault("namespace", context.namespace)
+    return context.workflow
 
 
 def find_workflow() -> "Body | None":

@@ -97,10 +97,10 @@ def _check_text(name: str, schema: dict[str, Any], text: str) -> Iterator[str]:
 class Exchange:
     """A request to a known operation, and its response so far."""
 
-    def __init__(self, request: BaseRequest, operation: Operation, path_parameter: str) -> None:
+    def __init__(self, request: BaseRequest, operation: Operation, path_parameters: dict[str, str]) -> None:
         self._request = request
         self._operation = _document()["paths"][operation[0]][operation[1]]
-        self._path_parameter = unquote(path_parameter)
+        self._path_parameters = path_parameters
         self._schema: dict[str, Any] | None = None
         self._is_ndjson = False
         self._unchecked = b""
@@ -131,7 +131,7 @@ class Exchange:
         query = dict(parse_qsl(self._request.raw_path.partition("?")[2], keep_blank_values=True))
         for parameter in self._operation["parameters"]:
             name = parameter["name"]
-            source = {"query": query, "header": self._request.headers, "path": {name: self._path_parameter}}
+            source = {"query": query, "header": self._request.headers, "path": self._path_parameters}
             text = source[parameter["in"]].get(name)
             if text is not None:
                 yield from _check_text(name, parameter["schema"], text)
@@ -166,8 +166,8 @@ def _find_exchange(request: BaseRequest) -> Exchange | None:
         return None
     template = found[request.method].endpoint.path
     segments = zip(request.raw_path.partition("?")[0].split("/"), template.split("/"), strict=True)
-    parameter = next((segment for segment, declared in segments if declared.startswith("{")), "")
-    return Exchange(request, (template, request.method.lower()), parameter)
+    parameters = {declared[1:-1]: unquote(segment) for segment, declared in segments if declared.startswith("{")}
+    return Exchange(request, (template, request.method.lower()), parameters)
 
 
 @pytest.fixture(autouse=True)

@@ -2,8 +2,8 @@
 
 Invariants:
 
-- Responses come from the log or from a linearizable read. Task defaults and journals are the exceptions: they come
-  from the local replica.
+- Responses come from the log or from a linearizable read. Task defaults, journals and the unfinished task with
+  an ID are the exceptions: they come from the local replica.
 - A peer that is shutting down still responds, because handlers save checkpoints at that time.
 """
 
@@ -22,16 +22,21 @@ from quorate.consensus.protocol.handler_rpc import (
     AwaitGrant,
     DefaultsReply,
     FetchBlob,
+    FindTask,
     GetDefaults,
     GetValue,
     ReadJournal,
     RpcRequest,
     RpcResponse,
+    TaskReply,
     ValueReply,
 )
+from quorate.consensus.replica.lookup import HISTORY_INCOMPLETE, find_addressed
 from quorate.consensus.replica.replica import Replica
 from quorate.consensus.replica.waiters import WaitResult
+from quorate.scheduling.model.addresses import Address
 from quorate.scheduling.model.task import Retry
+from quorate.scheduling.model.types import TaskId
 
 
 class PendingPoll(NamedTuple):
@@ -57,6 +62,10 @@ class HandlerRpcService:
         replica = self._replica
         if isinstance(request, GetValue):
             replica.read(deadline, lambda index: reply(_NO_QUORUM if index is None else self._get_value(request)))
+        elif isinstance(request, FindTask) and request.target in replica.machine.tasks:
+            reply(self._find_task(request))  # The state machine rejects the signal if the task has ended since.
+        elif isinstance(request, FindTask):
+            replica.read(deadline, lambda index: reply(_NO_QUORUM if index is None else self._find_task(request)))
         elif isinstance(request, AwaitGrant):
             self._await_grant(request.request, reply)
         elif isinstance(request, FetchBlob):
@@ -103,6 +112,31 @@ class HandlerRpcService:
         retry = _retry(namespace.retry) if namespace is not None and namespace.retry else None
         declared = None if handler is None else handler.declared
         return DefaultsReply(declared, retry, machine.configs.get(request.config))
+
+    def _find_task(self, request: FindTask) -> TaskReply | Refused:
+        replica, target = self._replica, request.target
+        if self._is_in_other_shard(target):
+            advice = "use a client in a step, and pass `quorate.current().call_id` as the key of the signal"
+            return Refused("cross_shard", f"a workflow cannot reach {target}, which is in another shard; {advice}")
+        if isinstance(target, str):
+            task, absence = replica.find(TaskId(target)), f"task {target[:64]!r} does not exist"
+        else:
+            task = replica.find(TaskId(target.id)) if target.id else find_addressed(replica, target)
+            absence = target.describe_absence()
+        if not replica.history_complete and (task is None or task.id not in replica.machine.tasks):
+            return HISTORY_INCOMPLETE
+        if task is None or (request.namespaces is not None and task.namespace not in request.namespaces):
+            return Refused("not_found", absence)
+        if request.handler not in ("", task.handler):
+            return Refused("not_found", f"{target} is not a task of the handler {request.handler}")
+        return TaskReply(task.id, task.namespace, task.state)
+
+    def _is_in_other_shard(self, target: Address | str) -> bool:
+        if isinstance(target, Address):
+            rejection = self._replica.machine.shards.check_owned(target.namespace)
+            return rejection is not None and rejection.reason == "cross_shard"
+        settings = self._replica.settings
+        return settings.shard_map is not None and settings.shard_map.shard_of_id(target) not in (None, settings.shard)
 
     def _get_value(self, request: GetValue) -> ValueReply | Refused:
         if (rejection := self._replica.machine.shards.check_owned(request.namespace)) is not None:

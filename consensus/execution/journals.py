@@ -144,6 +144,8 @@ class JournalService:
         history = {old.id: msgspec.msgpack.encode(old) for old in map(replica.find, repeated) if old is not None}
         command = replace(request, tasks=stage, history=history)
         replica.propose_reserved(command, replica.now() + RPC_TIMEOUT_S, on_outcome)
+        if request.signal is not None and request.signal.task != request.task:
+            self._attempts.claim_with_signal(request.signal.task)
         if lookup.new_tasks:
             has_child = any(isinstance(event, Called) and event.kind == "task" for event in request.records)
             self._attempts.claim_with_submission(lookup.new_tasks, is_awaited=has_child)

@@ -39,6 +39,9 @@ def apply_once(store: Store, wrapper: IdempotentCommand, apply_command: Callable
         raise Rejection("malformed")
     result = apply_command(store, command)
     _store_result(store, wrapper.key, digest, result, principal_of(wrapper.key))
+    if wrapper.recipient is not None:
+        key, task = wrapper.recipient
+        _store_result(store, key, digest, Done([task]), principal_of(wrapper.key))
     return result
 
 

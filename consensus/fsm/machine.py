@@ -19,18 +19,12 @@ from quorate.consensus.fsm.proposal_dedup import ACKNOWLEDGED, ProposalDedup
 from quorate.consensus.fsm.queries import kv, reservations, tasks
 from quorate.consensus.fsm.queries.coordination import CoordinationQueries
 from quorate.consensus.fsm.queries.deploys import find_expected_types
-from quorate.consensus.fsm.queries.explain import (
-    cluster_blocking_reason,
-    explain_task,
-    peer_eligibility,
-)
+from quorate.consensus.fsm.queries.explain import cluster_blocking_reason, explain_task, peer_eligibility
 from quorate.consensus.fsm.queries.holds import HoldQueries
 from quorate.consensus.fsm.queries.routing import ArgumentRouter
 from quorate.consensus.fsm.queries.tasks import QueueQueries, WorkflowQueries
 from quorate.consensus.fsm.reconciliation.conflicts import ReconciliationQueries, record_ended_tasks
-from quorate.consensus.fsm.records.core import (
-    PeerSession,
-)
+from quorate.consensus.fsm.records.core import PeerSession
 from quorate.consensus.fsm.records.sort_keys import SEQ_MASK, SortedInts
 from quorate.consensus.fsm.recovery import start_recovered_cluster
 from quorate.consensus.fsm.resources import blobs, breakers, join_tokens
@@ -49,7 +43,7 @@ from quorate.consensus.protocol.commands import Op, Refused
 from quorate.consensus.protocol.commands.entry import ClockAdjustments
 from quorate.consensus.protocol.commands.outcomes import rejection_of
 from quorate.scheduling.model.hlc import wall_ms_of
-from quorate.scheduling.model.task import Task, TaskId
+from quorate.scheduling.model.task import Task, TaskId, UniqueKey
 
 TASK_RECORD_BYTES = 200
 """The approximate size of a task in a snapshot, without its arguments and result."""
@@ -275,6 +269,16 @@ class StateMachine:
     def by_key(self, namespace: str, key: str) -> TaskId | None:
         """Return the ID of the unfinished or recently ended task that has this idempotency key, or None."""
         return self._store.keys.get((namespace, key))
+
+    def by_unique_key(self, key: UniqueKey) -> TaskId | None:
+        """Return the ID of the latest unfinished task that has this unique key, or None."""
+        seqs = self._store.unique_keys.get(key)
+        return self._store.by_seq[seqs[-1]].id if seqs else None
+
+    def find_recipient(self, key: str) -> str:
+        """Return the task that `IdempotentCommand.recipient` has recorded under a key, or ""."""
+        known = self._store.idempotency.records.get(key)
+        return known.result.value[0] if known is not None and known.result.value else ""
 
     def dependents_of(self, task: TaskId) -> Iterator[Task]:
         """Iterate over the unfinished tasks that depend on `task`, in submission order."""

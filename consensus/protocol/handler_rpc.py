@@ -17,10 +17,11 @@ from quorate.consensus.protocol.commands import (
     Withdraw,
 )
 from quorate.consensus.protocol.commands.resources import BlobName
+from quorate.scheduling.model.addresses import Address
 from quorate.scheduling.model.configs import TaskConfigRecord
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.journal import JournalPage
-from quorate.scheduling.model.task import Count, Retry
+from quorate.scheduling.model.task import Count, Retry, State
 from quorate.scheduling.model.types import KvVersion, TaskId
 
 RPC_TIMEOUT_S = 10.0
@@ -60,6 +61,20 @@ class ReadJournal(msgspec.Struct, frozen=True, array_like=True, tag="read_journa
     start: Count
 
 
+class FindTask(msgspec.Struct, frozen=True, array_like=True, tag="find_task"):
+    """Look up a task by its address or ID. It is found only with this handler and in these namespaces, if given."""
+
+    target: Address | str
+    handler: str
+    namespaces: tuple[str, ...] | None
+
+
+class TaskReply(msgspec.Struct, frozen=True, array_like=True, tag="task"):
+    task: TaskId
+    namespace: str
+    state: State
+
+
 class FetchBlob(msgspec.Struct, frozen=True, array_like=True, tag="fetch_blob"):
     """Ask the peer for an intact local copy of a blob that the worker could not read."""
 
@@ -84,6 +99,6 @@ class DefaultsReply(msgspec.Struct, frozen=True, array_like=True, tag="defaults"
 
 RpcRequest = (
     GetValue | SaveCheckpoint | RejectCheckpoint | GetDefaults | Acquire | AwaitGrant | Release | Withdraw
-    | ReadJournal | AppendJournal | FetchBlob
+    | ReadJournal | AppendJournal | FetchBlob | FindTask
 )  # fmt: skip
-RpcResponse = ValueReply | DefaultsReply | JournalPage | Done | Refused | Unknown
+RpcResponse = ValueReply | DefaultsReply | TaskReply | JournalPage | Done | Refused | Unknown

@@ -14,7 +14,7 @@ import msgspec
 from quorate.consensus.protocol.failpoints import NO_FAILPOINTS, Failpoints
 from quorate.conversion.blobs import BlobId
 from quorate.scheduling.model.journal import JournalPage
-from quorate.scheduling.model.task import Attempt, Task, TaskId
+from quorate.scheduling.model.task import Attempt, Task, TaskId, UniqueKey
 
 PeerId = str
 """A peer's ID from the cluster file, matching `[a-z0-9][a-z0-9-]{0,30}`."""
@@ -240,6 +240,9 @@ class HistoryPort(Protocol):
 
     def find_key(self, namespace: str, key: str) -> Task | None:
         """Look up the newest task with an idempotency key."""
+
+    def find_unique_key(self, key: UniqueKey) -> Task | None:
+        """Look up the task with a unique key that has finished last."""
 
     def used_keys(self, namespace: str, keys: Sequence[str]) -> set[str]:
         """Return a subset of `keys` that includes every key for which `find_key` finds a task.

@@ -44,6 +44,7 @@ MESSAGES: Final[Mapping[str, str]] = {
         "schedule {schedule} is declared in the code of peer {peer}; change it in the code, or pause it instead"
     ),
     "delayed.children": "a workflow can have at most {limit} unfinished children",
+    "delayed.signal": "the journal of workflow {task} has no room for another signal",
     "delayed.unfinished": "task {task} cannot run again before its earlier run has ended",
     "duplicate_id.task": "task {task} already exists",
     "exists": "a different vote named {name!r} already exists (state: {state}); use another name",

@@ -14,6 +14,7 @@ from quorate.consensus.protocol.commands import FinishedDependency, Refused
 from quorate.consensus.replica.replica import Replica
 from quorate.conversion.blobs import find_blobs
 from quorate.conversion.plain import TAG
+from quorate.scheduling.model.addresses import Address
 from quorate.scheduling.model.shards import ShardMap
 from quorate.scheduling.model.task import NewTask, Task, TaskId
 
@@ -168,6 +169,19 @@ def find_finished(replica: Replica, task: TaskId, new: NewTask | None) -> Task |
     if task in replica.machine.tasks:
         return None
     return replica.find(task) or (None if new is None else _find_by_key(replica, new))
+
+
+def find_addressed(replica: Replica, address: Address) -> Task | None:
+    """Return the unfinished task with an address or, if the history is complete, the one that has finished last."""
+    machine, history = replica.machine, replica.ports.history
+    if address.handler:
+        unique_key = (address.namespace, address.handler, address.key)
+        found = machine.by_unique_key(unique_key) or history.find_unique_key(unique_key)
+    else:
+        found = machine.by_key(address.namespace, address.key) or history.find_key(address.namespace, address.key)
+    if found is None:
+        return None
+    return replica.find(found.id if isinstance(found, Task) else found)  # This hides a row that has expired.
 
 
 def _find_by_keys(replica: Replica, tasks: Sequence[NewTask]) -> dict[TaskId, Task | None]:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Sequence
 from copy import copy
 
 from quorate.netsim.world.disk import HANG_POLL_S, CallLater
-from quorate.scheduling.model.task import Task, TaskId
+from quorate.scheduling.model.task import Task, TaskId, UniqueKey, unique_key_of
 
 
 class SimHistory:
@@ -105,6 +105,10 @@ class SimHistory:
 
     def find_key(self, namespace: str, key: str) -> Task | None:
         return self._by_key.get((namespace, key))
+
+    def find_unique_key(self, key: UniqueKey) -> Task | None:
+        rows = [row for row in self._by_id.values() if unique_key_of(row) == key]
+        return max(rows, key=lambda row: row.end_seq, default=None)
 
     def used_keys(self, namespace: str, keys: Sequence[str]) -> set[str]:
         return {key for key in keys if (namespace, key) in self._by_key}

@@ -13,6 +13,7 @@ from quorate.api.endpoint import PROBLEM_TYPE_PREFIX
 from quorate.api.types import ProblemInfo
 from quorate.consensus.protocol.commands import Refused, Unknown
 from quorate.node.security.authorization import AccessDeniedError
+from quorate.scheduling.model.addresses import ADDRESS_DESCRIPTION
 
 
 @dataclass(eq=False)
@@ -93,6 +94,8 @@ def forbidden(denial: AccessDeniedError) -> ProblemError:
 
 def no_such_task(task: str) -> ProblemError:
     detail = f"task {task[:64]!r} not found; the ID is wrong or the task has been removed from history"
+    if "=" in task:
+        detail = f"invalid address: got {task[:64]!r}, expected {ADDRESS_DESCRIPTION}"
     return ProblemError(404, "not_found", detail, field="id")
 
 

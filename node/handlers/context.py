@@ -43,13 +43,7 @@ from quorate.node.handlers.effects import (
     encode_json,
 )
 from quorate.node.handlers.locks import AttemptLock, HeldLock, LockOptions, SemaphoreOptions, build_attempt_acquire
-from quorate.node.handlers.rpc import (
-    NullChannel,
-    OperationTimeoutError,
-    RpcChannel,
-    expect_success,
-    to_error,
-)
+from quorate.node.handlers.rpc import NullChannel, OperationTimeoutError, RpcChannel, expect_success, to_error
 from quorate.node.handlers.signals import CancellationSignal, Deadline, SignalNotifier
 from quorate.node.handlers.values import NO_FILES, ValueFiles, ValueLostError, ValueStore
 from quorate.node.system.clock import BOOT_CLOCK, THREAD_CLOCK
@@ -67,6 +61,7 @@ if TYPE_CHECKING:
 
     from quorate.node.workers.runner import AttemptChannel
     from quorate.node.workers.workflows.body import Body
+    from quorate.workflows import Signal
 
 
 CheckpointValidator = Callable[[Any], bool]
@@ -711,6 +706,30 @@ class Context:
             return self.submit(handler, *args, **kwargs)
         handle: StagedHandle = self.workflow.prepare(build_request(handler, args, kwargs), is_detached=True)()
         return handle
+
+    def signal(self, task: str, signal: "Signal[Any] | str", value: Any = None) -> Any:
+        """In the body of a workflow, send a signal to any workflow of the same shard, exactly once.
+
+        Args:
+            task: The ID of the workflow, such as `parent`, or its address, such as `key=order-7`.
+            signal: A `quorate.Signal`, or its name.
+            value: The value that the workflow receives.
+
+        Returns:
+            None once the signal is stored. An async workflow gets a coroutine, which it must await.
+
+        Raises:
+            NotFoundError: The task does not exist.
+            ConflictError: The task has ended or is not a workflow.
+            RequestRejectedError: The value is too large, a permission is missing, or the task is in another shard.
+            NoContextError: The caller is a task or a step.
+        """
+        if self.workflow is None:
+            raise NoContextError(
+                "only the body of a workflow can signal through its context; in a task or a step, use "
+                "`client.signal(task, signal, value, key=quorate.current().call_id)`"
+            )
+        return self.workflow.open_handle(task).signal(signal, value)
 
     @property
     def staged(self) -> tuple[NewTask, ...]:

@@ -24,7 +24,7 @@ import msgspec
 from quorate.api.endpoint import Permission
 from quorate.consensus.protocol.commands import Acquire, AppendJournal
 from quorate.consensus.protocol.config import LimitsConfig
-from quorate.consensus.protocol.handler_rpc import DefaultsReply, GetDefaults, GetValue, RpcRequest
+from quorate.consensus.protocol.handler_rpc import DefaultsReply, FindTask, GetDefaults, GetValue, RpcRequest
 from quorate.conversion.blobs import INLINE_BYTES, PART_MIN_BYTES, pack
 from quorate.conversion.converter import join_arguments
 from quorate.conversion.durations import convert_durations
@@ -37,6 +37,7 @@ from quorate.errors import QuorateError
 from quorate.node.handlers.values import ValueStore
 from quorate.node.security.authorization import AccessDeniedError, Permissions, identify_task
 from quorate.scheduling.model import ulid
+from quorate.scheduling.model.addresses import Address
 from quorate.scheduling.model.configs import MODE_BY_HANDLER
 from quorate.scheduling.model.declaration import ClusterDefaults
 from quorate.scheduling.model.effects import (
@@ -362,14 +363,20 @@ def verify_child_effects(
 
 def verify_child_request(attempt: Attempt, settings: StagingSettings, request: RpcRequest) -> str:
     """Check that a worker's request to its peer is permitted. Return an error message, or ""."""
+    caller = identify_task(settings.principals, attempt.principal, attempt.namespace)
+    try:
+        if isinstance(request, GetValue | Acquire):
+            caller.check_namespace("read" if isinstance(request, GetValue) else "submit", request.namespace)
+        elif isinstance(request, FindTask) and isinstance(request.target, Address):
+            caller.check_namespace("read", request.target.namespace)
+        elif isinstance(request, AppendJournal) and request.signal is not None:
+            caller.check_namespace("submit", request.signal.namespace)
+    except AccessDeniedError as denial:
+        return denial.detail
+    if isinstance(request, FindTask) and request.namespaces != caller.dependency_scope:
+        return "namespaces: a handler can find tasks only in its principal's namespaces"
     if isinstance(request, AppendJournal):
         return verify_child_effects(attempt, settings, request.tasks.tasks if request.tasks else (), request.effects)
-    if isinstance(request, GetValue | Acquire):
-        caller = identify_task(settings.principals, attempt.principal, attempt.namespace)
-        try:
-            caller.check_namespace("read" if isinstance(request, GetValue) else "submit", request.namespace)
-        except AccessDeniedError as denial:
-            return denial.detail
     return ""
 
 

@@ -13,7 +13,7 @@ from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
 
-from quorate.scheduling.model.task import Task, TaskId
+from quorate.scheduling.model.task import Task, TaskId, UniqueKey, unique_key_of
 
 
 class Spans:
@@ -66,6 +66,8 @@ class WriteBuffer:
         self._by_end: dict[int, Task] = {}
         self.by_id: dict[TaskId, Task] = {}
         self.by_key: dict[tuple[str, str], Task] = {}
+        self.by_unique_key: dict[UniqueKey, dict[int, Task]] = {}
+        """The rows that have each unique key, by `end_seq`."""
 
     def __len__(self) -> int:
         return len(self._by_end)
@@ -78,6 +80,9 @@ class WriteBuffer:
             same_key = self.by_key.setdefault((row.namespace, row.key), row) if row.key else row
             if (row.seq, row.end_seq) > (same_key.seq, same_key.end_seq):
                 self.by_key[row.namespace, row.key] = row
+            unique_key = row.options and unique_key_of(row)
+            if unique_key:
+                self.by_unique_key.setdefault(unique_key, {})[row.end_seq] = row
 
     def remove(self, rows: Sequence[Task]) -> None:
         for row in rows:
@@ -86,6 +91,11 @@ class WriteBuffer:
                 del self.by_id[row.id]
             if row.key and self.by_key.get((row.namespace, row.key)) is row:
                 del self.by_key[(row.namespace, row.key)]
+            unique_key = row.options and unique_key_of(row)
+            if unique_key and unique_key in self.by_unique_key:
+                self.by_unique_key[unique_key].pop(row.end_seq, None)
+                if not self.by_unique_key[unique_key]:
+                    del self.by_unique_key[unique_key]
 
     def purge(self, spans: Sequence[tuple[int, int]]) -> None:
         """Drop the buffered tasks whose completion sequence number (`end_seq`) is in one of the given ranges."""

@@ -18,7 +18,7 @@ from quorate.node.system.private_files import open_private, restrict_file
 from quorate.scheduling.model.lifecycle import DEPENDENCY_FAILED
 
 FILE_NAME = "history.sqlite"
-FORMAT = 7
+FORMAT = 8
 BUSY_TIMEOUT_S = 5
 WAL_BYTES = 20 * 1024 * 1024
 """The size to which SQLite's write-ahead log shrinks after a long read or a large transaction has made it grow."""
@@ -47,6 +47,7 @@ CREATE TABLE ended (
     handler TEXT NOT NULL,
     state TEXT NOT NULL,
     key TEXT NOT NULL,
+    unique_key TEXT NOT NULL,
     ended_ms INTEGER NOT NULL,
     ended_age INTEGER NOT NULL,
     submitted_ms INTEGER NOT NULL,
@@ -61,6 +62,7 @@ CREATE TABLE ended (
 );
 CREATE UNIQUE INDEX ended_by_id ON ended (id);
 CREATE INDEX ended_by_key ON ended (namespace, key, seq) WHERE key <> '';
+CREATE INDEX ended_by_unique_key ON ended (namespace, handler, unique_key) WHERE unique_key <> '';
 CREATE INDEX ended_by_seq ON ended (seq, state, namespace, queue, handler, submitted_ms);
 CREATE INDEX ended_by_state ON ended (state, seq, namespace, queue, handler) WHERE state <> 'succeeded';
 CREATE INDEX ended_by_handler ON ended (handler, seq, state, namespace, queue);

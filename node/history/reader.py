@@ -26,7 +26,7 @@ from quorate.node.history.database import (
     translate_errors,
 )
 from quorate.node.history.failures import FailureGroup, FailureQuery, FailureSummary, build_failure_query
-from quorate.scheduling.model.task import State, Task, TaskId
+from quorate.scheduling.model.task import State, Task, TaskId, UniqueKey, unique_key_of
 
 SqlValue = str | int | bytes
 _HAS_LABEL = "EXISTS (SELECT 1 FROM label WHERE name = ? AND value = ? AND label.seq = ended.seq)"
@@ -114,6 +114,10 @@ _BY_KEY = """
 SELECT checksum, record FROM ended {} WHERE namespace = ? AND key = ? AND key <> ''
 ORDER BY seq DESC, end_seq DESC LIMIT 1
 """
+_BY_UNIQUE_KEY = """
+SELECT checksum, record FROM ended {} WHERE namespace = ? AND handler = ? AND unique_key = ? AND unique_key <> ''
+AND end_seq < ? ORDER BY end_seq DESC LIMIT 1
+"""
 _USED_KEYS = "SELECT key FROM ended {} WHERE namespace = ? AND key <> '' AND key IN ({})"
 _SCAN = "NOT INDEXED"
 _DAMAGED_ID_ENTRY = """
@@ -168,7 +172,7 @@ class HistoryReader:
         self._connection = open_for_reading(path)
 
     def find(self, task: TaskId, *, scan: bool = False) -> Task | None:
-        """Look up a task by ID. With `scan`, this and the next two methods read the table instead of an index."""
+        """Look up a task by ID. With `scan`, this and the next three methods read the table instead of an index."""
         found = self._fetch_task(_BY_ID.format(_SCAN if scan else ""), (task,))
         if not scan and (self._execute(_CHECK_ID, (task,)) if found is None else found.id != task):
             raise self._index_error("ended_by_id")
@@ -180,6 +184,13 @@ class HistoryReader:
             self._check_keys(namespace, [key])
             if found is not None and (found.namespace, found.key) != (namespace, key):
                 raise self._index_error("ended_by_key")
+        return found
+
+    def find_unique_key(self, key: UniqueKey, below_end: int, *, scan: bool = False) -> Task | None:
+        source = _SCAN if scan else "INDEXED BY ended_by_unique_key"
+        found = self._fetch_task(_BY_UNIQUE_KEY.format(source), (*key, below_end))
+        if found is not None and unique_key_of(found) != key:
+            raise self._index_error("ended_by_unique_key")
         return found
 
     def used_keys(self, namespace: str, keys: Sequence[str], *, scan: bool = False, verify: bool = False) -> set[str]:

@@ -43,9 +43,9 @@ from quorate.node.history.database import (
     translate_errors,
 )
 from quorate.node.history.failures import FailureQuery, FailureSummary
-from quorate.node.history.reader import LIST_BYTES, HistoryReader, take_bytes
+from quorate.node.history.reader import LIST_BYTES, MAX_END_SEQ, HistoryReader, take_bytes
 from quorate.node.history.writer import HistoryBatch, HistoryWriter
-from quorate.scheduling.model.task import Task, TaskId
+from quorate.scheduling.model.task import Task, TaskId, UniqueKey
 
 BATCH_ROWS = 2_000
 BATCH_BYTES = 2 * 1024 * 1024
@@ -188,6 +188,13 @@ class SqliteHistory:
         if buffered is None or durable is None:
             return buffered or durable
         return buffered if (buffered.seq, buffered.end_seq) >= (durable.seq, durable.end_seq) else durable
+
+    def find_unique_key(self, key: UniqueKey) -> Task | None:
+        durable = self._look_up(partial(self._loop_reader.find_unique_key, key, MAX_END_SEQ))
+        while durable is not None and self._unless_purged(durable) is None:
+            durable = self._look_up(partial(self._loop_reader.find_unique_key, key, durable.end_seq))
+        rows = [durable, *map(self._unless_purged, self._buffer.by_unique_key.get(key, {}).values())]
+        return max(filter(None, rows), key=lambda row: row.end_seq, default=None)
 
     def used_keys(self, namespace: str, keys: Sequence[str]) -> set[str]:
         query = partial(self._loop_reader.used_keys, namespace, keys, verify=not self._verified.is_set())

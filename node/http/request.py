@@ -3,8 +3,9 @@
 import asyncio
 import re
 from collections.abc import AsyncIterator
+from hashlib import blake2b
 from typing import Any, Final, Protocol, cast
-from urllib.parse import unquote_to_bytes
+from urllib.parse import unquote, unquote_to_bytes
 
 import msgspec
 from aiohttp import web
@@ -22,6 +23,7 @@ from quorate.node.http.connection import HttpConnection
 from quorate.node.http.overload import RequestPermit
 from quorate.node.http.settings import HttpSettings
 from quorate.node.security.authorization import AccessDeniedError, Caller
+from quorate.scheduling.model.addresses import Address, parse_address
 from quorate.scheduling.model.task import TaskId
 from quorate.scheduling.model.types import TRACEPARENT_PATTERN
 
@@ -57,6 +59,7 @@ class HttpRequest:
         path_params: The decoded parameters in the path.
         path_param: The first of them, which is an ID or a name. Empty if the path has no parameter.
         raw_path_param: The same parameter, still percent-encoded.
+        address: The address that the path has in place of a task ID, if any. In a handler, `path_param` is the ID.
         query: The text of each query parameter. Handlers receive the parsed query struct instead.
         query_string: The query as it was received.
         started: The time at which the request arrived, on the event loop's clock.
@@ -81,6 +84,7 @@ class HttpRequest:
         encoded = [segment for segment, template in segments if template.startswith("{")]
         self.path_params = [_percent_decode(segment) for segment in encoded]
         self.raw_path_param, self.path_param = (encoded[0], self.path_params[0]) if encoded else ("", "")
+        self.address = _read_address(self.raw_path_param) if endpoint.path.startswith("/v1/tasks/{id}") else None
         self.query: dict[str, str] = {}
         self.query_string = query
         self.started = asyncio.get_running_loop().time()
@@ -354,6 +358,13 @@ def _body_timeout(limit_s: float) -> ProblemError:
     )
 
 
+def _read_address(raw_path_param: str) -> Address | None:
+    try:
+        return parse_address(unquote(raw_path_param, errors="strict"))
+    except UnicodeDecodeError:
+        return None
+
+
 def _percent_decode(raw_path_param: str) -> str:
     """Percent-decode a path segment (RFC 3986, section 2.4).
 
@@ -373,7 +384,19 @@ def make_idempotent(request: HttpRequest, command: Command, scope: str = "") -> 
     key for a different command in the same `scope` fails with 422.
     """
     key = scoped_idempotency_key(request)
-    return IdempotentCommand(key + scope, msgspec.msgpack.encode(command)) if key else command
+    if not key:
+        return command
+    recipient = None if request.address is None else (address_key(request), request.task_id)
+    return IdempotentCommand(key + scope, msgspec.msgpack.encode(command), recipient)
+
+
+def address_key(request: HttpRequest) -> str:
+    """Return the key under which the cluster records the task that a request has reached by its address, or ""."""
+    key = request.query.get("key") or request.idempotency_key()  # The query names an update whose reply is read.
+    if not key or request.address is None:
+        return ""
+    address = str(request.address._replace(id=""))
+    return f"{scope_key(request.principal, key)}\0{blake2b(address.encode(), digest_size=12).hexdigest()}"
 
 
 def scoped_idempotency_key(request: HttpRequest) -> str:

@@ -6,6 +6,7 @@ struct, None for an empty response, or an aiohttp response for anything that is 
 Invariants, which hold when a handler starts:
 - The path parameters, the query and the body are valid.
 - The caller may access the namespace in the query.
+- An address in the path has been resolved to a task ID.
 - If the query is a `ReadQuery`, the local replica is as recent as its consistency requires.
 """
 
@@ -16,10 +17,11 @@ from typing import Any, Final, NamedTuple, TypeVar
 from aiohttp import web
 
 from quorate.api.endpoint import Endpoint
-from quorate.api.parameters import Query, ReadQuery
-from quorate.api.types import EmptyRequest, UlidString
+from quorate.api.parameters import Query, ReadQuery, TaskSelector
+from quorate.api.types import EmptyRequest
 from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import no_such_task
+from quorate.node.http.addresses import authorize_address, resolve_address
 from quorate.node.http.parameters import parse_parameter, parse_query
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.response import STALE_HEADER
@@ -105,11 +107,7 @@ def _bind(endpoint: Endpoint[Any], handler: Handler[Any]) -> RouteHandler:
 
     async def handle(service: HttpService, request: HttpRequest) -> web.StreamResponse:
         query = authorize_query(endpoint, request)
-        for parameter, text in zip(endpoint.path_parameters, request.path_params, strict=True):
-            if parameter.kind is not UlidString:
-                parse_parameter(parameter.field, text, parameter.kind)
-            elif not is_task_id(text):
-                raise no_such_task(text)
+        _check_path(endpoint, request)
         arguments: dict[str, object] = {"query": query} if takes_query else {}
         if decodes_body:
             data = await request.json_body(is_optional=not endpoint.body_required)
@@ -117,6 +115,10 @@ def _bind(endpoint: Endpoint[Any], handler: Handler[Any]) -> RouteHandler:
             arguments |= {"body": body} if takes_body else {}
         if isinstance(query, ReadQuery):
             await prepare_read(service, request, query.consistency)
+        elif request.address is not None and request.query.get("consistency") != "stale":
+            await service.gateway.read_index(request.timeout_s())
+        if request.address is not None:
+            resolve_address(service, request)
         result = await handler(service, request, **arguments)
         if isinstance(result, web.StreamResponse):
             return result
@@ -125,6 +127,16 @@ def _bind(endpoint: Endpoint[Any], handler: Handler[Any]) -> RouteHandler:
         return service.responses.build(content, status=request.status, index=index, headers=request.response_headers)
 
     return handle
+
+
+def _check_path(endpoint: Endpoint[Any], request: HttpRequest) -> None:
+    for parameter, text in zip(endpoint.path_parameters, request.path_params, strict=True):
+        if parameter.kind is not TaskSelector:
+            parse_parameter(parameter.field, text, parameter.kind)
+        elif request.address is not None:
+            authorize_address(request)
+        elif not is_task_id(text):
+            raise no_such_task(text)
 
 
 def authorize_query(endpoint: Endpoint[Any], request: HttpRequest) -> Query:

@@ -27,6 +27,7 @@ from quorate.consensus.protocol.commands import Acquire, AppendJournal, Refused,
 from quorate.consensus.protocol.handler_rpc import (
     AwaitGrant,
     FetchBlob,
+    FindTask,
     GetDefaults,
     GetValue,
     ReadJournal,
@@ -713,7 +714,7 @@ def _has_waited_too_long(job: WorkerJob, now: float) -> bool:
 
 def _bind_to_attempt(attempt: Attempt, request: RpcRequest) -> RpcRequest:
     """Overwrite the attempt identity in a request, so that a handler cannot act for an attempt of another worker."""
-    if isinstance(request, GetValue | GetDefaults | AwaitGrant | FetchBlob):
+    if isinstance(request, GetValue | GetDefaults | AwaitGrant | FetchBlob | FindTask):
         return request
     if isinstance(request, ReadJournal):
         return msgspec.structs.replace(request, task=attempt.task)

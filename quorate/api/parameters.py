@@ -16,10 +16,11 @@ from quorate.api.types import (
     Identifier,
     PrimitiveName,
     SessionId,
-    UlidString,
     matching,
 )
 from quorate.conversion.blobs import BLOB_PATTERN
+from quorate.scheduling.model import ulid
+from quorate.scheduling.model.addresses import ADDRESS_DESCRIPTION, ADDRESS_PATTERN
 from quorate.scheduling.model.effects import KEY_DESCRIPTION, KEY_PATTERN
 from quorate.scheduling.model.journal import SIGNAL_NAME_PATTERN
 
@@ -32,10 +33,11 @@ RecordNumber = Annotated[int, Meta(ge=0, le=10**15)]
 KeyName = Annotated[str, matching(KEY_PATTERN.pattern, KEY_DESCRIPTION)]
 SignalName = Annotated[str, matching(SIGNAL_NAME_PATTERN, "1 to 128 letters, digits or `_.:-`")]
 
+TaskSelector = Annotated[str, matching(f"(?:{ulid.PATTERN.pattern}|{ADDRESS_PATTERN.pattern})", "a task ID or address")]
 BlobId = Annotated[str, matching(BLOB_PATTERN, "the ID of a blob")]
 
 PATH_PARAMETERS: Final[dict[str, tuple[Any, str]]] = {
-    "tasks/{id}": (UlidString, "Task ID."),
+    "tasks/{id}": (TaskSelector, f"Task ID, or a percent-encoded address: {ADDRESS_DESCRIPTION}."),
     "signals/{name}": (SignalName, "Signal name."),
     "updates/{name}": (SignalName, "Update name."),
     "blobs/{id}": (BlobId, "Blob ID."),

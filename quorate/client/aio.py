@@ -15,6 +15,7 @@ from quorate.client.core import ClientCore
 from quorate.client.pipelining import find_pipeline, flush_pipeline_async
 from quorate.client.protocol.responses import task_result
 from quorate.client.protocol.tasks import (
+    FindOptions,
     RequestFactory,
     TaskOptions,
     TypedHandler,
@@ -25,11 +26,13 @@ from quorate.client.protocol.tasks import (
     build_task_request,
     build_update,
     get_converter,
+    identify_handler,
 )
 from quorate.client.resources.root import AsyncResources
 from quorate.client.transport.asyncio_backend import AsyncioBackend
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.conversion.requests import find_converter
+from quorate.scheduling.model.addresses import build_address
 
 __all__ = ["AsyncClient", "AsyncHandle", "AsyncSubmitter", "as_completed", "gather"]
 
@@ -173,6 +176,22 @@ class AsyncClient(
     def task(self, task: str, handler: Any = None) -> AsyncHandle[Any]:
         """The async form of `Client.task`."""
         return AsyncHandle(self._core, task, "", get_converter(handler))
+
+    @overload
+    async def find(
+        self, handler: TypedHandler[..., Coroutine[Any, Any, R]], **keys: Unpack[FindOptions]
+    ) -> AsyncHandle[R]: ...
+    @overload
+    async def find(self, handler: TypedHandler[..., R], **keys: Unpack[FindOptions]) -> AsyncHandle[R]: ...
+    @overload
+    async def find(self, handler: str | None = None, **keys: Unpack[FindOptions]) -> AsyncHandle[Any]: ...
+    async def find(self, handler: Any = None, **keys: Unpack[FindOptions]) -> AsyncHandle[Any]:
+        """Find a task by its idempotency key or its unique key. See `Client.find`."""
+        name, converter = identify_handler(handler)
+        address = build_address(name, **keys)
+        await flush_pipeline_async()
+        found = await self._core.find(address, name)
+        return cast("AsyncHandle[Any]", AsyncHandle._for_address(self._core, found, converter))
 
     async def close(self) -> None:
         """Release this client's locks and close its connections.

@@ -122,7 +122,7 @@ class AsyncHandle(HandleBase[R]):
         return cast("asyncio.Future[TaskInfo]", self._future)
 
     async def _call(self, operation: Callable[[ClientCore, str], Coroutine[Any, Any, T]]) -> T:
-        return await operation(self._core, await self._await_id())
+        return await operation(self._core, self._address or await self._await_id())
 
     async def _await_id(self) -> str:
         if (pending := self._pending) is not None and not pending.submission.is_settled:

@@ -16,6 +16,7 @@ from quorate.conversion.durations import Duration, to_seconds
 from quorate.conversion.references import HasOutput
 from quorate.conversion.requests import find_converter
 from quorate.errors import NotFoundError
+from quorate.scheduling.model.addresses import Address
 from quorate.scheduling.model.hooks import Hook
 from quorate.scheduling.model.task import State
 
@@ -83,11 +84,24 @@ class ClientBase(ABC):
 class HandleBase(HasOutput[R]):
     """The state of `Handle` and `AsyncHandle` that does not depend on how they wait."""
 
-    __slots__ = ("__weakref__", "_batch", "_converter", "_future", "_id", "_info", "_pending", "_pid", "key")
+    __slots__ = (
+        "__weakref__",
+        "_address",
+        "_batch",
+        "_converter",
+        "_future",
+        "_id",
+        "_info",
+        "_pending",
+        "_pid",
+        "key",
+    )
 
     def __init__(self, task: str, key: str, converter: Converter | None) -> None:
         self._id = task
         self.key = key
+        self._address = ""
+        """If the task was found by a key, the address for its requests, so that their idempotency keys span runs."""
         self._converter = converter
         self._info: TaskInfo | None = None
         """The finished task."""
@@ -112,6 +126,12 @@ class HandleBase(HasOutput[R]):
             f"the pipelined task of {pending.request['handler']!r} has no ID yet; call `await handle.info()` "
             "first, or use the handle after the block"
         )
+
+    @classmethod
+    def _for_address(cls: Any, client: object, found: Address, converter: Converter | None) -> Any:
+        handle = cls(client, found.id, "", converter)
+        handle._address = str(found)
+        return handle
 
     @classmethod
     def _for_pipeline(cls: Any, client: object, pending: PendingTask) -> Any:

@@ -31,8 +31,16 @@ from quorate.client.transport.deadlocks import DeadlockGuard
 from quorate.client.transport.http import LONG_POLL_S, HttpTransport
 from quorate.client.transport.waiter import MAX_STREAMS, CompletionListener, TaskWaiter, WaitOutcome
 from quorate.conversion.uploads import PendingBlobs
-from quorate.errors import ConflictError, ConnectError, OutcomeUnknownError, QuorateError, RequestRejectedError
+from quorate.errors import (
+    ConflictError,
+    ConnectError,
+    NotFoundError,
+    OutcomeUnknownError,
+    QuorateError,
+    RequestRejectedError,
+)
 from quorate.platforms import register_at_fork
+from quorate.scheduling.model.addresses import Address
 from quorate.scheduling.model.hooks import Hook, apply_submit_middleware
 from quorate.scheduling.model.shards import tag_of
 
@@ -246,6 +254,14 @@ class ClientCore:
         """Wait for the reply to an update that was sent with start."""
         await self.deadlock_guard.check()
         return await UpdateCall(self.transport, task, update, key, timeout_s).receive()
+
+    async def find(self, address: Address, handler: str) -> Address:
+        """Return an address with the ID of its task, which must belong to `handler` unless that is ""."""
+        info = await self.transport.call(tasks_api.GET, str(address))
+        if handler not in ("", info.handler):
+            detail = f"the task with the key {address.key!r} is not a task of the handler {handler!r}"
+            raise NotFoundError(404, {"type": "urn:quorate:problem:not_found", "field": "key", "detail": detail})
+        return address._replace(id=info.id)
 
     async def cancel(self, task: str, reason: str, force: bool) -> bool:
         """Cancel a task, and return False if it has already succeeded or failed."""

@@ -18,8 +18,10 @@ from quorate.api.tasks import TaskInfo
 from quorate.client.aio_handle import AsyncHandle
 from quorate.client.core import ClientCore
 from quorate.client.handle import Handle
-from quorate.client.pipelining import find_pipeline
+from quorate.client.pipelining import find_pipeline, flush_pipeline_async
 from quorate.client.protocol.filters import Consistency
+from quorate.client.protocol.messages import namespace_of
+from quorate.client.protocol.tasks import FindOptions
 from quorate.client.runner import Run
 from quorate.client.sync import Client
 from quorate.client.threads import call_cancellably, call_in_thread, follow
@@ -28,6 +30,7 @@ from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration
 from quorate.errors import NotFoundError
 from quorate.platforms import LAZY_IMPORT_LOCK
+from quorate.scheduling.model.addresses import build_address
 from quorate.scheduling.model.hooks import Hook
 
 R = TypeVar("R")
@@ -144,6 +147,21 @@ async def _submit_in_thread(client: Client, request: Mapping[str, Any]) -> Handl
         return cast("Handle[Any]", Handle._for_batch(runner, ids, prepared)[0])
 
     return await call_cancellably(runner, send)
+
+
+def find(handler: Any, keys: FindOptions) -> Handle[Any]:
+    client, fields = find_blocking_client()
+    keys.setdefault("namespace", namespace_of(fields))
+    return client.find(handler, **keys)
+
+
+async def find_async(converter: Converter, keys: FindOptions) -> AsyncHandle[Any]:
+    client, fields = find_client()
+    keys.setdefault("namespace", namespace_of(fields))
+    address = build_address(converter.name, **keys)
+    await flush_pipeline_async()
+    found = await call_cancellably(client._runner, lambda run: run(lambda core: core.find(address, converter.name)))
+    return ThreadedHandle(Handle._for_address(client._runner, found, converter))
 
 
 class CheckedHandle(Handle[T]):

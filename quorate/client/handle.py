@@ -199,7 +199,7 @@ class Handle(HandleBase[R]):
 
     def _call(self, operation: Callable[[ClientCore, str], Coroutine[Any, Any, T]], run: Run | None = None) -> T:
         """Run an operation with the task ID. Waiting for the ID of a pipelined task must not hold the client's lock."""
-        task = self.id
+        task = self._address or self.id
         return (run or self._runner.run)(lambda core: operation(core, task))
 
     def _wait(self, timeout: float | None) -> TaskInfo:

@@ -17,6 +17,7 @@ from quorate.client.handle import Handle, iter_results
 from quorate.client.pipelining import find_pipeline, flush_pipeline
 from quorate.client.protocol.responses import task_result
 from quorate.client.protocol.tasks import (
+    FindOptions,
     RequestFactory,
     TaskOptions,
     TypedHandler,
@@ -27,11 +28,13 @@ from quorate.client.protocol.tasks import (
     build_task_request,
     build_update,
     get_converter,
+    identify_handler,
 )
 from quorate.client.runner import BlockingRunner, BlockingWrapper
 from quorate.client.transport.blocking_backend import BlockingBackend
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.conversion.requests import find_converter
+from quorate.scheduling.model.addresses import build_address
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -298,6 +301,35 @@ class Client(
             A handle for the task. Its `key` is empty, because the idempotency key is not known.
         """
         return Handle(self._runner, task, "", get_converter(handler))
+
+    @overload
+    def find(self, handler: TypedHandler[..., Coroutine[Any, Any, R]], **keys: Unpack[FindOptions]) -> Handle[R]: ...
+    @overload
+    def find(self, handler: TypedHandler[..., R], **keys: Unpack[FindOptions]) -> Handle[R]: ...
+    @overload
+    def find(self, handler: str | None = None, **keys: Unpack[FindOptions]) -> Handle[Any]: ...
+    def find(self, handler: Any = None, **keys: Unpack[FindOptions]) -> Handle[Any]:
+        """Find a workflow, or any other task, by its idempotency key or its unique key.
+
+        A unique key names the unfinished task that has it, or else the one that has finished last.
+
+        Args:
+            handler: The task's decorated function or handler name. A unique key requires it.
+            **keys: See `FindOptions`.
+
+        Returns:
+            A handle, which stays with that task even if a later one takes over the unique key.
+
+        Raises:
+            NotFoundError: No task of the handler has the key, or it has expired from history.
+            TypeError: Both keys or neither were given, or a unique key without a handler.
+            ValueError: A key or name is invalid.
+        """
+        name, converter = identify_handler(handler)
+        address = build_address(name, **keys)
+        flush_pipeline()
+        found = self._runner.run(lambda core: core.find(address, name))
+        return cast("Handle[Any]", Handle._for_address(self._runner, found, converter))
 
     def close(self) -> None:
         """Release this client's locks and close its connections.

@@ -176,7 +176,8 @@ class ExternalSystems:
         if context is not None and context.workflow is not None and context.workflow.is_in_body:
             raise RuntimeError(
                 f"the body of the workflow {context.handler} cannot use a client or an external system, because every "
-                "replay would repeat the call; move it into a @quorate.step or a task"
+                "replay would repeat the call; move it into a @quorate.step or a task; "
+                "to signal a workflow, use `quorate.current().signal`"
             )
         return context if isinstance(context, VirtualContext) else None
 

@@ -25,7 +25,7 @@ SIGNAL_NAME_PATTERN = r"[A-Za-z0-9_][A-Za-z0-9_.:-]{0,127}"
 
 Text = Annotated[str, msgspec.Meta(max_length=TEXT_MAX)]
 SignalNames = Annotated[tuple[Text, ...], msgspec.Meta(max_length=MAX_REPORTED_SIGNALS)]
-CallKind = Literal["task", "detached", "step", "timer", "signal"]
+CallKind = Literal["task", "detached", "step", "timer", "signal", "find", "send"]
 ObservedKind = Literal["argument", "defaults", "result", "signal", "types", "random", "uuid", "difference"]
 UpdateState = Literal["pending", "replied", "rejected", "unread", "unanswered", "expired"]
 Hold = Literal["", "diverged", "value_lost", "journal_full", "needs_intervention"]
@@ -44,7 +44,10 @@ class Started(_Event, frozen=True, tag="started"):
 
 
 class Called(_Event, frozen=True, tag="called"):
-    """The workflow submitted a child task, called an inline step, started a timer or stopped to wait for a signal."""
+    """The workflow submitted a child task, called an inline step, started a timer or stopped to wait for a signal.
+
+    The kinds `find` and `send` look up another workflow and signal one. They end in the write that records them.
+    """
 
     call: TaskId
     """A hash of the name, the arguments and the occurrence among such calls. A child has this task ID."""

@@ -124,6 +124,8 @@ class Replay:
         self.publications = Publications()
         self.children: deque[Call] = deque()
         """The tasks to submit. Their `Called` records are not in `outbox`, because they may have to wait."""
+        self.external_calls: deque[Call] = deque()
+        """The lookups of other workflows and the signals to them. Their records are not in `outbox` either."""
         self.steps: dict[TaskId, Call] = {}
         """The steps to run. The caller removes a step when it starts it."""
         self.unfinished_children: set[TaskId] = set()
@@ -339,6 +341,7 @@ class Replay:
             self._check_requested(entry, how)
         self.cursor = self.position = len(self.entries)
         self._timers.clear()
+        self.external_calls.clear()
         self.steps.clear()
 
     def _is_unrequested(self, entry: JournalEntry) -> bool:
@@ -397,7 +400,7 @@ class Replay:
 
     def has_call(self, name: str, arguments: CallArguments) -> bool:
         """Return whether the journal has a call that a request would match."""
-        return any(self._find_match(kind, name, arguments) for kind in ("step", "task", "detached"))
+        return any(self._find_match(kind, name, arguments) for kind in ("step", "task", "detached", "send"))
 
     def _find_match(self, kind: str, name: str, arguments: CallArguments) -> Called | None:
         unmatched = self._unmatched[kind, name]
@@ -456,6 +459,8 @@ class Replay:
             return call
         if record.kind in ("task", "detached"):
             self.children.append(call)
+        elif record.kind in ("find", "send"):
+            self.external_calls.append(call)
         else:
             self.outbox.append(record)
         return call

@@ -50,6 +50,20 @@ def delegate(namespace: str) -> None:
     approval.get()
 
 
+@quorate.workflow("operated.relay")
+async def relay(targets: list[str]) -> list[str]:
+    outcomes = []
+    for target in targets:
+        try:
+            await quorate.current().signal(target, "attachment", bytes(100_000))
+            await approve.ahandle(target).signal(approval, True)
+        except quorate.RequestRejectedError as error:
+            outcomes.append(error.kind)
+        else:
+            outcomes.append("sent")
+    return outcomes
+
+
 @quorate.workflow("operated.talk")
 def talk(rounds: int) -> None:
     for number in range(rounds):

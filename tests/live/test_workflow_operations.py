@@ -1,5 +1,6 @@
 """Workflows on real peers, as clients and operators see them."""
 
+import asyncio
 import json
 import shutil
 import subprocess
@@ -240,6 +241,46 @@ def test_diverged_workflow_is_reported_and_continues_after_a_rollback(tmp_path: 
         restart()
         assert handle.result(60) is True
         assert report() == ([], False)
+
+
+def test_commands_accept_addresses(client: quorate.Client, cli: Cli) -> None:
+    task = client.options(key="order 7/é", unique_key="ada").submit(flows.approve, "o-7").id
+    assert cli("task", "signal", "handler=operated.approve,unique_key=ada", "approval", "true")[0] == 0
+    assert cli("task", "wait", "key=order 7/é") == (0, "true\n")
+    assert task in cli("task", "show", "key=order 7/é")[1]
+    for command in (["task", "why"], ["events", "--follow"], ["logs"]):
+        assert [cli(*command, address)[0] for address in ("key=order 7/é", "key=unknown")] == [0, 3]
+
+
+def test_addresses_and_signals_from_a_body_respect_tenants_and_shards(tmp_path: Path) -> None:
+    async def approve_in_other_shard() -> bool:
+        async with quorate.AsyncClient(cluster.url("a"), token=cluster.tokens["tenant"]) as client:
+            handle = await client.find(flows.approve, unique_key="a/é %", namespace="north")
+            await handle.signal(flows.approval, False)
+            return await handle.result()
+
+    principals = "principals: {root: {}, tenant: {namespaces: [default, north]}}\n"
+    with SecureCluster(tmp_path, more=MODULES + principals, tls=False).running() as cluster:
+        eventually(lambda: not any(map(cluster.problems, cluster.ids)), 30.0, "all shards know the owners")
+        root, tenant = (quorate.Client(cluster.url("a"), token=cluster.tokens[name]) for name in ("root", "tenant"))
+        with root, tenant:
+            own, private, remote = (
+                root.options(namespace=namespace, key="k", unique_key="a/é %").submit(flows.approve, "o-1")
+                for namespace in ("default", "private", "north")
+            )
+            expected = {
+                "key=k": "sent",
+                private.id: "not_found",
+                f"id={private.id},key=k": "not_found",
+                "namespace=private,key=k": "forbidden",
+                "namespace=private,key=unknown": "forbidden",
+                remote.id: "cross_shard",
+                "namespace=north,key=k": "cross_shard",
+            }
+            assert tenant.run(flows.relay, list(expected)) == list(expected.values())
+            assert own.result() is True
+            assert "signalled" not in [entry.event for entry in root.journal(private.id)]
+        assert asyncio.run(approve_in_other_shard()) is False
 
 
 def test_any_shard_forwards_signals_and_journal_reads(tmp_path: Path) -> None:

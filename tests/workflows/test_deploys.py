@@ -103,6 +103,7 @@ def sale(order: Order, days: int = 3) -> list[float]:
         quorate.sleep(10)
         charged = charge.options(delay=10)(reserved)
         latest.set(charged)
+        quorate.current().signal(quorate.current().task, "stage", "charged")
         quorate.sleep(20)
         send("confirm")
         quorate.current().submit("deploy.notify", order.name).result()
@@ -144,6 +145,7 @@ NOTE = '    note: str = ""\n'
 RESERVE = "        reserved = reserve(order)\n"
 OFFER = '        send("offer")\n'
 REFERENCE = "    reference = quorate.current().uuid()\n"
+SIGNAL = '        quorate.current().signal(quorate.current().task, "stage", "charged")\n'
 DECLINED = "    is_final = True\n"
 SETS_REASON = '    def __init__(self):\n        self.reason = "expired"\n'
 READS_REASON = {'        send("confirm")\n': '        declined.reason.upper()\n        send("confirm")\n'}
@@ -223,6 +225,7 @@ CHANGES = [
     ),
     Change("Change the value of a reply", Verdict.SAFE, {'"thanks"': '"thank you"'}),
     guard("Omit, postpone or reverse the answer to an update", '    request.reply("thanks")\n', "    pass\n"),
+    guard("Change the recipient, name or value of a sent signal", SIGNAL, SIGNAL.replace("charged", "paid")),
     guard("Use `random` or `uuid()` more or less often", REFERENCE, f"    quorate.current().uuid()\n{REFERENCE}"),
     Change("Add or remove a call of `Published.set`", Verdict.SAFE, {OFFER: f"        latest.set(reserved)\n{OFFER}"}),
     Change("Add or remove a call of `Published.set`", Verdict.SAFE, {"        latest.set(charged)\n": ""}),

@@ -102,7 +102,7 @@ async def gather_async_handle() -> None:
         (lambda: bool(approval), ".get()"),
         (lambda: quorate.gather([double(1)]), "got 2, expected a handle"),  # type: ignore[list-item]
         (lambda: list(quorate.as_completed([double.submit(1), double(1)])), "got 2, expected a handle"),
-        (lambda: double.submit(1).signal(approval, True), "pass `handle.id` to a @quorate.step"),
+        (lambda: double.submit(1).signal(approval, True), "which is not a workflow"),
         (lambda: double.submit(1).state, "pass `handle.id` to a @quorate.step"),
         (lambda: getattr(double.submit(1), "add_done_callback")(print), "quorate.as_completed"),  # noqa: B009
         (call_from_thread, "another thread"),

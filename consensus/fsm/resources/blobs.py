@@ -17,6 +17,7 @@ from quorate.consensus.fsm.store.retention import expired_end_seq
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol import commands
 from quorate.consensus.protocol.commands import AddBlobs, Rejection, ReportBlobs
+from quorate.consensus.protocol.commands.workflows import OutgoingSignal
 from quorate.consensus.protocol.members import majority_of
 from quorate.conversion.blobs import BlobId, find_blobs, namespace_of, size_of
 from quorate.scheduling.model.effects import Checkpoint
@@ -30,10 +31,11 @@ _PARTS: dict[type, Callable[[Any], Iterable[object]]] = {
     Checkpoint: lambda checkpoint: [checkpoint.state],
     Ended: lambda ended: [ended.result],
     Observed: lambda observed: [observed.value],
+    OutgoingSignal: lambda signal: [signal.value],
     FinalWrite: lambda write: write.records,
     Replied: lambda replied: [replied.result],
     Restart: lambda restart: [restart.args],
-    commands.AppendJournal: lambda append: [*append.records, append.tasks, *append.effects],
+    commands.AppendJournal: lambda append: [*append.records, append.tasks, append.signal, *append.effects],
     commands.Finish: lambda finish: finish.ops,
     commands.FinishedDependency: lambda found: [found.result],
     commands.OfflineResult: lambda result: [result.new, *result.ops],

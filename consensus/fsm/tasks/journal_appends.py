@@ -1,7 +1,7 @@
 """The `AppendJournal` command, with which a running workflow records its calls and creates its children.
 
 Invariants:
-- The records, the tasks and the side effects of a command are applied together or not at all, and only once.
+- The records, tasks, side effects and signal of a command are applied together or not at all, and only once.
 - Only new calls can be rejected for lack of space. Outcomes and cancellations are always recorded.
 """
 
@@ -20,8 +20,10 @@ from quorate.consensus.protocol.commands import (
     FinishedDependency,
     Rejection,
     RetryTask,
+    SendSignal,
     StageTasks,
 )
+from quorate.consensus.protocol.commands.workflows import OutgoingSignal
 from quorate.scheduling.model.journal import (
     MAX_DEPTH,
     MAX_UNFINISHED_CHILDREN,
@@ -63,12 +65,25 @@ def append(store: Store, command: AppendJournal) -> Done:
     if stage.tasks:
         is_only_child = len(children) == len(stage.tasks) == 1 and not record.children
         staged.tasks = _plan_tasks(store, stage, repeated, is_only_child)
+    if command.signal is not None:
+        _send_signal(store, task, command.signal)  # This is both the last check and the first change.
     record = workflows.start(store, task)
     _append_records(store, task, record, command)
     record.children += [new.id for new in children]
     staged.apply(task)
     _settle_calls(store, record, command, repeated)
     return Done()
+
+
+def _send_signal(store: Store, sender: Task, signal: OutgoingSignal) -> None:
+    if transitions.live_task(store, signal.task).namespace != signal.namespace:
+        raise Rejection("not_found.task", task=signal.task)
+    try:
+        workflows.send_signal(store, SendSignal(signal.task, signal.name, signal.value))
+    except Rejection as rejection:
+        if rejection.outcome.reason == "journal_full" and signal.task != sender.id:
+            raise Rejection("delayed.signal", task=signal.task) from None
+        raise
 
 
 def _settle_calls(store: Store, record: WorkflowRecord, command: AppendJournal, repeated: dict[TaskId, Task]) -> None:

@@ -115,6 +115,8 @@ class IdempotentCommand(LogStruct, frozen=True, tag="idempotent"):
 
     key: Annotated[str, msgspec.Meta(min_length=1, max_length=512)]
     command: bytes
+    recipient: tuple[Annotated[str, msgspec.Meta(min_length=1, max_length=512)], TaskId] | None = None
+    """If the request named its task by an address, a second key, and the task to record under it for a repetition."""
 
 
 def scope_key(principal: str, key: str) -> str:

@@ -7,6 +7,15 @@ from quorate.scheduling.model.journal import Record, Text, WorkflowStatus
 from quorate.scheduling.model.types import Count, TaskId
 
 
+class OutgoingSignal(LogStruct, frozen=True):
+    """A signal from a workflow. `namespace` is that of the receiving task, for which the sender was authorized."""
+
+    task: TaskId
+    namespace: Text
+    name: Text
+    value: bytes
+
+
 class AppendJournal(AttemptCommand, frozen=True, tag="append_journal"):
     """Append records for the running attempt, atomically with the tasks and side effects that belong to them.
 
@@ -21,6 +30,8 @@ class AppendJournal(AttemptCommand, frozen=True, tag="append_journal"):
     effects: tuple[Effect, ...] = ()
     history: dict[TaskId, bytes] = {}
     """The ended tasks of the calls whose `round` is above 0, as in `RetryTask.record`. The peer fills this in."""
+    signal: OutgoingSignal | None = None
+    """The signal of the `Called` record of the kind `send`. If its task rejects it, the whole command is rejected."""
 
 
 class SendSignal(LogStruct, frozen=True, tag="signal"):

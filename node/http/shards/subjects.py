@@ -66,6 +66,8 @@ _DECODE_ERRORS: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError
 async def find_subjects(endpoint: Endpoint[Any], request: HttpRequest) -> Subjects | None:
     """Return what the request refers to, or None if its body or its task ID is malformed."""
     query = request.query
+    if request.address is not None:
+        return Subjects((request.address.namespace,))
     if endpoint.path.startswith(ID_PATHS):
         is_valid = endpoint.path.startswith("/v1/sessions") or is_task_id(request.path_param)
         return Subjects(ids=(request.path_param,)) if is_valid else None

@@ -3,6 +3,8 @@
 from functools import partial
 from typing import Final
 
+from msgspec.structs import replace
+
 from quorate.api import tasks as api
 from quorate.api.tasks import (
     CheckpointInfo,
@@ -15,6 +17,7 @@ from quorate.api.tasks import (
 from quorate.consensus.protocol.commands import Cancel, Command, MakeReady, RestoreCheckpoint
 from quorate.node.admission.errors import ProblemError, invalid_field
 from quorate.node.admission.tasks import to_epoch_ms
+from quorate.node.http.addresses import resolve_address
 from quorate.node.http.request import HttpRequest, make_idempotent, scoped_idempotency_key
 from quorate.node.http.route import route
 from quorate.node.http.serialization import format_hlc, render_value
@@ -43,6 +46,14 @@ async def propose_change(
     try:
         await service.gateway.propose(proposal, request.timeout_s())
     except ProblemError as rejection:
+        if request.address is not None and rejection.kind == "already_ended":
+            ended = request.task_id
+            resolve_address(service, request)
+            if request.task_id != ended:  # Another run has taken over the unique key since the lookup.
+                redirected = replace(command, task=request.task_id)
+                new_scope = key_scope and key_scope.replace(ended, request.task_id)
+                await propose_change(service, request, redirected, new_scope)
+                return
         # The state machine does not find a task that has finished, because it exists only in the task history.
         task = service.peer.find(request.task_id) if rejection.kind == "not_found" else None
         if task is None:

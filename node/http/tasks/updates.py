@@ -38,13 +38,15 @@ async def send_update(service: HttpService, request: HttpRequest) -> UpdateInfo:
     value = encode_signal(body.value, service.settings.limits.args_bytes, task.namespace, request.blobs.add)
 
     def find_update() -> UpdateRecord | None:
-        return service.peer.machine.workflows.find_update(task.id, key)
+        return service.peer.machine.workflows.find_update(request.task_id, key)
 
     signal = IncomingSignal(task.handler, task.id, name, body.value, value)
     warnings = await admit_signal(service, request, signal, lambda: find_update() is not None)
     if wait_s:
         service.waiters.require_capacity(1)
-    await propose_change(service, request, SendSignal(task.id, name, value, key), key_scope=None)
+    # An update is its own idempotency record, but that does not tie an address to its run.
+    key_scope = None if request.address is None else f"{task.id}\0update"
+    await propose_change(service, request, SendSignal(task.id, name, value, key), key_scope)
     update = find_update()
     if update is None:
         return UpdateInfo(task.id, name, key, "expired", message="the outcome of the update is no longer retained")

@@ -3,9 +3,10 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from quorate.consensus.protocol.commands.workflows import AppendJournal
+from quorate.consensus.protocol.commands import Refused
+from quorate.consensus.protocol.commands.workflows import AppendJournal, OutgoingSignal
 from quorate.consensus.protocol.handler_rpc import ReadJournal, RpcResponse
-from quorate.scheduling.model.journal import JournalPage, Record
+from quorate.scheduling.model.journal import Ended, JournalPage, Record
 from quorate.scheduling.model.task import AttemptOutcome, NewTask, TaskError
 from quorate.scheduling.workflows.replay import Call
 
@@ -29,6 +30,14 @@ class ChildrenStaged:
 
 
 @dataclass(slots=True)
+class ExternalStaged:
+    """The outcome to record for the call of a `StageExternal` action, or the reason why the call has to wait."""
+
+    outcome: Ended | Refused
+    signal: OutgoingSignal | None = None
+
+
+@dataclass(slots=True)
 class StepEnded:
     call: Call
     outcome: AttemptOutcome | None
@@ -43,7 +52,7 @@ class StepRejected:
     error: TaskError
 
 
-Event = JournalPage | Answered | ChildrenStaged | StepEnded | StepRejected
+Event = JournalPage | Answered | ChildrenStaged | ExternalStaged | StepEnded | StepRejected
 """A `JournalPage` has entries that the peer has pushed."""
 
 # --- Actions ---
@@ -61,6 +70,11 @@ class Send:
 @dataclass(slots=True)
 class StageChildren:
     calls: Sequence[Call]
+
+
+@dataclass(slots=True)
+class StageExternal:
+    call: Call
 
 
 @dataclass(slots=True)
@@ -89,4 +103,4 @@ class EndAttempt:
     """Whether the function is in the state that a replay would reach, so that the next attempt could continue it."""
 
 
-Action = Proceed | Send | StageChildren | StartSteps | CancelSteps | Wait | EndAttempt
+Action = Proceed | Send | StageChildren | StageExternal | StartSteps | CancelSteps | Wait | EndAttempt

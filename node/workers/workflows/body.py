@@ -11,8 +11,10 @@ import contextvars
 import copy
 import functools
 import math
+import re
 import threading
 import weakref
+import zlib
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterable, Iterator, Mapping, Sequence
 from random import Random, SystemRandom
@@ -21,12 +23,12 @@ from typing import TYPE_CHECKING, Any, Literal, NoReturn
 from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.conversion.exceptions.task_errors import describe_change, make_task_error
-from quorate.conversion.plain import encode_json
+from quorate.conversion.plain import convert_named, encode_json
 from quorate.conversion.references import HasOutput
 from quorate.conversion.requests import find_converter, normalize_request
 from quorate.conversion.restoration import find_restoration, restoring
-from quorate.errors import TaskCancelledError, TaskFailedError, find_origin
-from quorate.node.handlers.effects import StagedHandle
+from quorate.conversion.untyped import encode_untyped
+from quorate.errors import QuorateError, TaskCancelledError, find_origin
 from quorate.node.handlers.values import NoRoomError, ValueLostError
 from quorate.node.workers.arguments import stall
 from quorate.node.workers.errors import flatten_group, pass_on_error, to_task_error
@@ -36,12 +38,14 @@ from quorate.node.workers.workflows.branches import Branch
 from quorate.node.workers.workflows.children import ChildPayload
 from quorate.node.workers.workflows.closures import find_variables
 from quorate.node.workers.workflows.execution import Execution
+from quorate.node.workers.workflows.external import ExternalPayload, restore_rejection
 from quorate.node.workers.workflows.loop import SAGAS, WorkflowLoop, find_source_line, reject_step
 from quorate.node.workers.workflows.races import Race, listening
 from quorate.node.workers.workflows.steps import StepPayload
 from quorate.node.workers.workflows.values import RandomStream, RecordedValues
+from quorate.scheduling.model.addresses import Address, build_address
 from quorate.scheduling.model.handler import Handler
-from quorate.scheduling.model.journal import REPLY_MAX_BYTES, CallKind, Released, Replied
+from quorate.scheduling.model.journal import REPLY_MAX_BYTES, SIGNAL_NAME_PATTERN, CallKind, Released, Replied
 from quorate.scheduling.model.outcomes import Cancelled, RestartRequested
 from quorate.scheduling.model.task import NO_ROOM, Failed
 from quorate.scheduling.model.types import TaskError, TaskId
@@ -57,20 +61,47 @@ POLLS_MAX = 100_000
 
 class _HandleInBody(HasOutput[Any]):
     __slots__ = ()
+    _workflow: "Body"
 
     def __hash__(self) -> int:
-        return int(self.id[-12:], 36)  # The hash of a string differs between processes.
+        return zlib.crc32(self.id.encode())  # The hash of a string differs between processes.
 
     def __repr__(self) -> str:
         return f"<child {self.id}>"
 
     def _reject_request(self) -> NoReturn:
         raise TypeError(
-            "the body of a workflow cannot signal or inspect a child, because every replay would repeat the request; "
-            "pass `handle.id` to a @quorate.step that uses a client"
+            "the body of a workflow cannot update or inspect another task, or await or cancel one that is not its child, "
+            "because every replay would repeat the request; pass `handle.id` to a @quorate.step that uses a client"
         )
 
-    signal = info = read = state = future = property(_reject_request)
+    info = read = update = state = future = property(_reject_request)
+
+    def signal(self, signal: "Signal[Any] | str", value: Any = None, *, key: str = "") -> Any:
+        return self._workflow.send_signal(self._recipient, signal, value, key)
+
+    @property
+    def _recipient(self) -> ExternalPayload:
+        return ExternalPayload(self.id)
+
+
+class ExternalHandle(_HandleInBody):
+    """The handle of a task that is not the workflow's child. It can only be signalled, or passed to another task."""
+
+    def __init__(self, workflow: "Body", task: str, recipient: ExternalPayload) -> None:
+        self.id = task
+        self._workflow = workflow
+        self._payload = recipient
+
+    def __repr__(self) -> str:
+        return f"<handle of task {self.id}>"
+
+    @property
+    def _recipient(self) -> ExternalPayload:
+        return self._payload
+
+    result = exception = done = cancel = property(_HandleInBody._reject_request)
+    __await__ = _HandleInBody._reject_request
 
 
 class ChildHandle(_HandleInBody):
@@ -99,7 +130,7 @@ class ChildHandle(_HandleInBody):
         self._workflow.replay.cancel(self._call)
         return not self._call.has_fired or self.cancelled()
 
-    def exception(self, timeout: Duration | None = None) -> TaskFailedError | TaskCancelledError | None:
+    def exception(self, timeout: Duration | None = None) -> QuorateError | None:
         if not self.done():
             self._workflow.require_sync("`handle.result()`", "`await handle`")
             with self._workflow.timeout(timeout, f"task {self.id} did not finish") as wait:
@@ -153,7 +184,7 @@ class AsyncChildHandle(_HandleInBody):
     def __await__(self) -> Generator[Any, None, Any]:
         return self._handle.__await__()
 
-    async def exception(self, timeout: Duration | None = None) -> TaskFailedError | TaskCancelledError | None:  # noqa: ASYNC109
+    async def exception(self, timeout: Duration | None = None) -> QuorateError | None:  # noqa: ASYNC109
         async with asyncio.timeout(to_seconds(timeout)):
             await self._workflow.until(self._handle._call)
         return self._handle.exception()
@@ -314,8 +345,10 @@ class Body:
     def diverge(self, error: DivergenceError) -> NoReturn:
         self.execution.unwind(stall("diverged", str(error)))
 
-    def restore_error(self, call: Call, error: TaskError) -> TaskFailedError:
+    def restore_error(self, call: Call, error: TaskError) -> QuorateError:
         """Return the exception of a failed call. Hold the workflow if an `except` clause could now miss it."""
+        if call.record.kind in ("find", "send"):
+            return restore_rejection(call, error)
         fields = error.to_fields()
         if not self.handler.name.startswith("builtin."):  # A ready-made workflow treats all errors alike.
             change = describe_change(fields, was_raised_here=call.record.kind == "step")
@@ -429,21 +462,30 @@ class Body:
             closure = find_variables(step.function, self.handler.function)
             payload = StepPayload(step, encode_json(args), contextvars.copy_context(), closure)
 
-        def start() -> ChildHandle | StagedHandle:
-            self.check_active()
-            if self.loop is not None and not compensates:
-                self.loop.branches.check_due()
-            call = self.replay.request(kind, request["handler"], arguments, line, compensates=compensates)
+        def start() -> ChildHandle | ExternalHandle:
+            call = self._request(kind, request["handler"], arguments, line, compensates=compensates)
             call.payload = payload
             if kind == "detached":
-                return StagedHandle(call.id)
-            for calls in () if compensates else SAGAS.get():
-                calls.append(call)
-            if self.branch is not None:
-                self.branch.add(call)
+                return ExternalHandle(self, call.id, ExternalPayload(_find_address(request) or call.id))
             return ChildHandle(self, call, converter)
 
         return start
+
+    def _request(
+        self, kind: CallKind, name: str, arguments: CallArguments, line: str, *, compensates: bool = False
+    ) -> Call:
+        """Request a call. Unless it is detached, it belongs to the running branch and its sagas."""
+        self.check_active()
+        if self.loop is not None and not compensates:
+            self.loop.branches.check_due()
+        call = self.replay.request(kind, name, arguments, line, compensates=compensates)
+        if kind == "detached":
+            return call
+        for calls in () if compensates else SAGAS.get():
+            calls.append(call)
+        if self.branch is not None:
+            self.branch.add(call)
+        return call
 
     def submit_async(self, request: Mapping[str, Any]) -> Any:
         return AsyncChildHandle(self.prepare(request)())
@@ -457,14 +499,20 @@ class Body:
                 "declare the workflow with `async def`, or make the call without an event loop and without `await`"
             )
         if self.loop is not None and handler.is_async:
-            coroutine: Any = self._start_and_await(start)
-            self._last_coroutine = id(coroutine), f"{handler.name} at {find_source_line()}"
-            coroutine.__qualname__ = handler.name  # Python names it if it is never awaited.
-            self.coroutines.add(coroutine)
-            return coroutine
+            return self._create_coroutine(handler.name, start)
         if not is_step:
             name = getattr(handler.function, "__name__", "f")
             self.require_sync(f"calling the synchronous task {handler.name}", f"`await {name}.submit(...)`")
+        return self._start_and_block(start)
+
+    def _create_coroutine(self, name: str, start: Callable[[], ChildHandle]) -> Any:
+        coroutine: Any = self._start_and_await(start)
+        self._last_coroutine = id(coroutine), f"{name} at {find_source_line()}"
+        coroutine.__qualname__ = name  # Python names it if it is never awaited.
+        self.coroutines.add(coroutine)
+        return coroutine
+
+    def _start_and_block(self, start: Callable[[], ChildHandle]) -> Any:
         handle = start()
         try:
             self.block(handle._call)
@@ -494,6 +542,54 @@ class Body:
         if call:
             advice = "an `async def` workflow, or `quorate.sleep` to sleep" if self.loop is None else "`await`"
             raise TypeError(f"the call of {call} was never awaited; use {advice}, or `.submit(...)` to start a task")
+
+    # --- Other workflows ---
+
+    def open_handle(self, task: str, handler: str = "") -> ExternalHandle:
+        """Return a handle for a task ID or an address."""
+        if type(task) is not str:
+            raise TypeError(f"task: got {task!r:.80}, expected a task ID or an address")
+        return ExternalHandle(self, task, ExternalPayload(task, handler))
+
+    def find(self, handler: str, keys: Mapping[str, Any]) -> ExternalHandle:
+        self.require_sync("`f.find(...)`", "`await f.afind(...)`")
+        return self.open_handle(self._start_find(handler, keys))
+
+    async def find_async(self, handler: str, keys: Mapping[str, Any]) -> ExternalHandle:
+        return self.open_handle(await self._start_find(handler, keys))
+
+    def _start_find(self, handler: str, keys: Mapping[str, Any]) -> Any:
+        payload = ExternalPayload(str(build_address(handler, **keys)), handler)
+        return self._call_external("find", handler, CallArguments(dict(keys)), payload)
+
+    def send_signal(self, recipient: ExternalPayload, signal: "Signal[Any] | str", value: Any, key: str) -> Any:
+        """Signal a workflow. In an async body, return a coroutine that does so."""
+        if key:
+            raise TypeError("key: a signal from the body of a workflow is sent exactly once; omit the idempotency key")
+        if not isinstance(signal, str):
+            name, converter = signal.name, signal.converter
+            data = self.values.encode_signal(signal, value, recipient.target)
+        elif re.fullmatch(SIGNAL_NAME_PATTERN, signal):
+            name, converter = signal, None
+            data = convert_named("value", encode_untyped, value, advice="pass a `quorate.Signal` of its type")
+        else:
+            raise ValueError(f"signal name {signal!r:.80}: expected 1 to 128 letters, digits or `_.:-`")
+        arguments = CallArguments({"to": recipient.target, "value": data}, converter)
+        return self._call_external("send", name, arguments, recipient._replace(value=encode_json(data)))
+
+    def _call_external(self, kind: CallKind, name: str, arguments: CallArguments, payload: ExternalPayload) -> Any:
+        self.check_active()
+        self.check_awaited()
+        line = find_source_line()
+
+        def start() -> ChildHandle:
+            call = self._request(kind, name, arguments, line)
+            call.payload = payload
+            return ChildHandle(self, call, None)
+
+        if self.loop is None:
+            return self._start_and_block(start)
+        return self._create_coroutine("signal" if kind == "send" else "afind", start)
 
     # --- Signals and races ---
 
@@ -636,6 +732,14 @@ class Body:
                     break
                 yield (call := self.replay.repeat(call))
         self._check_cancellation()  # It would otherwise interrupt the cleanup that follows.
+
+
+def _find_address(request: Mapping[str, Any]) -> str:
+    """Return the address of a request that may be the duplicate of an existing task, or ""."""
+    namespace = request.get("namespace") or ""
+    if request.get("unique_key"):
+        return str(Address(namespace, request["unique_key"], request["handler"]))
+    return str(Address(namespace, request["key"])) if request.get("key") else ""
 
 
 def _to_seconds(duration: Duration) -> float:

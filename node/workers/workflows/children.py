@@ -69,12 +69,16 @@ class ChildSubmitter:
         elif staged.count > 1:
             self._batch_size = staged.count // 2  # Find the child that was rejected, or submit as many as fit.
         elif rejection.reason in DELAYING_REJECTIONS:
-            now_ms = self._journal.now_ms
-            delay_ms = min(max((now_ms - replay.now_ms) // 4, CAPACITY_DELAY_MS), CAPACITY_DELAY_MAX_MS)
-            self.delayed_until_ms, self.delay_reason = now_ms + delay_ms, rejection.detail
+            self.delayed_until_ms, self.delay_reason = find_retry_time(replay, self._journal), rejection.detail
         else:
             call = replay.children[0]
             self.on_staged(ChildrenStaged(1, [call.record, Ended(call.id, error=to_staging_error(rejection))], ()))
+
+
+def find_retry_time(replay: Replay, journal: JournalClient) -> int:
+    """Return the Unix time at which to repeat a delayed call. The delay grows with the time since the last entry."""
+    now_ms = journal.now_ms
+    return now_ms + min(max((now_ms - replay.now_ms) // 4, CAPACITY_DELAY_MS), CAPACITY_DELAY_MAX_MS)
 
 
 def stage_children(calls: Sequence[Call], buffer: EffectBuffer) -> ChildrenStaged:

@@ -19,12 +19,14 @@ from quorate.node.workers.workflows.actions import (
     ChildrenStaged,
     EndAttempt,
     Event,
+    ExternalStaged,
     Proceed,
     StepEnded,
     StepRejected,
     Wait,
 )
 from quorate.node.workers.workflows.children import ChildSubmitter
+from quorate.node.workers.workflows.external import ExternalCaller
 from quorate.node.workers.workflows.journal import JournalClient
 from quorate.node.workers.workflows.steps import StepScheduler
 from quorate.scheduling.model.hlc import to_datetime
@@ -76,6 +78,7 @@ class Driver:
         self.journal = JournalClient(replay, context, lambda: self.status)
         self.steps = StepScheduler(replay, context, self.journal)
         self.children = ChildSubmitter(replay, self.journal)
+        self.external = ExternalCaller(replay, self.journal)
         self.forces_replay = False
         """Whether to end the attempt without caching as soon as a step has been recorded."""
         self.final_write: FinalWrite | None = None
@@ -113,6 +116,8 @@ class Driver:
                 self.journal.on_response(response)
             case ChildrenStaged():
                 self.children.on_staged(event)
+            case ExternalStaged():
+                self.external.on_staged(event)
             case StepEnded(call, outcome):
                 self.steps.on_ended(call, outcome)
             case StepRejected(call, error):
@@ -153,7 +158,8 @@ class Driver:
         """Do the most urgent thing for a function that has seen every entry."""
         replay, journal, due_ms = self._replay, self.journal, self._replay.next_due_ms
         room = journal.page.room - sum([isinstance(record, Called) for record in replay.outbox])
-        is_full = room < (1 if replay.children else 0) or (bool(replay.steps) and not journal.page.room)
+        has_queued_calls = bool(replay.children or replay.external_calls)
+        is_full = room < (1 if has_queued_calls else 0) or (bool(replay.steps) and not journal.page.room)
         may_start = not (is_full or self._is_leaving)
         if may_start and (action := self.children.submit(room)):
             return action
@@ -167,7 +173,7 @@ class Driver:
             return journal.write()
         if due_ms is not None and due_ms <= journal.now_ms and not is_full:
             return journal.write([Tick()])
-        if may_start and replay.steps and (action := self.steps.start()):
+        if may_start and (action := self._start_call()):
             return action
         if self.steps.running:
             return self._await_async_steps(None if is_full else self._find_wake_time(may_start=may_start))
@@ -175,11 +181,15 @@ class Driver:
             return self._suspend(None, "the journal has reached its limit in entries or bytes", "journal_full")
         if (waits := replay.list_unrecorded_waits()[:room]) or replay.outbox:
             return journal.write(waits)
-        if not may_start and (replay.steps or replay.children):
+        if not may_start and (replay.steps or has_queued_calls):
             return self._suspend(0, HANDOVER)
-        if self._report.interventions and not replay.children:
+        if self._report.interventions and not has_queued_calls:
             return self._suspend(None, self._report.interventions[0], "needs_intervention")
         return self._suspend(self._find_wake_time(may_start=True), self._describe_wait())
+
+    def _start_call(self) -> Action | None:
+        action = self.external.start() if self._replay.external_calls else None
+        return action or (self.steps.start() if self._replay.steps else None)
 
     @property
     def _is_leaving(self) -> bool:
@@ -240,8 +250,10 @@ class Driver:
         return EndAttempt(outcome, may_cache)
 
     def _find_wake_time(self, *, may_start: bool) -> int | None:
-        """Return the Unix time of the next timer, or that at which delayed children are submitted again."""
-        times = [self._replay.next_due_ms, self.children.delayed_until_ms if may_start else None]
+        """Return the Unix time of the next timer, or that at which delayed calls are made again."""
+        times = [self._replay.next_due_ms]
+        if may_start:
+            times += [self.children.delayed_until_ms, self.external.delayed_until_ms]
         return min([each for each in times if each is not None], default=None)
 
     def _describe_wait(self) -> str:
@@ -252,8 +264,9 @@ class Driver:
         tasks += [f"{len(children) - 2} more tasks"] * (len(children) > 2)
         parts += [", ".join(tasks)] if tasks else []  # The body may need all of them.
         parts += [f"a retry of step {call.record.name}" for call in replay.list_retried_steps()[:2]]
-        if self.children.delayed_until_ms is not None:
-            parts.append(f"capacity ({self.children.delay_reason})")
+        for queue in (self.children, self.external):
+            if queue.delayed_until_ms is not None:
+                parts.append(f"capacity ({queue.delay_reason})")
         if (due_ms := replay.next_due_ms) is not None:
             parts.append(f"a timer at {to_datetime(due_ms):%Y-%m-%d %H:%M:%S} UTC")
         return " or ".join(parts) or "nothing that the journal can deliver"

@@ -34,6 +34,7 @@ from quorate.node.workers.workflows.actions import (
     Proceed,
     Send,
     StageChildren,
+    StageExternal,
     StartSteps,
     StepEnded,
     StepRejected,
@@ -42,6 +43,7 @@ from quorate.node.workers.workflows.actions import (
 from quorate.node.workers.workflows.children import stage_children
 from quorate.node.workers.workflows.closures import VariableWatch
 from quorate.node.workers.workflows.driver import BodyReport, Driver
+from quorate.node.workers.workflows.external import stage_external
 from quorate.node.workers.workflows.step_runs import StepRun
 from quorate.node.workers.workflows.unwinding import Unwinder
 from quorate.scheduling.model.journal import JournalPage, Record, Suspend
@@ -245,13 +247,15 @@ class Execution:
         log_failure(self._steps[call].context, error := to_task_error(problem), problem)
         self.driver.handle(StepRejected(call, error))
 
-    def _perform(self, action: Send | StageChildren | StartSteps | CancelSteps | EndAttempt) -> None:
+    def _perform(self, action: Send | StageChildren | StageExternal | StartSteps | CancelSteps | EndAttempt) -> None:
         match action:
             case Send(request):
                 self.host.send(request, lambda response: self.post(Answered(response)))
             case StageChildren(calls):
                 self._buffer = self._buffer or self.context.create_buffer()
                 self.driver.handle(stage_children(calls, self._buffer))
+            case StageExternal(call):
+                self.driver.handle(stage_external(call, self.context))
             case StartSteps(calls):
                 for call in calls:
                     self._watch.add(call, call.payload.closure)

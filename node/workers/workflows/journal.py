@@ -14,7 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from quorate.consensus.protocol.commands import Refused, StageTasks
-from quorate.consensus.protocol.commands.workflows import AppendJournal
+from quorate.consensus.protocol.commands.workflows import AppendJournal, OutgoingSignal
 from quorate.consensus.protocol.handler_rpc import ReadJournal, RpcResponse
 from quorate.node.handlers.context import Context
 from quorate.node.handlers.rpc import OperationTimeoutError, to_error
@@ -120,6 +120,7 @@ class JournalClient:
         tasks: Sequence[NewTask] = (),
         effects: Sequence[Effect] = (),
         on_answer: OnAnswer | None = None,
+        signal: OutgoingSignal | None = None,
     ) -> Request:
         """Create the next request, a write. Without `on_answer`, a rejection suspends the workflow."""
         self.writes += 1
@@ -127,7 +128,14 @@ class JournalClient:
         batch = list(itertools.islice(outbox, _count_batch(outbox)))
         stage = StageTasks(tuple(tasks)) if tasks else None
         message = AppendJournal(
-            attempt.task, attempt.fence, self.writes, self.report(len(batch)), (*batch, *records), stage, tuple(effects)
+            attempt.task,
+            attempt.fence,
+            self.writes,
+            self.report(len(batch)),
+            (*batch, *records),
+            stage,
+            tuple(effects),
+            signal=signal,
         )
         self.request = Request(message, on_answer, len(batch), self._context.cluster_time_ms())
         return self.request

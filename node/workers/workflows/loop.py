@@ -215,7 +215,8 @@ def _reject_io(event: str, _arguments: object) -> None:
         return
     modules = {_package_of(frame) for frame, _ in traceback.walk_stack(sys._getframe())}
     if context.workflow.is_in_body and modules.isdisjoint({"logging", "structlog", "importlib"}):
-        raise RuntimeError(f"a workflow cannot perform I/O ({event}), {_IO_ADVICE}")
+        advice = "; to signal a workflow, use `quorate.current().signal`" if event == "quorate.client" else ""
+        raise RuntimeError(f"a workflow cannot perform I/O ({event}), {_IO_ADVICE}{advice}")
 
 
 def _is_discarding_call(frame: FrameType) -> bool:

@@ -161,6 +161,19 @@ class RecordedValues:
             return encoded
         return None
 
+    def encode_signal(self, signal: "Signal[Any]", value: Any, target: str) -> Any:
+        """Return the JSON form of a value for another workflow. Validators apply as in `encode_accepted`."""
+        try:
+            return signal.encode(value)
+        except ConversionError:
+            with restoring():
+                data = signal.encode(value)
+            converter = signal.converter
+            is_recorded = self._replay.has_call(signal.name, CallArguments({"to": target, "value": data}, converter))
+            if not is_recorded and self.encode_accepted(converter, {"value": value}) is None:
+                raise
+            return data
+
     def _find(self, source: Observed) -> Sequence[Observed]:
         return self._observations.find(source.kind, source.name)
 

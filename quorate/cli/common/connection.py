@@ -122,6 +122,10 @@ class CliConnection:
         self.shard: str = self._options.get("shard", "")
         """The shard that the user selected, or an empty string."""
 
+    def resolve_task(self, task: str, consistency: Any = "linearizable") -> str:
+        """Return the task ID for an ID or an address, so that all requests of a command concern the same task."""
+        return task if "=" not in task else self.client().task(task).info(consistency).id
+
     def client(self, only: str = "", shard: str | None = None) -> Client:
         """Create a client, which is closed when the command ends.
 

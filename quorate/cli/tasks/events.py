@@ -39,6 +39,7 @@ def events(connection: CliConnection, task: str | None, follow: bool, after: str
     if task is None:
         entries = ({"id": event.id, "event": event.kind, **event.data} for event in client.events(after, **filters))
     else:
+        task = connection.resolve_task(task)
         if follow and (shard_map := client.operations.shards().to_map()):  # Each shard has its own log and events.
             client = connection.client(shard=shard_map.shard_of_id(task))
         entries = _read_events(client, task, client.cluster().commit_index if follow else None)
@@ -87,6 +88,7 @@ def logs(connection: CliConnection, task: str, follow: bool, attempt: int | None
     The peer that ran an attempt keeps its log. If that peer is unreachable or the log has expired, the output says so
     and continues with the other attempts.
     """
+    task = connection.resolve_task(task, consistency)
     client, shown = connection.client(), 0
     for part in client.logs(task, attempt=attempt, follow=follow, consistency=consistency):
         if connection.output.is_json:

@@ -129,7 +129,11 @@ def _describe_entry(entry: dict[str, Any], names: dict[str, Any]) -> dict[str, A
 
 @click.group(cls=ClientGroup, commands=[wait, placement, checkpoint, bulk, replay])
 def task() -> None:
-    """Inspect and control tasks."""
+    """Inspect and control tasks.
+
+    An ID argument can also be an address: `key=KEY` or `handler=NAME,unique_key=KEY`. For a task outside the default
+    namespace, begin it with `namespace=NAME,`.
+    """
 
 
 @task.command(epilog=examples("task show 01JD2X5Q8ZK4M7N9P3R6T1V0WB"))
@@ -142,12 +146,12 @@ def show(connection: CliConnection, task_id: str, consistency: Any) -> None:
     """
     client = connection.client()
     info = client.task(task_id).info(consistency)
-    entries = list(map(to_dict, client.journal(task_id, consistency))) if info.workflow else []
+    entries = list(map(to_dict, client.journal(info.id, consistency))) if info.workflow else []
     if entries and connection.output.is_json:
         connection.output.document(to_dict(info) | {"journal": entries})
         return
     is_running = info.state == "running" and not info.workflow
-    progress = client.diagnostics.progress(task_id, consistency) if is_running else None
+    progress = client.diagnostics.progress(info.id, consistency) if is_running else None
     _print_task(connection, info, progress if progress and progress.status != "not_reported" else None)
     if entries:
         _print_journal(connection, entries)
@@ -187,7 +191,7 @@ def cancel(connection: CliConnection, task_id: str, reason: str, force: bool) ->
     info = connection.client().cancel(task_id, reason, force=force)
     _print_task(connection, info)
     if not info.has_ended:
-        warn(f"The workflow was asked to cancel. `quorate task wait {task_id}` waits for its cleanup.")
+        warn(f"The workflow was asked to cancel. `quorate task wait {info.id}` waits for its cleanup.")
 
 
 @task.command(epilog=examples("task signal 01JD2X5Q8ZK4M7N9P3R6T1V0WB approval true"))

@@ -40,7 +40,11 @@ def wait(connection: CliConnection, tasks: tuple[str, ...], wait_timeout: float 
 
     Use - to read IDs from standard input. Exits with code 7 if any task does not succeed.
     """
-    ids = dict.fromkeys(name for word in tasks for name in (sys.stdin.read().split() if word == "-" else [word]))
+    ids = dict.fromkeys(
+        connection.resolve_task(name)
+        for word in tasks
+        for name in (sys.stdin.read().split() if word == "-" else [word])
+    )
     with connection.client() as client:
         print_results(connection, [client.task(task) for task in ids], wait_timeout, is_binary=binary)
 

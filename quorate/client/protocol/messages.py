@@ -4,7 +4,7 @@ import math
 import re
 from collections.abc import Mapping
 from typing import Any, NamedTuple, Protocol, TypedDict, Unpack
-from urllib.parse import quote, urlencode
+from urllib.parse import quote, unquote, urlencode
 
 import msgspec
 
@@ -13,6 +13,7 @@ from quorate.client.protocol.filters import DEFAULT_NAMESPACE
 from quorate.conversion.blobs import value_size
 from quorate.conversion.uploads import DOCUMENT_TAG
 from quorate.errors import RequestRejectedError, make_rejection_error
+from quorate.scheduling.model.addresses import parse_address
 
 Query = Mapping[str, str | int | None]
 MAX_BODY_BYTES = 4 * 1024 * 1024
@@ -46,7 +47,8 @@ class ClientRequest(NamedTuple):
     def find_subject(self) -> tuple[str, str]:
         """Return the namespace and the task or session ID that determine the shard. Both may be empty."""
         if match := _SUBJECT_PATH.match(self.path):
-            return match[1] or "", match[2] or ""
+            address = parse_address(unquote(match[2] or ""))
+            return (match[1] or "", match[2] or "") if address is None else (address.namespace, "")
         namespace = self.namespace or self.query.get("namespace", "")
         return namespace, "" if namespace else self.identifier or self.query.get("parent", "")
 

@@ -146,6 +146,20 @@ class TaskOptions(SharedOptions, total=False):
     allow_unknown_handler: bool
 
 
+class FindOptions(TypedDict, total=False):
+    """The keys by which `find` looks for a task. Exactly one of `key` and `unique_key` is required.
+
+    Attributes:
+        key: The idempotency key of the submission that created the task.
+        unique_key: The task's unique key.
+        namespace: The task's namespace. The default is the one that a submission would use.
+    """
+
+    key: str
+    unique_key: str
+    namespace: str
+
+
 class TypedHandler(Protocol[P, R_co]):
     """A function decorated with `@quorate.task`."""
 
@@ -190,6 +204,14 @@ def get_converter(handler: object) -> Converter | None:
     if not isinstance(handler, HandlerDefinition):
         raise TypeError(f"handler: got {handler!r:.100}, expected a function decorated with @quorate.task")
     return handler.handler.converter
+
+
+def identify_handler(handler: object) -> tuple[str, Converter | None]:
+    """Return the name and the converter of a decorated function. A name has no converter, and None has neither."""
+    if isinstance(handler, str):
+        return handler, None
+    converter = get_converter(handler)
+    return "" if converter is None else converter.name, converter
 
 
 def encode_tasks(tasks: Iterable[Mapping[str, Any]], blobs: PendingBlobs) -> list[bytes]:

@@ -242,7 +242,7 @@ class AsyncTaskMethods(AsyncResource):
         """Send a signal to a workflow. It is stored until the workflow reads it, even if the workflow has not started.
 
         Args:
-            task: Task ID of the workflow.
+            task: Task ID of the workflow, or an address such as `key=order-7`.
             signal: A `quorate.Signal`, or its name.
             value: The value that the workflow receives.
             key: Idempotency key. For an hour, the workflow receives only the first signal with this key. Generated if
@@ -361,7 +361,7 @@ class AsyncTaskMethods(AsyncResource):
         A workflow that has started is only asked to cancel. It runs its cleanup first, and may still succeed or fail.
 
         Args:
-            task: Task ID.
+            task: Task ID, or an address such as `key=order-7`.
             reason: Explanation to record with the task.
             force: End a workflow at once, without its cleanup.
 

@@ -14,9 +14,11 @@ from quorate.consensus.protocol.commands import (
     StageTasks,
     Unknown,
 )
+from quorate.consensus.protocol.commands.workflows import OutgoingSignal
 from quorate.consensus.protocol.config import LimitsConfig
 from quorate.consensus.protocol.handler_rpc import (
     DefaultsReply,
+    FindTask,
     GetDefaults,
     GetValue,
     ReadJournal,
@@ -29,6 +31,7 @@ from quorate.node.handlers.context import Context
 from quorate.node.handlers.effects import EVENTS_MAX, StagingSettings, verify_child_effects, verify_child_request
 from quorate.node.security.authorization import Permissions
 from quorate.node.workers.pool import _bind_to_attempt
+from quorate.scheduling.model.addresses import Address
 from quorate.scheduling.model.effects import (
     CustomEvent,
     DeleteValue,
@@ -249,3 +252,11 @@ def test_child_process_reaches_only_its_own_journal_with_the_permissions_of_its_
     assert "principal" in verify_child_request(attempt, SETTINGS, msgspec.structs.replace(append, tasks=forged))
     for effect in (PutValue("other", "k", b"1"), IncrementValue("other", "k", 1)):
         assert "may not" in verify_child_request(attempt, SETTINGS, msgspec.structs.replace(append, effects=(effect,)))
+
+
+def test_child_process_cannot_find_or_signal_outside_its_principals_namespaces() -> None:
+    attempt, other = make_attempt("t.add"), TaskId("0" * 26)
+    append = AppendJournal(attempt.task, 1, 1, WorkflowStatus(0), (), signal=OutgoingSignal(other, "other", "s", b"1"))
+    assert "may not submit" in verify_child_request(attempt, SETTINGS, append)
+    assert "may not read" in verify_child_request(attempt, SETTINGS, FindTask(Address("other", "k"), "", ("shop",)))
+    assert "its principal's namespaces" in verify_child_request(attempt, SETTINGS, FindTask(other, "", None))

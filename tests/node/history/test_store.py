@@ -9,9 +9,11 @@ import sys
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from quorate.consensus.fsm import SeqRange, TaskFilter
 from quorate.node.history import FILE_NAME, HistoryError
+from quorate.scheduling.model.options import TaskOptions
 from quorate.scheduling.model.task import State, Task, TaskId
 from tests.node.history.harness import NO_FLOOR, HistoryHarness, end_seqs, wait_until_durable
 from tests.node.history.rows import row
@@ -296,3 +298,19 @@ async def test_rows_reported_as_durable_survive_kill_9(harness: HistoryHarness) 
     assert history.last_end() >= history.readable_index() >= reported_index
     assert end_seqs(history.rows_between(0, history.last_end(), 1 << 30)) == list(range(1, history.last_end() + 1))
     assert not harness.failures
+
+
+@pytest.mark.parametrize("is_durable", [False, True])
+async def test_lookup_by_unique_key_returns_the_last_task_that_is_not_purged(
+    harness: HistoryHarness, is_durable: bool
+) -> None:
+    history, key = harness.open(), ("default", "shop.pay", "u")
+    rows = [replace(row(end, seq=9 - end), options=TaskOptions(unique_key="u")) for end in (1, 2)]
+    history.append(1, [*rows, row(3)])
+    if is_durable:
+        await wait_until_durable(history)
+    assert history.find_unique_key(key) == rows[1]
+    assert history.find_unique_key(("default", "shop.other", "u")) is None
+    assert history.find_unique_key(("other", "shop.pay", "u")) is None
+    history.purge([(2, 2)])
+    assert history.find_unique_key(key) == rows[0]

@@ -58,6 +58,7 @@ from quorate.consensus.status import MemberStatus, PeerStatus, ReadinessCheck
 from quorate.consensus.storage import backup_format
 from quorate.consensus.storage.snapshot import SnapshotHeader, SnapshotWriter
 from quorate.netsim.world.blobs import SimBlobFiles, SimBlobs
+from quorate.netsim.world.history import SimHistory
 from quorate.node.system.zones import load_zone
 from quorate.scheduling.model import ulid
 from quorate.scheduling.model.task import TERMINAL_STATES, NewTask, Task, TaskError, TaskId
@@ -166,6 +167,7 @@ class FakePorts:
     id_key = b""
 
     def __init__(self) -> None:
+        self.history = SimHistory(lambda *_: None)
         self.blobs = SimBlobs(SimBlobFiles(), asyncio.get_running_loop().call_soon)  # type: ignore[arg-type]
 
 
@@ -539,6 +541,7 @@ class FakePeer:
         self.raft.applied_index = self._index
         self.leases.on_applied(self.machine, change)
         self.history.update((row.id, row) for row in change.ended)
+        self.ports.history.fill(change.ended)
         self.reactor.publish(self._index, change.events)
         self.reactor.wake_readers(change.published)
         self.waiters.on_events(change.events)

@@ -22,6 +22,7 @@ from quorate.consensus.protocol.commands import (
     StageTasks,
     Submit,
 )
+from quorate.consensus.protocol.commands.workflows import OutgoingSignal
 from quorate.scheduling.model.journal import (
     AcceptCancel,
     CallCancelled,
@@ -103,7 +104,9 @@ def _append(
         if isinstance(entry.event, Signalled) and entry.event.update and (position + machine.index) % 2:
             records.append(Replied(position, b"3") if position % 3 else Replied(position, rejection="no"))
     number = rng.choice((machine.index, machine.index, 0))
-    return AppendJournal(task.id, task.fence, number, status, tuple(records), StageTasks(tuple(tasks), machine.index))
+    signal = None if machine.index % 5 else OutgoingSignal(call, task.namespace, "go", b"1")
+    stage = StageTasks(tuple(tasks), machine.index)
+    return AppendJournal(task.id, task.fence, number, status, tuple(records), stage, signal=signal)
 
 
 def _outcome(rng: Random, machine: StateMachine, status: WorkflowStatus) -> OutcomeOp:

@@ -18,6 +18,7 @@ from quorate.consensus.protocol.commands import (
     SetResult,
     StageTasks,
 )
+from quorate.consensus.protocol.commands.workflows import OutgoingSignal
 from quorate.node.http.serialization import encode
 from quorate.node.http.settings import HttpSettings
 from quorate.node.http.tasks.workflows import render_entry
@@ -317,3 +318,12 @@ async def test_bulk_cancellation_stops_before_the_children_if_their_workflow_is_
     site.peer.rejection = None
     lines, _ = await post_bulk(site, action="cancel", all=True, cursor=summary["cursor"])
     assert [(line["id"], line["outcome"]) for line in lines] == [(task, "done"), (CALL, "done")]
+
+
+async def test_write_is_rejected_whole_if_its_signal_misstates_the_namespace(site: Site) -> None:
+    sender, target = site.peer.put(handler=FLOW), site.peer.put(handler=FLOW, namespace="bank")
+    fence, workflows = site.peer.start(sender), site.peer.machine.workflows
+    for namespace, lengths in [("default", [1, 0]), ("bank", [2, 1]), ("bank", [2, 1])]:
+        signal = OutgoingSignal(target, namespace, "s", b"1")
+        site.peer._apply(AppendJournal(sender, fence, 1, WorkflowStatus(1), (journal.Tick(),), signal=signal))
+        assert [workflows.read(task).length for task in (sender, target)] == lengths

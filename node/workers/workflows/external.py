@@ -1,0 +1,142 @@
+"""The part of the driver that finds and signals other workflows, and the conversion of these calls into writes.
+
+Invariants:
+- A signal is delivered by the write that records its call, so it takes effect once or not at all.
+- The calls are made one at a time, in the order of their requests, and never before their target has been submitted.
+"""
+
+from functools import partial
+from typing import NamedTuple
+
+import msgspec
+
+from quorate.consensus.protocol.commands import Refused, reject
+from quorate.consensus.protocol.commands.workflows import OutgoingSignal
+from quorate.consensus.protocol.handler_rpc import FindTask, TaskReply
+from quorate.conversion.plain import decode_exact, encode_json
+from quorate.errors import ORIGIN, ErrorOrigin, RequestRejectedError, make_rejection_error
+from quorate.node.admission.errors import ProblemError, forbidden, problem_from_outcome
+from quorate.node.handlers.context import Context
+from quorate.node.handlers.rpc import to_error
+from quorate.node.handlers.values import NoRoomError
+from quorate.node.security.authorization import AccessDeniedError, identify_task
+from quorate.node.workers.workflows.actions import Action, ExternalStaged, StageExternal
+from quorate.node.workers.workflows.children import find_retry_time
+from quorate.node.workers.workflows.journal import JournalClient
+from quorate.scheduling.model.addresses import parse_address
+from quorate.scheduling.model.journal import Ended, Record
+from quorate.scheduling.model.task import TERMINAL_STATES
+from quorate.scheduling.model.types import TaskError
+from quorate.scheduling.workflows.replay import Call, Replay
+
+
+class ExternalPayload(NamedTuple):
+    target: str
+    """A task ID or an address."""
+    handler: str = ""
+    """The handler that the target must have, or "" for any."""
+    value: bytes = b""
+    """The JSON value of a signal."""
+
+
+class ExternalCaller:
+    def __init__(self, replay: Replay, journal: JournalClient) -> None:
+        self.delayed_until_ms: int | None = None
+        """The Unix time until which the oldest call waits, for example for room in the journal of its target."""
+        self.delay_reason = ""
+        self._replay = replay
+        self._journal = journal
+        self._ended_target = ""
+        """The latest target that has ended between its lookup and the write."""
+
+    def start(self) -> Action | None:
+        """Stage the oldest call, unless it has to wait."""
+        call = self._replay.external_calls[0]
+        if not call.is_cancelled and (self.delayed_until_ms or 0) > self._journal.now_ms:
+            return None
+        self.delayed_until_ms = None
+        if not call.is_cancelled and self._may_target_queued_task(call):
+            return None
+        return StageExternal(call) if self._journal.fits_outbox else self._journal.write()
+
+    def _may_target_queued_task(self, call: Call) -> bool:
+        target, queued = call.payload.target, self._replay.children
+        if parse_address(target) is None:
+            return any(child.id == target for child in queued)
+        return any(child.record.kind == "detached" and child.number < call.number for child in queued)
+
+    def on_staged(self, staged: ExternalStaged) -> None:
+        if isinstance(staged.outcome, Refused):
+            self._delay(staged.outcome)
+            return
+        records: list[Record] = [self._replay.external_calls[0].record, staged.outcome]
+        self._journal.prepare(records, on_answer=partial(self._on_answer, staged.signal), signal=staged.signal)
+
+    def _on_answer(self, signal: OutgoingSignal | None, rejection: Refused | None) -> None:
+        if rejection is None:
+            self._replay.external_calls.popleft()
+        elif signal is None or rejection.reason == "journal_full":
+            self._journal.give_up(rejection)
+        elif rejection.reason == "delayed":
+            self._delay(rejection)
+        elif rejection.reason == "already_ended" and signal.task != self._ended_target:
+            self._ended_target = signal.task  # The call is staged again, because another run may have the key by now.
+        else:
+            self.on_staged(_fail(self._replay.external_calls[0], problem_from_outcome(rejection)))
+
+    def _delay(self, rejection: Refused) -> None:
+        self.delayed_until_ms = find_retry_time(self._replay, self._journal)
+        self.delay_reason = rejection.detail
+
+
+def stage_external(call: Call, context: Context) -> ExternalStaged:
+    """Look up the target of a call, and decide what to write. This may block."""
+    if call.is_cancelled:
+        return ExternalStaged(Ended(call.id))
+    try:
+        return _stage(call, context)
+    except AccessDeniedError as denial:
+        return _fail(call, forbidden(denial))
+    except ProblemError as problem:
+        return _fail(call, problem)
+    except OSError as error:
+        raise NoRoomError(f"cannot store a large value: {error}") from error
+
+
+def _stage(call: Call, context: Context) -> ExternalStaged:
+    from quorate.node.admission.tasks import encode_signal  # Imported lazily to keep worker startup fast.
+
+    payload: ExternalPayload = call.payload
+    caller = identify_task(context.settings.principals, context.assignment.principal, context.namespace)
+    address = parse_address(payload.target, context.namespace)
+    if address is not None:
+        caller.check_namespace("read", address.namespace)
+    found = context.channel.call(FindTask(address or payload.target, payload.handler, caller.dependency_scope))
+    if isinstance(found, Refused) and found.reason in ("not_found", "cross_shard"):
+        raise problem_from_outcome(found)
+    if not isinstance(found, TaskReply):
+        return ExternalStaged(Refused("delayed", str(to_error(found))))
+    if call.record.kind == "find":
+        namespace = "" if found.namespace == context.namespace else found.namespace
+        return ExternalStaged(Ended(call.id, encode_json(found.task), namespace=namespace))
+    caller.check_namespace("submit", found.namespace)
+    if found.state in TERMINAL_STATES:
+        raise problem_from_outcome(reject("already_ended.task", task=found.task, state=found.state))
+    limit_bytes = context.settings.limits.args_bytes
+    value = encode_signal(decode_exact(payload.value), limit_bytes, found.namespace, context.blob_files.write)
+    return ExternalStaged(Ended(call.id, b"null"), OutgoingSignal(found.task, found.namespace, call.record.name, value))
+
+
+def _fail(call: Call, problem: ProblemError) -> ExternalStaged:
+    """End a call with the error that a client would have raised."""
+    error = make_rejection_error(problem.status, msgspec.to_builtins(problem.to_info()))
+    recorded = TaskError(type(error).__name__, str(error), error.kind, attributes=encode_json(error.problem).decode())
+    return ExternalStaged(Ended(call.id, error=recorded))
+
+
+def restore_rejection(call: Call, recorded: TaskError) -> RequestRejectedError:
+    """Reverse `_fail`. The origin tells a retry of the workflow which call has failed it."""
+    fields = recorded.to_fields()
+    error = make_rejection_error(fields["attributes"]["status"], fields["attributes"])
+    vars(error)[ORIGIN] = ErrorOrigin(call.id, fields)
+    return error
