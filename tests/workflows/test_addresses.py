@@ -116,9 +116,8 @@ def test_repeated_update_gets_the_reply_of_the_run_that_received_it(cluster: Clu
     cluster.register(answer)
     for text in ("first", "second"):
         answer.options(unique_key="ada", delay=120).submit(text)
-        found = answer.find(unique_key="ada")
-        assert found.update(ask, 1, key="event") == "first"
-    assert found.update(ask, 1) == "second"
+        assert answer.find(unique_key="ada").update(ask, 1, key="event") == "first"
+    assert answer.find(unique_key="ada").update(ask, 1) == "second"
 
 
 def test_async_code_finds_a_workflow() -> None:

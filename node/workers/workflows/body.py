@@ -71,8 +71,9 @@ class _HandleInBody(HasOutput[Any]):
 
     def _reject_request(self) -> NoReturn:
         raise TypeError(
-            "the body of a workflow cannot update or inspect another task, or await or cancel one that is not its child, "
-            "because every replay would repeat the request; pass `handle.id` to a @quorate.step that uses a client"
+            "the body of a workflow cannot update or inspect another task, or await or cancel one that is not its "
+            "child, because every replay would repeat the request; "
+            "pass `handle.id` to a @quorate.step that uses a client"
         )
 
     info = read = update = state = future = property(_reject_request)
