@@ -56,6 +56,7 @@ CREATE TABLE ended (
     root TEXT NOT NULL,
     error TEXT NOT NULL,
     reason TEXT NOT NULL,
+    workflow_role TEXT NOT NULL,
     labelled INTEGER NOT NULL,
     checksum INTEGER NOT NULL,
     record BLOB NOT NULL
@@ -72,6 +73,7 @@ CREATE INDEX ended_by_schedule ON ended (schedule, seq) WHERE schedule <> '';
 CREATE INDEX ended_by_parent ON ended (parent, seq, state) WHERE parent <> '';
 CREATE INDEX ended_by_root ON ended (root, seq, state) WHERE root <> '';
 CREATE INDEX ended_by_error ON ended (error, seq) WHERE error <> '';
+CREATE INDEX ended_workflows ON ended (seq, workflow_role, state, namespace) WHERE workflow_role <> '';
 CREATE INDEX failed_by_time ON ended (ended_ms, ended_age, namespace, handler, error, state, reason) WHERE {IS_FAILURE};
 CREATE INDEX failed_by_namespace ON ended (namespace, ended_ms, ended_age, handler, error, state, reason)
     WHERE {IS_FAILURE};

@@ -62,6 +62,7 @@ def _choose_index(task_filter: TaskFilter) -> str:
         ("ended_by_root", task_filter.root is not None),
         ("ended_by_schedule", task_filter.schedule is not None),
         ("ended_by_error", task_filter.error is not None),
+        ("ended_workflows", task_filter.workflows and task_filter.handler is None and not task_filter.labels),
         ("ended_by_state", task_filter.state not in (None, State.SUCCEEDED)),
         ("ended_by_seq", bool(task_filter.labels)),
         ("ended_by_handler", task_filter.handler is not None),
@@ -92,6 +93,10 @@ def _conditions(
         # A partial index leaves out a column's most common value. SQLite uses it only if the query does so too.
         if value is not None and unindexed not in (None, value):
             yield f"{column} <> '{unindexed}'", ()
+    if task_filter.workflows:
+        yield "workflow_role <> ''", ()
+    if task_filter.omits_child_workflows:
+        yield "workflow_role = 'top_level'", ()
     if task_filter.search is not None:
         yield "instr(record, ?)", (task_filter.search.encode(),)
     for comparison, at_ms in (

@@ -27,7 +27,7 @@ SPARE_DIVISOR = 32
 """Free pages are retained for reuse until they exceed both `SPARE_PAGES` and 1/32 of the file."""
 
 _ROWS_PER_CALL = (512, 64, 8, 1)
-_COLUMNS = 20
+_COLUMNS = 21
 _ROW = f"({', '.join('?' * _COLUMNS)})"
 _INSERT = """
 INSERT INTO ended VALUES {}
@@ -36,7 +36,7 @@ ON CONFLICT (id) DO UPDATE SET
     end_seq = excluded.end_seq, seq = excluded.seq, namespace = excluded.namespace, queue = excluded.queue,
     handler = excluded.handler, state = excluded.state, key = excluded.key, ended_ms = excluded.ended_ms,
     ended_age = excluded.ended_age, error = excluded.error, reason = excluded.reason, checksum = excluded.checksum,
-    unique_key = excluded.unique_key, record = excluded.record
+    unique_key = excluded.unique_key, workflow_role = excluded.workflow_role, record = excluded.record
 WHERE excluded.end_seq > ended.end_seq
 """
 _STATEMENTS = {count: _INSERT.format(", ".join([_ROW] * count)) for count in _ROWS_PER_CALL}
@@ -181,6 +181,7 @@ def _to_columns(row: Task) -> tuple[int | str | bytes, ...]:
         "" if lineage is None else lineage.root,
         "" if row.error is None else row.error.type,
         row.reason,
+        "" if row.runtime is None else row.runtime.workflow_role,
         1 if row.labels else 0,
         checksum_of(record),
         record,

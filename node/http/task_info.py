@@ -147,6 +147,7 @@ def render_workflow(task: Task, machine: StateMachine) -> WorkflowInfo | None:
         awaited_signals=record.awaited_signals,
         next_run=runtime.next_run or None,
         dropped_signals=runtime.dropped_signals,
+        is_waiting=machine.workflows.is_waiting(task),
     )
 
 

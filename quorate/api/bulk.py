@@ -12,7 +12,8 @@ from quorate.api.endpoint import (
     ResponseVariant,
     post,
 )
-from quorate.api.tasks import MAX_FILTER_LABELS
+from quorate.api.parameters import SignalName
+from quorate.api.tasks import MAX_FILTER_LABELS, StateFilter
 from quorate.api.types import (
     ErrorName,
     HandlerName,
@@ -38,7 +39,7 @@ class TaskFilterRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True,
     Attributes:
         namespace: Namespace name.
         queue: Queue name.
-        state: State of the task.
+        state: State of the task, or `waiting` for the workflows that wait for a timer, a signal or a child.
         handler: Name of the registered handler.
         labels: Labels that the task must have.
         schedule: Schedule that created the task, as `namespace/name`.
@@ -51,12 +52,15 @@ class TaskFilterRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True,
         submitted_after: Selects only tasks submitted after this time.
         ended_before: Selects only tasks that finished before this time.
         ended_after: Selects only tasks that finished after this time.
+        workflows: Selects only workflows. Those that another workflow of their namespace has called are omitted,
+            unless `handler`, `awaiting`, `parent` or `root` is given.
+        awaiting: Selects only workflows that are now waiting for a signal or an update of this name.
         ids: Selects only tasks with these IDs.
     """
 
     namespace: Identifier | None = None
     queue: Identifier | None = None
-    state: State | None = None
+    state: StateFilter | None = None
     handler: HandlerName | None = None
     labels: Annotated[dict[Identifier, LabelValue], Meta(max_length=MAX_FILTER_LABELS)] = {}
     schedule: ScheduleName | None = None
@@ -69,6 +73,8 @@ class TaskFilterRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True,
     submitted_after: Timestamp | None = None
     ended_before: Timestamp | None = None
     ended_after: Timestamp | None = None
+    workflows: bool = False
+    awaiting: SignalName | None = None
     ids: Annotated[tuple[UlidString, ...], Meta(min_length=1, max_length=MAX_IDS)] | None = None
 
     @property

@@ -28,6 +28,8 @@ class DependencyInfo(msgspec.Struct):
         reason: Why the task is in this state.
         attempt: Number of the latest attempt, or 0 before the first.
         expected_s: Estimated remaining run time in seconds. Null if it is unknown or the task is not running.
+        is_workflow: Whether the task is a workflow.
+        is_waiting: Whether it is a workflow that waits for a timer, a signal or a child.
     """
 
     id: str
@@ -36,6 +38,8 @@ class DependencyInfo(msgspec.Struct):
     handler: str = ""
     attempt: int = 0
     expected_s: float | None = None
+    is_workflow: bool = False
+    is_waiting: bool = False
 
 
 class RunningAttemptInfo(msgspec.Struct):

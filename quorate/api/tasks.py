@@ -499,6 +499,7 @@ class WorkflowInfo(msgspec.Struct):
         next_run: ID of the workflow that received the unread signals with start when this one ended.
         dropped_signals: How many of the unread signals were sent with start and have started no further run, because
             this run was started for them and read none.
+        is_waiting: Whether the workflow is `scheduled` or `blocked` because it waits for a timer, a signal or a child.
     """
 
     waiting_for: str | None = None
@@ -511,6 +512,7 @@ class WorkflowInfo(msgspec.Struct):
     awaited_signals: tuple[str, ...] = ()
     next_run: str | None = None
     dropped_signals: int = 0
+    is_waiting: bool = False
 
 
 class TaskInfo(msgspec.Struct):
@@ -646,6 +648,7 @@ class TaskCountsInfo(msgspec.Struct):
     Attributes:
         tasks: The number of tasks in each state, without zeros. `retrying` counts the scheduled tasks that wait for a
             retry, and `skipped` counts the failed tasks that never ran because a dependency did not succeed.
+            With the filter `workflows`, `waiting` counts the scheduled and blocked ones that are waiting.
         truncated: The counts that are lower bounds, because the peer examines only a limited number of tasks.
     """
 
@@ -845,12 +848,15 @@ class TaskQuery(Query, kw_only=True):
     consistency: Literal["linearizable", "stale", "final"] = "linearizable"
 
 
+StateFilter = Literal["held", "scheduled", "blocked", "waiting", "ready", "running", "succeeded", "failed", "cancelled"]
+
+
 class TaskListQuery(FilteredPageQuery, kw_only=True):
     """Selects a page of tasks. All given filters must match.
 
     Attributes:
         queue: Queue name.
-        state: Task state.
+        state: Task state, or `waiting` for the workflows that wait for a timer, a signal or a child.
         handler: Handler name.
         label: Required labels, as comma-separated name=value pairs.
         schedule: Schedule, as namespace/name.
@@ -863,11 +869,14 @@ class TaskListQuery(FilteredPageQuery, kw_only=True):
         submitted_after: Match only tasks submitted after this time.
         ended_before: Match only tasks that finished before this time.
         ended_after: Match only tasks that finished after this time.
+        workflows: Match only workflows. Those that another workflow of their namespace has called are omitted,
+            unless `handler`, `awaiting`, `parent` or `root` is given.
+        awaiting: Match only workflows that are now waiting for a signal or an update of this name.
         counts: Also count the matching tasks by state.
     """
 
     queue: Identifier | None = None
-    state: State | None = None
+    state: StateFilter | None = None
     handler: HandlerName | None = None
     label: str | None = None
     schedule: ScheduleName | None = None
@@ -880,6 +889,8 @@ class TaskListQuery(FilteredPageQuery, kw_only=True):
     submitted_after: Timestamp | None = None
     ended_before: Timestamp | None = None
     ended_after: Timestamp | None = None
+    workflows: bool = False
+    awaiting: SignalName | None = None
     counts: bool = False
 
 

@@ -72,7 +72,8 @@ class JournalEntryInfo(msgspec.Struct, omit_defaults=True):
             a `signal`, the `types` in such a value, values of `random` or `uuid`, or a `difference` in arguments that
             an operator has accepted.
         name: Name of the handler, step, patch or signal, or the subject of an `observed` entry.
-        arguments: The beginning of the call's JSON arguments.
+        is_workflow: Whether the handler of a child or detached task is a workflow.
+        arguments: The call's JSON arguments. After 80 bytes, they are shortened and end with `...`.
         line: The place of the call in the workflow's code, as `file:line`.
         due: When a timer fires.
         compensates: Whether the call is a compensation of a saga.
@@ -112,6 +113,7 @@ class JournalEntryInfo(msgspec.Struct, omit_defaults=True):
     call: str = ""
     kind: str = ""
     name: str = ""
+    is_workflow: bool = False
     arguments: str = ""
     line: str = ""
     due: datetime | None = None

@@ -36,6 +36,8 @@ EVENT_DESCRIPTIONS: dict[str, str] = {
 }
 
 
+WAITING: Final = "waiting"
+"""What lists and filters call a `scheduled` or `blocked` workflow that waits for a timer, a signal or a child."""
 RETRYING = "retrying"
 """The `reason` of a scheduled task that waits for a retry, as opposed to a start time or the end of a snooze."""
 DIVERGED: Final = "diverged"

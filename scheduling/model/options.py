@@ -248,6 +248,8 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False):
     """The ID, result and producer of a failed task's dependencies, for a retry after they have left the history."""
     is_woken_by_timer: bool = False
     """Whether the task is a workflow that last became ready because its timer was due."""
+    workflow_role: Literal["", "top_level", "child"] = ""
+    """For a workflow, whether another workflow of its namespace has called it. Lists select workflows by this field."""
     published: dict[str, VersionedValue] | None = None
     """The values that the workflow has published, by name. They stay with the task in the history."""
 

@@ -64,3 +64,19 @@ def fulfil(order: int, text: str = "") -> None:
 @quorate.workflow("shop.pay")
 def pay(order: int, approval: str) -> int:
     return charge(order, approval)
+
+
+stage = quorate.Published("stage", str)
+verdict = quorate.Signal("verdict", bool)
+
+
+@quorate.workflow("shop.inspect")
+def inspect(text: str) -> str:
+    return text
+
+
+@quorate.workflow("shop.review")
+def review(text: str) -> None:
+    inspect(label(text))
+    stage.set("in review")
+    stage.set("approved" if verdict.get() else "declined")

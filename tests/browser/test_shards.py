@@ -28,6 +28,13 @@ def test_operator_works_with_other_shards_while_one_is_frozen(page: Page, tmp_pa
         confirm(page, "Cancel")
         expect(page.get_by_role("heading", level=1)).to_contain_text("cancelled")
 
+        failed = cluster.submit("a", "builtin.sequential", namespace="north", args={"steps": ["builtin.fail"]})
+        open_menu(page, "Workflows")
+        expect(page.locator("#bulk tbody .badge")).to_have_text(["failed"])
+        page.locator(f"#task-{failed}").get_by_role("link").click()
+        confirm(page, "Submit again")
+        expect(page.locator("#notice")).to_contain_text("This is the new run")
+
         open_menu(page, "Cluster")
         page.get_by_label("Shard", exact=True).select_option("north")
         expect(page.locator("#peer-b")).to_contain_text("leader")

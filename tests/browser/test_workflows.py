@@ -38,7 +38,7 @@ def test_operator_sees_the_wait_sends_a_signal_and_cancels(page: Page, cluster: 
     expect(page.get_by_role("status")).to_have_text("The signal approval was sent.")
     rows = [
         r"shop\.label\s+step.*succeeded.*handlers\.py:\d+",
-        r"Wait up to 3 d.*ended early",
+        r"Wait for approval, up to 3 d\s+signal wait.*ended early",
         r"approval\s+signal\s*true",
         r"Wait for 14 d.*waiting",
     ]
@@ -62,7 +62,7 @@ def test_live_update_keeps_the_signal_that_is_being_typed(page: Page, cluster: S
 
 def test_operator_repeats_and_skips_a_failed_compensation(page: Page, cluster: SecuredCluster, log_in: LogIn) -> None:
     log_in()
-    open_waiting_workflow(page, cluster)
+    open_waiting_workflow(page, cluster, "a large value " * 10_000)
     send_signal(page, "false")
     expect(page.locator(".workflow-status")).to_contain_text("the account of order 1 is closed")
     expect(page.locator("#progress")).to_have_count(0)
@@ -72,6 +72,10 @@ def test_operator_repeats_and_skips_a_failed_compensation(page: Page, cluster: S
     confirm(page, "Skip compensation")
     expect(page.locator(".workflow-status")).to_contain_text("cannot be retried, because its compensations have run")
     expect(page.get_by_role("button", name="Retry")).to_have_count(0)
+    failed_url = page.url
+    confirm(page, "Submit again")
+    expect(page.locator(".workflow-status")).to_contain_text("Waiting for signal approval")
+    assert page.url != failed_url
 
 
 def test_operator_follows_a_failed_child_and_retries_its_workflow(
@@ -87,3 +91,34 @@ def test_operator_follows_a_failed_child_and_retries_its_workflow(
     page.get_by_role("button", name="Retry").click()
     expect(page.get_by_role("heading", level=1)).to_contain_text(re.compile(r"shop\.pay\s+succeeded"))
     expect(page.locator("#calls .badge")).to_have_text(["failed", "succeeded"])
+
+
+def test_operator_finds_a_workflow_by_its_awaited_signal_and_answers_it(
+    page: Page, cluster: SecuredCluster, log_in: LogIn
+) -> None:
+    cluster.submit("a", "shop.review", args={"text": "long " * 50 + HOSTILE + " the end"})
+    log_in()
+    page.get_by_role("link", name="Workflows").click()
+    expect(page.locator("tbody tr", has_text="shop.review")).to_contain_text("Waiting for signal verdict")
+    expect(page.get_by_role("link", name="shop.inspect")).to_have_count(0)
+    assert_accessible(page)
+    page.get_by_label("Awaited signal").fill("verdict")
+    page.get_by_role("button", name="Filter").click()
+    expect(page).to_have_url(re.compile("awaiting=verdict"))
+    expect(page.locator("tbody .badge")).to_have_text(["waiting"])
+    page.get_by_role("link", name="shop.review").click()
+    expect(page.locator("#published")).to_contain_text("in review")
+    expect(page.locator("#calls .tag")).to_have_text(
+        ["step", "shortened", "child workflow", "shortened", "signal wait"]
+    )
+    page.get_by_text("Complete result").first.click()
+    expect(page.locator("#calls pre", has_text="the end").first).to_be_visible()
+    assert_accessible(page)
+    assert page.evaluate("window.hacked") is None
+    send_signal(page, '"True"')
+    expect(page.locator("#notice")).to_contain_text("signal verdict: expected a boolean")
+    page.get_by_label("Signal", exact=True).fill("verdikt")
+    send_signal(page, "true")
+    expect(page.locator("#notice")).to_contain_text("declares no signal 'verdikt'")
+    send_signal(page, "true")
+    expect(page.locator("#published")).to_contain_text("approved")

@@ -3,8 +3,8 @@
 Callers must not modify the returned records.
 
 Invariants:
-- A filter reads only the task record, so the same code filters both unfinished and ended tasks. The exception is the
-  blocking reason of a ready task, which `reason_of` computes.
+- A filter reads only the task record, so the same code filters both unfinished and ended tasks. The exceptions are the
+  blocking reason of a ready task, which `reason_of` computes, and the wait of a workflow.
 - A query scans a bounded number of tasks and reports where to continue.
 """
 
@@ -129,9 +129,29 @@ class TaskFilter(msgspec.Struct, frozen=True, dict=True):
     ids: frozenset[TaskId] | None = None
     search: str | None = None
     """Text that occurs in the handler name, idempotency key, last error or first `SEARCHED_BYTES` of the arguments."""
+    workflows: bool = False
+    waiting: bool = False
+    """Selects the workflows for which `is_waiting` is true."""
+    awaiting: str | None = None
+    """The name of a signal for which a workflow is waiting."""
+
+    @property
+    def selects_wait(self) -> bool:
+        """Whether the filter has criteria that no finished task meets, and that `matches_wait` must check."""
+        return self.waiting or self.awaiting is not None
+
+    @property
+    def omits_child_workflows(self) -> bool:
+        """Whether the filter selects workflows, and has no criterion with which one would look for a child."""
+        return self.workflows and not (self.handler or self.awaiting or self.parent or self.root or self.ids)
+
+    def matches_wait(self, task: Task, record: WorkflowRecord | None) -> bool:
+        if self.waiting and not is_waiting(task, record):
+            return False
+        return self.awaiting is None or (record is not None and self.awaiting in record.awaited_signals)
 
     def matches(self, task: Task) -> bool:
-        """Return whether a task matches the filter, ignoring the `reason` criterion.
+        """Return whether a task matches the filter, ignoring the `reason` criterion and `matches_wait`.
 
         The caller checks `reason`, because the reason why a task is waiting depends on the state of the whole cluster.
         """
@@ -154,6 +174,9 @@ class TaskFilter(msgspec.Struct, frozen=True, dict=True):
         options, labels = task.options, task.labels or {}
         submitted_ms, ended_ms = task.submitted_stamp >> 16, task.ended_stamp >> 16
         parent, root = (None, None) if task.lineage is None else task.lineage.visible_in(self.lineage_scope)
+        role = "" if task.runtime is None else task.runtime.workflow_role
+        if self.workflows and (not role or (role == "child" and self.omits_child_workflows)):
+            return False
         return (
             all(labels.get(name) == value for name, value in self.labels)
             and (self.schedule is None or (options is not None and options.schedule == self.schedule))
@@ -167,6 +190,13 @@ class TaskFilter(msgspec.Struct, frozen=True, dict=True):
             and (self.ended_after_ms is None or ended_ms > self.ended_after_ms)
             and (self.search is None or _contains_text(task, self.search))
         )
+
+
+def is_waiting(task: Task, record: WorkflowRecord | None) -> bool:
+    """Return whether a task is a suspended workflow that a timer, a signal or the end of a child will wake."""
+    if record is None or record.hold or record.waiting_for is None:
+        return False
+    return task.state in (State.BLOCKED, State.SCHEDULED)
 
 
 def _contains_text(task: Task, text: str) -> bool:
@@ -205,7 +235,8 @@ def select_newest(
     """Return up to `limit` matching tasks with `seq < below`, newest first, scanning at most `scan` tasks."""
     chosen: list[Task] = []
     for scanned, task in enumerate(_candidates(store, task_filter, below), start=1):
-        if task_filter.matches(task) and (task_filter.reason is None or task_filter.reason == reason_of(store, task)):
+        is_match = task_filter.matches(task) and task_filter.matches_wait(task, store.workflows.records.get(task.id))
+        if is_match and (task_filter.reason is None or task_filter.reason == reason_of(store, task)):
             chosen.append(task)
         if len(chosen) == limit or scanned == scan:
             return TaskSelection(chosen, task.seq)
@@ -260,6 +291,9 @@ class WorkflowQueries:
         has_journal = task.runtime is not None and task.runtime.has_journal
         return has_journal or task.id in self._store.workflows.records or self._store.is_workflow(task.handler)
 
+    def is_waiting(self, task: Task) -> bool:
+        return is_waiting(task, self.get(task.id))
+
     def has_written(self, task: TaskId) -> bool:
         """Return whether the latest attempt of a workflow has appended to its journal."""
         return (record := self.get(task)) is not None and record.next_number > 0
@@ -285,8 +319,7 @@ class WorkflowQueries:
         if record is None or record.hold:
             return None
         workflow = self._store.tasks.records[task]
-        is_suspended = record.waiting_for is not None and workflow.state in (State.BLOCKED, State.SCHEDULED)
-        return workflow if is_suspended or workflow.state is State.RUNNING else None
+        return workflow if is_waiting(workflow, record) or workflow.state is State.RUNNING else None
 
     def waiting_parent(self, task: Task) -> Task | None:
         """Return the workflow that the end of a task will wake, if any."""

@@ -48,6 +48,18 @@ def open_journal(store: Store, task: Task) -> WorkflowRecord:
     return record
 
 
+def mark_workflow(store: Store, task: Task) -> None:
+    """Record in a task that it is a workflow, so that lists find it even after its journal and its code are gone."""
+    runtime = runtime_of(task)
+    if runtime.workflow_role:
+        return
+    parent = None
+    # A list covers one namespace, and must show a workflow whose parent it cannot show.
+    if task.lineage is not None and task.lineage.parent_namespace == task.namespace:
+        parent = find_open(store, task.lineage.parent)
+    runtime.workflow_role = "child" if parent is not None and task.id in parent.children else "top_level"
+
+
 def append(store: Store, record: WorkflowRecord, event: JournalEvent, at_ms: int | None = None) -> None:
     data = encode(JournalEntry(store.scheduling_ms if at_ms is None else at_ms, event))
     store.workflows.touch(record.task)

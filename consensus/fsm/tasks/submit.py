@@ -26,6 +26,7 @@ from quorate.consensus.fsm.resources import namespaces
 from quorate.consensus.fsm.resources.configs import validate_config_reference
 from quorate.consensus.fsm.resources.priority import propagate_urgency, update_boost
 from quorate.consensus.fsm.store.indexes import runtime_of
+from quorate.consensus.fsm.store.journals import mark_workflow
 from quorate.consensus.fsm.store.ownership import check_owned
 from quorate.consensus.fsm.store.retention import is_purged, is_retained, mark_purged
 from quorate.consensus.fsm.store.store import FAILED, HELD, Store
@@ -371,6 +372,8 @@ def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ..
         has_recorded_arguments=new.has_recorded_arguments,
         types_digest=_find_types_digest(store, new, lineage),
     )
+    if store.is_workflow(task.handler):
+        mark_workflow(store, task)
     if task.options is not None:
         start_expiry(store, task, new.waited_ms)
         postpone(store, task, new.waited_ms)

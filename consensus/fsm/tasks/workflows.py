@@ -67,6 +67,7 @@ def start(store: Store, task: Task) -> WorkflowRecord:
         record.version = runtime.version = runtime.version or oldest_version(versions or (FIRST_VERSION,))
         store.namespace_counts[task.namespace].workflows += not runtime.has_journal
         runtime.has_journal = True
+        journals.mark_workflow(store, task)  # Its handler may have been unknown at the submission.
         ended = store.tombstones.records
         record.failed_dependencies = tuple([each for each in task.after if each not in ended or not ended[each].result])
         # The sequence number tells a task from an earlier one with the same ID.

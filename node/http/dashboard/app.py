@@ -74,7 +74,7 @@ class LoginSessions:
         self._sessions.pop(session_id, None)
 
 
-MERGED_PAGES: Final = frozenset({"tasks", "queues", "schedules"})
+MERGED_PAGES: Final = frozenset({"tasks", "workflows", "queues", "schedules"})
 """The pages that list the items of all shards unless the visitor selects one."""
 _SHARD_TABLE_PAGES: Final = frozenset({"overview", "cluster"})
 _BULK_ACTIONS: Final = frozenset({"confirm-tasks", "change-tasks"})

@@ -7,7 +7,7 @@ requests every two seconds, therefore do not cost more in a long journal.
 import asyncio
 import itertools
 import math
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Final
@@ -48,8 +48,10 @@ class Row:
     end: datetime | None
     outcome: str = ""
     last: _Entry | None = None
-    """The latest entry that ended the call or one of its tries, or that skipped the signal."""
+    """The latest entry that ended the call or one of its tries, answered the signal, or waits with the timer."""
     errors: list[ErrorInfo] = field(default_factory=list)
+    signals: list[str] = field(default_factory=list)
+    """For a timer, the signals whose wait it limits."""
 
 
 @dataclass(frozen=True)
@@ -76,7 +78,8 @@ async def fetch_journal(request: PageRequest, task: TaskInfo, length: int) -> Jo
     before = parse_parameter("before", request.query.get("before", str(length)), RecordNumber)
     end = task.ended_at or request.now
     entries = await _read_entries(request.api, task.id, length, before)
-    found = [row for row in _list_rows(entries, end) if row.entry.number < before]
+    awaited = task.workflow.awaited_signals if task.workflow else ()
+    found = [row for row in _resolve_waits(_list_rows(entries, end), awaited) if row.entry.number < before]
     rows, obstacle = found[-ROWS:], next((entry.obstacle for entry in reversed(entries) if entry.event == "raised"), "")
     if task.attempt and task.has_ended and not length:
         obstacle = "its journal has been removed"
@@ -97,7 +100,7 @@ async def _read_entries(api: ApiClient, task_id: str, length: int, before: int) 
             chunk += page.entries
             await asyncio.sleep(0)  # A local request never yields to the peer's other work.
         entries[:0], end = chunk, start
-        rows += sum(entry.event in _ROW_EVENTS and entry.number < before for entry in chunk)
+        rows += sum(entry.event in _ROW_EVENTS and entry.kind != "signal" and entry.number < before for entry in chunk)
     return entries
 
 
@@ -107,8 +110,6 @@ def _list_rows(entries: Sequence[_Entry], now: datetime) -> list[Row]:
     calls: dict[str, Row] = {}
     resumed_at = None
     for entry in entries:
-        if entry.kind == "signal":
-            continue  # The banner shows a current wait, and the signal's own row shows the end of a past one.
         if entry.event == "called":
             # Steps and timers are recorded after they have begun, so the event before them marks their start.
             start = resumed_at if resumed_at and entry.kind in ("step", "timer") else entry.at
@@ -120,11 +121,48 @@ def _list_rows(entries: Sequence[_Entry], now: datetime) -> list[Row]:
         elif entry.event in _ROW_EVENTS:
             rows[entry.number] = Row(entry, entry.at, entry.at, "received" if entry.event == "signalled" else "")
         elif entry.position in rows:
-            rows[entry.position].outcome, rows[entry.position].last = "skipped", entry
+            rows[entry.position].outcome, rows[entry.position].last = _name_answer(entry), entry
+        elif entry.event == "signals_withdrawn":
+            for position in rows.keys() & entry.positions:
+                rows[position].outcome = "passed on" if entry.next_run else "unread"
         elif (call := calls.get(entry.call)) is not None:
             _apply(call, entry)
         resumed_at = resumed_at if entry.event in _WRITTEN_LATE else entry.at
     return list(rows.values())
+
+
+def _resolve_waits(rows: Sequence[Row], awaited: Collection[str]) -> list[Row]:
+    """Join each wait for a signal with its timeout, which is a timer that the same line of code has started.
+
+    A wait without such a timer keeps its row until its signal arrives, which then has a row of its own.
+    """
+    timers: dict[str, Row] = {}  # The latest timer of each line.
+    waits: dict[str, Row] = {}  # The unanswered wait for each signal.
+    for row in rows:
+        entry = row.entry
+        if entry.kind == "timer" and entry.line:
+            timers[entry.line] = row
+            # A wait that the code repeats after a timeout is not recorded again.
+            row.signals = [name for name, wait in waits.items() if wait.entry.line == entry.line]
+        elif entry.kind == "signal":
+            waits[entry.name] = row
+            row.outcome, row.end = ("waiting", None) if entry.name in awaited else ("not awaited", row.start)
+            timer = timers.get(entry.line)
+            if timer is not None and (timer.end is None or timer.end > entry.at):
+                if timer.last is None:
+                    timer.signals = []  # The line may wait for another signal each time.
+                timer.signals.append(entry.name)
+                timer.last = entry
+                row.outcome = ""
+        elif entry.event == "signalled":
+            waits.pop(entry.name, None)
+    return [row for row in rows if row.entry.kind != "signal" or (row.outcome and waits.get(row.entry.name) is row)]
+
+
+def _name_answer(entry: _Entry) -> str:
+    if entry.event == "signal_skipped":
+        return "skipped"
+    return "replied" if entry.rejection is None else "rejected"
 
 
 def _apply(row: Row, entry: _Entry) -> None:

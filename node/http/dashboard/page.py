@@ -167,6 +167,7 @@ MENU: Final = {
     "Work": [
         MenuEntry("overview", "Overview", cluster.STATUS, "M1.5 8.5h3l2-5.5 3 10 2-4.5h3"),
         MenuEntry("tasks", "Tasks", tasks.LIST, "M5.5 4h9M5.5 8h9M5.5 12h9M2 4h.5M2 8h.5M2 12h.5"),
+        MenuEntry("workflows", "Workflows", tasks.LIST, "M2 2h5v4H2zM9 10h5v4H9zM4.5 6v6H9"),
         MenuEntry("queues", "Queues", namespaces.LIST_QUEUES, "M8 2l6 3-6 3-6-3zM2 8l6 3 6-3M2 11l6 3 6-3"),
         MenuEntry("schedules", "Schedules", schedules.LIST, "M14 8A6 6 0 1 1 2 8a6 6 0 0 1 12 0zM8 4.5V8l2.5 1.5"),
     ],

@@ -76,6 +76,11 @@ def format_preview(value: msgspec.Raw) -> str:
     return "" if text in ("{}", "[]", "null") else text + ("…" if len(data) > MAX_PREVIEW_BYTES else "")
 
 
+def format_whole(value: msgspec.Raw) -> str:
+    """Indent a value of a journal. The size of such a value is limited, because its large parts are blobs."""
+    return msgspec.json.format(bytes(value), indent=2).decode()
+
+
 def list_blobs(value: object) -> list[tuple[str, str]]:
     """Return the ID and the formatted size of each blob in a value."""
     return [(blob, format_size(size_of(blob))) for blob in dict.fromkeys(find_blobs(encode_json(value)))]
@@ -119,6 +124,7 @@ _environment.filters.update(
     preview=format_preview,
     utc=format_timestamp,
     wait=format_wait,
+    whole=format_whole,
     page_url=safe_page_url,
 )
 _environment.tests.update(

@@ -46,7 +46,7 @@ from quorate.node.http.serialization import copy_fields, encode
 from quorate.node.http.service import HttpService
 from quorate.node.http.tasks.actions import check_accepted_name
 from quorate.node.http.tasks.search import build_filter, find_ended_tasks, find_live_tasks, matches_filter
-from quorate.scheduling.model.lifecycle import DIVERGED, is_held
+from quorate.scheduling.model.lifecycle import DIVERGED, WAITING, is_held
 from quorate.scheduling.model.task import TERMINAL_STATES, State, Task
 
 MAX_LOOKUPS: Final = 3
@@ -137,7 +137,8 @@ def _validate_request(body: BulkRequest, action: BulkScope) -> None:
         raise invalid_field("reason", "the field `reason` is allowed only for the action `cancel`")
     if body.accept and body.action != "ready":
         raise invalid_field("accept", "the field `accept` is allowed only for the action `ready`")
-    if body.filter.state is not None and body.filter.state not in action.states:
+    state = State.BLOCKED if body.filter.state == WAITING else body.filter.state
+    if state is not None and state not in action.states:
         states = ", ".join(sorted(action.states))
         raise invalid_field(
             "filter.state",

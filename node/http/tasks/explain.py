@@ -207,6 +207,8 @@ class _Explainer:
         info = DependencyInfo(
             task.id, task.state, current_reason(task, self.machine), task.current_handler, task.attempt
         )
+        info.is_workflow = self.machine.workflows.is_workflow(task)
+        info.is_waiting = self.machine.workflows.is_waiting(task)
         if task.state is State.RUNNING and (expected_ms := self.machine.expected_ms(task.current_handler)):
             info.expected_s = max(0, expected_ms - (self.now.wall_ms - wall_ms_of(task.started_stamp))) / 1000
         return info
@@ -225,7 +227,7 @@ class _Explainer:
             checkpoint=checkpoints.last or None if checkpoints else None,
             phase="failure" if self.runtime.failing else "main",
         )
-        yield f"attempt {run.attempt} has been running on peer {run.peer} since {run.since} ({run.elapsed_s:.1f} s)"
+        yield f"{self._attempt_name} has been running on peer {run.peer} since {run.since} ({run.elapsed_s:.1f} s)"
         if self.runtime.failing:
             yield f"it is running the failure handler {task.current_handler}"
         if run.expected_s:
@@ -237,10 +239,15 @@ class _Explainer:
         if task.peer not in machine.sessions:
             yield f"the session of peer {task.peer} has ended, so the attempt will be stopped"
 
+    @property
+    def _attempt_name(self) -> str:
+        """A workflow begins an attempt after each wait, so the number would suggest failures that never occurred."""
+        return "the workflow" if self.runtime.has_journal else f"attempt {self.task.attempt}"
+
     def _ended(self, workflow: WorkflowRecord | None) -> Iterator[str]:
         task, runtime, at = self.task, self.runtime, format_hlc(self.task.ended_stamp)
         if task.state is State.SUCCEEDED:
-            yield f"attempt {task.attempt} succeeded{_optional(' on peer ', task.peer)} at {at}"
+            yield f"{self._attempt_name} succeeded{_optional(' on peer ', task.peer)} at {at}"
             return
         if task.state is State.CANCELLED:
             yield f"the task was cancelled at {at}{_optional(': ', expand_message(task.reason))}"

@@ -35,7 +35,7 @@ from quorate.node.http.service import HttpService
 from quorate.node.http.shards.listing import list_positions, merge_shards
 from quorate.node.http.task_info import current_reason
 from quorate.node.security.authorization import Caller
-from quorate.scheduling.model.lifecycle import RETRYING, is_skipped
+from quorate.scheduling.model.lifecycle import RETRYING, WAITING, is_skipped
 from quorate.scheduling.model.task import TERMINAL_STATES, State, Task, TaskId
 
 _TIME_FIELDS: Final = ("submitted_before", "submitted_after", "ended_before", "ended_after")
@@ -50,6 +50,8 @@ def build_filter(source: TaskFilterRequest | TaskListQuery | EventQuery, caller:
         fields |= {"labels": tuple(sorted(source.labels.items())), "ids": source.ids and frozenset(source.ids)}
     else:
         fields["labels"] = parse_labels(source.label)
+    fields["waiting"] = source.state == WAITING
+    fields["state"] = None if source.state is None or source.state == WAITING else State(source.state)
     return TaskFilter(lineage_scope=caller.permissions.namespaces, **fields)
 
 
@@ -78,7 +80,7 @@ async def list_tasks(service: HttpService, request: HttpRequest, query: TaskList
     limit, before_seq = query.limit, decode_number_cursor(query.cursor) or LAST_SEQ
     counts = await count_tasks(service, task_filter) if query.counts else OMITTED
     found = await find_tasks(service, task_filter, before_seq, limit + 1)
-    if task_filter.state is None or task_filter.state in TERMINAL_STATES:
+    if task_filter.state in (None, *TERMINAL_STATES) and not task_filter.selects_wait:
         service.require_history()
     page = fit_page(found[:limit], payload_bytes, service.settings.limits.page_bytes)
     tasks = [service.render_task(request, task) for task in page]
@@ -124,6 +126,8 @@ def matches_filter(service: HttpService, task_filter: TaskFilter, task: Task) ->
 
     For a ready task, the filter's `reason` is also compared with what prevents the task from starting, such as a quota.
     """
+    if not task_filter.matches_wait(task, service.peer.machine.workflows.get(task.id)):
+        return False
     return task_filter.matches(task) and task_filter.reason in (None, current_reason(task, service.peer.machine))
 
 
@@ -143,6 +147,8 @@ async def find_ended_tasks(service: HttpService, task_filter: TaskFilter, window
 
 
 async def _read_history(service: HttpService, task_filter: TaskFilter, window: SeqRange, limit: int) -> Sequence[Task]:
+    if task_filter.selects_wait:
+        return []
     rows = await service.history(task_filter, window, limit, service.peer.replica.history_floor())
     await service.admission.background.enter()  # The caller processes the rows on the event loop.
     return rows
@@ -163,7 +169,7 @@ async def find_live_tasks(service: HttpService, task_filter: TaskFilter, before_
 
 async def count_tasks(service: HttpService, task_filter: TaskFilter) -> api.TaskCountsInfo:
     """Count the matching tasks by state. A task that changes its state meanwhile can be counted twice or missed."""
-    task_filter = replace(task_filter, state=None, reason=None)
+    task_filter = replace(task_filter, state=None, reason=None, waiting=False)
     counts, truncated = await _count_live_tasks(service, task_filter)
     for state in sorted(TERMINAL_STATES):
         rows = await _read_history(service, replace(task_filter, state=state), SeqRange(), MAX_COUNTED)
@@ -187,7 +193,11 @@ async def _count_live_tasks(service: HttpService, task_filter: TaskFilter) -> tu
         selection = service.peer.machine.select_newest(task_filter, below, COUNTED_PER_STEP, COUNTED_PER_STEP)
         counts.update(RETRYING for task in selection.tasks if task.reason == RETRYING)
         counts.update(task.state for task in selection.tasks if not has_totals)
+        if task_filter.workflows:
+            counts[WAITING] += sum(map(service.peer.machine.workflows.is_waiting, selection.tasks))
         below = selection.stopped_at
         await service.admission.background.yield_to_others()
     inexact = [RETRYING] if has_totals else [RETRYING, *(state for state in State if state not in TERMINAL_STATES)]
+    if task_filter.workflows:
+        inexact.append(WAITING)
     return counts, [] if below is None else inexact

@@ -75,6 +75,9 @@ async def get_journal(service: HttpService, request: HttpRequest, query: PageQue
     page = service.peer.machine.workflows.read(service.require_task(request).id, cursor)
     entries = [render_entry(number, entry) for number, entry in enumerate(page.entries[:limit], cursor)]
     for entry in entries:
+        entry.is_workflow = entry.kind in ("task", "detached") and service.peer.machine.workflows.is_declared(
+            entry.name
+        )
         if entry.namespace and not request.caller.allows("read", entry.namespace):
             entry.value, entry.error, entry.peer = None, None, ""
     end = cursor + len(entries)

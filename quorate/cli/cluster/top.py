@@ -166,7 +166,7 @@ def _task_row(task: TaskInfo) -> Sequence[str | Text]:
     ran_s = 0.0 if task.started_at is None else max(0.0, (datetime.now(UTC) - task.started_at).total_seconds())
     attempt = Text(f"{task.attempt} (retry)", style="yellow") if task.attempt > 1 else str(task.attempt)
     handler, namespace = format_value(task.handler), format_value(task.namespace)
-    return task.id, handler, namespace, task.peer or "", attempt, _format_duration(ran_s)
+    return task.id, handler, namespace, task.peer or "", "" if task.workflow else attempt, _format_duration(ran_s)
 
 
 def _format_duration(seconds: float) -> str:

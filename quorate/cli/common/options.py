@@ -11,6 +11,7 @@ from typing import Any
 import click
 
 from quorate.cli.common.output import JSON, TABLE, Output
+from quorate.scheduling.model.lifecycle import WAITING
 from quorate.scheduling.model.task import State
 
 
@@ -59,7 +60,7 @@ def with_options(options: Sequence[Callable[[Any], Any]]) -> Callable[[Any], Any
     return decorated
 
 
-STATES = click.Choice([str(state) for state in State])
+STATES = [str(state) for state in State]
 _AGE = re.compile(r"(\d{1,9})([smhd])")
 _UNITS = {"s": "seconds", "m": "minutes", "h": "hours", "d": "days"}
 
@@ -94,16 +95,28 @@ def _filter(name: str, selection: str, *aliases: str, **settings: Any) -> Callab
 
 _time_filter = partial(_filter, type=parse_time_or_age, metavar="TIME")
 
-STREAM_FILTERS = (
+_COMMON_FILTERS = (
     _filter("--namespace", "tasks in this namespace"),
     _filter("--queue", "tasks in this queue"),
-    _filter("--state", "tasks in this state", type=STATES),
     _filter("--handler", "tasks for this handler"),
     _filter("--label", "tasks with this label", "labels", multiple=True, metavar="NAME=VALUE", callback=parse_pairs),
     _filter("--schedule", "tasks created by this schedule", metavar="NAMESPACE/NAME"),
 )
+STREAM_FILTERS = (*_COMMON_FILTERS, _filter("--state", "tasks in this state", type=click.Choice(STATES)))
 FILTERS = (
-    *STREAM_FILTERS,
+    *_COMMON_FILTERS,
+    _filter(
+        "--state",
+        f"tasks in this state: {', '.join(STATES)} or {WAITING}",
+        type=click.Choice([*STATES, WAITING]),
+        metavar="STATE",
+    ),
+    _filter(
+        "--workflows",
+        "workflows. Child workflows are omitted, except with --handler, --awaiting, --parent or --root",
+        is_flag=True,
+    ),
+    _filter("--awaiting", "workflows that are waiting for this signal", metavar="SIGNAL"),
     _filter("--parent", "the children of this task", metavar="ID"),
     _filter("--root", "the descendants of this task, which has no parent", metavar="ID"),
     _filter("--state-reason", "tasks that are in their current state for this reason, such as `quota` or `paused`"),

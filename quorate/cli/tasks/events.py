@@ -90,17 +90,18 @@ def logs(connection: CliConnection, task: str, follow: bool, attempt: int | None
     """
     task = connection.resolve_task(task, consistency)
     client, shown = connection.client(), 0
+    is_joined = attempt is None and client.task(task).info(consistency).workflow is not None
     for part in client.logs(task, attempt=attempt, follow=follow, consistency=consistency):
         if connection.output.is_json:
             fields = {"attempt": part.attempt, "peer": part.peer, "status": part.status}
             for record in list(map(to_dict, part.lines)) or [{"detail": part.detail}]:
                 connection.output.line(fields | record)
             continue
-        if not shown and attempt is None and part.attempt > 1 and not client.task(task).info(consistency).workflow:
+        if not shown and attempt is None and part.attempt > 1 and not is_joined:
             _echo("--- Earlier attempts are not in the task's timeline. Use --attempt to show one.")
-        if part.attempt != shown:
+        if part.attempt != shown and not is_joined:  # A workflow begins an attempt after each wait.
             _echo(f"=== Attempt {part.attempt}{f' on peer {part.peer}' if part.peer else ''}")
-            shown = part.attempt
+        shown = part.attempt
         if part.status != "available":
             _echo(f"--- {part.detail}")
         for line in part.lines:

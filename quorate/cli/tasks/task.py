@@ -17,8 +17,10 @@ from quorate.cli.common.output import format_field, format_result, format_value,
 from quorate.cli.tasks.bulk import bulk
 from quorate.cli.tasks.replay import replay
 from quorate.cli.tasks.replies import JsonSignal, print_reply
-from quorate.cli.tasks.wait import WAIT_TIMEOUT, wait
+from quorate.cli.tasks.wait import WAIT_TIMEOUT, to_task_row, wait
 from quorate.client.protocol.tasks import new_key
+from quorate.scheduling.model.lifecycle import WAITING
+from quorate.scheduling.model.task import State
 
 CHECKPOINT_COLUMNS = ("checkpoint", "at", "attempt", "size_bytes", "valid", "rejected", "selected")
 
@@ -73,6 +75,7 @@ def placement(connection: CliConnection, task: str) -> None:
 COLUMNS = ("id", "state", "handler", "attempt", "peer", "submitted_at", "ended_at", "reason")
 FULL_TABLE_WIDTH = 150
 JOURNAL_ROWS = 100
+DETAIL_CHARS = 100
 JOURNAL_DETAILS = ("error", "result", "due", "arguments", "problem", "reason", "obstacle", "rejection", "next_run")
 OBSERVED_EVENTS = {
     "argument": "argument_read",
@@ -89,12 +92,20 @@ def _print_task(connection: CliConnection, info: TaskInfo, progress: ProgressInf
     if not connection.output.is_json:
         defaults = to_dict(TaskInfo(id="", state=info.state)) | {"state": None}
         fields = {name: value for name, value in fields.items() if value != defaults.get(name)}
-        fields |= fields.pop("workflow", {})
+        fields = to_task_row(fields)
         fields.pop("has_recorded_arguments", None)  # It is true for every child of a workflow.
         fields.pop("warnings", None)
     connection.output.record(fields)
     for warning in info.warnings:
         warn(f"Warning: {format_value(warning)}.")
+
+
+def _name_state(connection: CliConnection, task_id: str, state: str) -> str:
+    """Return the word that lists use for a state, given a response that does not say whether a workflow is waiting."""
+    if state not in (State.SCHEDULED, State.BLOCKED):
+        return state
+    workflow = connection.client().task(task_id).info().workflow
+    return WAITING if workflow is not None and workflow.is_waiting else state
 
 
 def _print_journal(connection: CliConnection, entries: list[dict[str, Any]]) -> None:
@@ -121,9 +132,17 @@ def _describe_entry(entry: dict[str, Any], names: dict[str, Any]) -> dict[str, A
             row["name"] = names.get(entry["name"])
     elif entry["event"] in ("signal_skipped", "replied"):
         row["name"] = names.get(str(entry["position"]))
+        row["event"] = "rejected" if "rejection" in entry else entry["event"]
+    elif "update" in entry:
+        row["event"] = "update"
+    elif row["event"] == "signal":
+        row["event"] = "signal_wait"
+    elif row["event"] == "task" and entry.get("is_workflow"):
+        row["event"] = "workflow"
     elif "accept" in entry:
         row["name"], row["reason"] = entry["accept"], "other arguments were accepted"
-    row["detail"] = " ".join(format_field(name, row.get(name)) for name in JOURNAL_DETAILS).strip()[:100]
+    detail = " ".join(format_field(name, row.get(name)) for name in JOURNAL_DETAILS).strip()
+    row["detail"] = detail if len(detail) <= DETAIL_CHARS else detail[:DETAIL_CHARS] + "..."
     return row
 
 
@@ -157,7 +176,14 @@ def show(connection: CliConnection, task_id: str, consistency: Any) -> None:
         _print_journal(connection, entries)
 
 
-@task.command("list", epilog=examples("task list --state failed --ended-after 1h", "task list --parent $TASK_ID"))
+@task.command(
+    "list",
+    epilog=examples(
+        "task list --state failed --ended-after 1h",
+        "task list --workflows --awaiting approval",
+        "task list --parent $TASK_ID",
+    ),
+)
 @with_options(FILTERS)
 @LIMIT
 @CONSISTENCY
@@ -166,15 +192,17 @@ def list_tasks(connection: CliConnection, limit: int, state_reason: str | None, 
     filters["reason"] = state_reason
     found = [to_dict(info) for info in islice(connection.client().tasks(**filters), limit)]
     terminal_width = shutil.get_terminal_size().columns if sys.stdout.isatty() else None
-    connection.output.rows(choose_columns(found, terminal_width), found)
+    connection.output.rows(choose_columns(list(map(to_task_row, found)), terminal_width), found, to_task_row)
 
 
 def choose_columns(tasks: list[dict[str, Any]], terminal_width: int | None) -> list[str]:
     """Choose the columns of a task list. A narrow terminal omits the details that `task show` prints."""
     if terminal_width is not None and terminal_width < FULL_TABLE_WIDTH:
-        columns, optional = ["id", "state", "handler"], ["reason", "error"]
+        columns, optional = ["id", "state", "handler"], ["waiting_for", "reason", "error"]
     else:
-        columns, optional = list(COLUMNS), ["error"]
+        columns, optional = list(COLUMNS), ["waiting_for", "error"]
+        if tasks and all(info.get("attempt", 0) is None for info in tasks):
+            columns.remove("attempt")
     return columns + [name for name in optional if any(info.get(name) for info in tasks)]
 
 
@@ -250,7 +278,7 @@ def read(
     if connection.output.is_json:
         connection.output.document(info)
         return
-    connection.output.record({"id": info.id, "state": info.state})
+    connection.output.record({"id": info.id, "state": _name_state(connection, info.id, info.state)})
     rows = [
         {"name": key, "version": each.version, "value": format_result(each.value)} for key, each in info.values.items()
     ]
@@ -286,12 +314,15 @@ def why(connection: CliConnection, task_id: str) -> None:
         connection.output.document(explanation)
         return
     reason = f" ({explanation['reason']})" if explanation.get("reason") else ""
-    click.echo(f"{explanation['id']}  {explanation['state']}{reason}")
+    state = _name_state(connection, explanation["id"], explanation["state"])
+    click.echo(f"{explanation['id']}  {state}{reason}")
     click.echo(format_value(explanation["explanation"]))
     if explanation.get("expected_start"):
         click.echo(f"Expected start: {explanation['expected_start']}")
     if explanation.get("waits_for"):
-        connection.output.rows(("id", "state", "reason", "handler", "attempt", "expected_s"), explanation["waits_for"])
+        connection.output.rows(
+            ("id", "state", "reason", "handler", "attempt", "expected_s"), explanation["waits_for"], to_task_row
+        )
     if explanation.get("held_descendants"):
         click.echo("Held descendants:")
         connection.output.rows(("id", "state", "reason", "handler"), explanation["held_descendants"])

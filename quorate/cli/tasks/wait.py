@@ -17,6 +17,7 @@ from quorate.client.protocol.responses import task_error
 from quorate.conversion.formats import parse_formatted
 from quorate.conversion.plain import convert_named
 from quorate.errors import TaskFailedError, find_origin
+from quorate.scheduling.model.lifecycle import WAITING
 from quorate.scheduling.model.task import State
 
 COLUMNS = ("id", "state", "attempt", "result", "error", "reason")
@@ -49,6 +50,16 @@ def wait(connection: CliConnection, tasks: tuple[str, ...], wait_timeout: float 
         print_results(connection, [client.task(task) for task in ids], wait_timeout, is_binary=binary)
 
 
+def to_task_row(task: dict[str, Any]) -> dict[str, Any]:
+    """Return the fields of a task for a table. A workflow has no `attempt`, because it begins one after each wait."""
+    row = task | (task.get("workflow") or {})
+    if row.pop("workflow", None) or row.get("is_workflow"):
+        row["attempt"] = None
+    if row.pop("is_waiting", False):
+        row["state"], row["peer"] = WAITING, None
+    return row
+
+
 def _wait_for_tasks(handles: Sequence[Handle[Any]], timeout_s: float | None) -> list[TaskInfo]:
     """Return the finished tasks in their original order, or raise `CommandError` on timeout."""
     pending = {handle.id for handle in handles}
@@ -72,7 +83,7 @@ def print_results(
     if len(ended) == 1:
         ended = [handles[0]._runner.load_result(ended[0])]
     if len(ended) != 1:
-        connection.output.rows(COLUMNS, ended)
+        connection.output.rows(COLUMNS, ended, to_task_row)
     elif is_binary and ended[0].state is State.SUCCEEDED:
         click.echo(convert_named("result", parse_formatted, "bytes", ended[0].result), nl=False)
     elif connection.output.is_json and not is_binary:

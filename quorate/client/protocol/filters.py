@@ -18,7 +18,7 @@ class EventFilters(TypedDict, total=False):
     Attributes:
         namespace: Namespace name.
         queue: Queue name.
-        state: Task state.
+        state: Task state. Lists and bulk actions also accept "waiting", which selects waiting workflows.
         handler: Handler name.
         labels: Labels that the task must have. Values cannot contain commas.
         schedule: Schedule that created the task.
@@ -57,6 +57,9 @@ class RecordFilters(EventFilters, total=False):
         submitted_after: Lower bound on the submission time.
         ended_before: Upper bound on the end time.
         ended_after: Lower bound on the end time.
+        workflows: Select only workflows. Those that another workflow of their namespace has called are omitted,
+            unless `handler`, `awaiting`, `parent` or `root` is given.
+        awaiting: Select only workflows that are now waiting for a signal or an update of this name.
     """
 
     parent: str
@@ -68,6 +71,8 @@ class RecordFilters(EventFilters, total=False):
     submitted_after: datetime | str
     ended_before: datetime | str
     ended_after: datetime | str
+    workflows: bool
+    awaiting: str
 
 
 class TaskFilters(RecordFilters, total=False):
@@ -85,6 +90,7 @@ def build_query(filters: Any) -> dict[str, str]:
     present = {name: value for name, value in filters.items() if value}
     labels = present.pop("labels", {})
     query = {name: value.isoformat() if isinstance(value, datetime) else str(value) for name, value in present.items()}
+    query |= {name: "true" for name, value in present.items() if value is True}
     if labels:
         query["label"] = ",".join(f"{name}={value}" for name, value in labels.items())
     return query

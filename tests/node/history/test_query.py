@@ -16,6 +16,7 @@ from quorate.node.history.database import FILE_NAME, open_for_writing
 from quorate.node.history.reader import HistoryReader, build_list_query
 from quorate.node.history.store import row_matches
 from quorate.node.history.writer import HistoryBatch, HistoryWriter
+from quorate.scheduling.model.options import TaskRuntime
 from quorate.scheduling.model.task import Lineage, State, Task, TaskError, TaskId, TaskOptions
 from tests.node.history.rows import row
 
@@ -43,6 +44,7 @@ def rows(draw: st.DrawFn) -> list[Task]:
             "labels": draw(MAYBE_LABELS),
             "options": draw(MAYBE_OPTIONS),
             "lineage": draw(st.none() | st.builds(Lineage, WORDS, NAMES, WORDS, NAMES)),
+            "runtime": draw(st.none() | st.builds(TaskRuntime, workflow_role=st.sampled_from(["top_level", "child"]))),
             "error": draw(MAYBE_ERROR),
             "submitted_stamp": draw(TIMES) << 16,
             "ended_stamp": draw(TIMES) << 16,
@@ -63,6 +65,7 @@ FILTERS = st.builds(
     parent=st.none() | WORDS,
     root=st.none() | WORDS,
     reason=st.none() | st.sampled_from(["a", "b"]),
+    workflows=st.booleans(),
     error=st.none() | WORDS,
     submitted_before_ms=st.none() | TIMES,
     submitted_after_ms=st.none() | TIMES,
@@ -89,6 +92,9 @@ def reference_matches(task_filter: TaskFilter, task: Task) -> bool:
         "error": task.error.type if task.error else "",
     }
     times = {"submitted": task.submitted_stamp >> 16, "ended": task.ended_stamp >> 16}
+    roles = ["top_level", "child"] if conditions.keys() & {"handler", "parent", "root"} else ["top_level"]
+    if task_filter.workflows and (task.runtime is None or task.runtime.workflow_role not in roles):
+        return False
     for name, value in conditions.items():
         if name in attributes and attributes[name] != value:
             return False

@@ -24,6 +24,11 @@ ACTIONS: Final = {
     "cancel": (tasks.CANCEL, None, "The task was cancelled."),
     "force": (tasks.CANCEL, {"force": True}, "The workflow was cancelled without its cleanup."),
 }
+RESUBMITTED_FIELDS: Final = frozenset(
+    {"handler", "args", "namespace", "queue", "priority", "labels", "unique_key", "after", "on_dependency_failure"}
+    | {"timeout", "total_timeout", "on_failure", "requires", "where", "prefer", "strategy", "throttle"}
+)
+"""What a new workflow takes from a failed one. Its idempotency key, start time and deadline belong to the old run."""
 LOG_LINES: Final = 100
 PEER_TIMEOUT: Final = "0.5"
 """Seconds that the page waits for the peer that ran an attempt."""
@@ -68,11 +73,12 @@ async def show_task(request: PageRequest) -> View:
     return View(
         "task.html",
         {
-            "page": "tasks",
+            "page": "workflows" if task.workflow else "tasks",
             "task": task,
             "timeline": timeline,
             "attempts": attempts,
             "log": log,
+            "log_lines_max": LOG_LINES,
             "progress": progress,
             "scope": scope,
             "children": await _fetch_children(request, task_id, scope),
@@ -80,7 +86,8 @@ async def show_task(request: PageRequest) -> View:
             "may_act": request.may(tasks.RETRY),
             "journal": task.workflow and await fetch_journal(request, task, task.workflow.journal_length),
             "may_signal": request.may(workflows.SIGNAL),
-            "signal_key": secrets.token_urlsafe(12),  # A double click must not send the signal twice.
+            "may_submit": request.may(tasks.SUBMIT),
+            "form_key": secrets.token_urlsafe(12),  # A double click must not signal or submit twice.
         },
     )
 
@@ -124,7 +131,9 @@ async def _fetch_log(request: PageRequest, task: TaskInfo, attempts: Sequence[At
 
 @action("change-task")
 async def change_task(request: PageRequest) -> Redirect:
-    name = request.choose("action", [*ACTIONS, "signal"])
+    name = request.choose("action", [*ACTIONS, "signal", "resubmit"])
+    if name == "resubmit":
+        return await _submit_again(request)
     if name == "signal":
         return await _send_signal(request)
     endpoint, body, notice = ACTIONS[name]
@@ -145,6 +154,18 @@ async def _send_signal(request: PageRequest) -> Redirect:
     if task.warnings:
         return Redirect(request.back, f"The signal was sent, but {task.warnings[0]}.", failed=True)
     return Redirect(request.back, f"The signal {name} was sent.")
+
+
+async def _submit_again(request: PageRequest) -> Redirect:
+    # The values are not parsed, so that numbers keep their digits.
+    failed = await request.api.get_as(tasks.GET, dict[str, msgspec.Raw], request.require("id"))
+    body = {name: value for name, value in failed.items() if name in RESUBMITTED_FIELDS}
+    key = "auto-" + request.require("key")
+    task = await request.api.send(tasks.SUBMIT, body={**body, "key": key})
+    if task.key != key:
+        notice = "Nothing was submitted, because this unfinished workflow has the same unique key."
+        return Redirect(request.url("task", id=task.id), notice, failed=True)
+    return Redirect(request.url("task", id=task.id), "The workflow was submitted again. This is the new run.")
 
 
 def list_attempts(events: Sequence[TimelineEventInfo]) -> list[Attempt]:

@@ -1,4 +1,4 @@
-"""The task list, and the actions on several tasks at once."""
+"""The lists of tasks and workflows, and the actions on several tasks at once."""
 
 import re
 from collections.abc import Mapping
@@ -90,7 +90,7 @@ ACTIONS: Final = {
         "Cancel",
         "Cancelled",
         "Running attempts are asked to stop, workflows clean up, and dependent tasks fail. This cannot be undone.",
-        frozenset({"held", "scheduled", "blocked", "ready", "running"}),
+        frozenset({"held", "scheduled", "blocked", "waiting", "ready", "running"}),
     ),
 }
 _SCOPED_ACTIONS: Final = [f"{name}:{scope}" for name in ACTIONS for scope in ("selected", "matching")]
@@ -98,10 +98,19 @@ _SCOPED_ACTIONS: Final = [f"{name}:{scope}" for name in ACTIONS for scope in ("s
 
 @page("tasks")
 async def list_tasks(request: PageRequest) -> View | Redirect:
+    return await _show_list(request, {})
+
+
+@page("workflows")
+async def list_workflows(request: PageRequest) -> View | Redirect:
+    return await _show_list(request, {"workflows": "true"})
+
+
+async def _show_list(request: PageRequest, fixed_filters: dict[str, str]) -> View | Redirect:
     search = request.query.get("search", "").strip()
     if _TASK_ID.fullmatch(search.upper()):
         return Redirect(request.url("task", id=search.upper()))
-    filters, selection = request.filters((*FILTERS, "since")), request.filters(FILTERS)
+    filters, selection = request.filters((*FILTERS, "since")), request.filters(FILTERS) | fixed_filters
     context = {"filters": filters, "selection": selection, "periods": PERIODS}
     context |= {"actions": ACTIONS, "may_act": request.may(bulk.APPLY)}
     try:
@@ -206,5 +215,6 @@ def _bulk_body(request: PageRequest, name: str, shard: str, ids: list[str], as_o
         bound = "ended_before" if name == "retry" else "submitted_before"
         times = {bound: filters.get(bound, as_of), "as_of": as_of}
         earliest = min(times, key=lambda field: parse_parameter(field, times[field], Timestamp) or 0)
-        selection = {**filters, "labels": labels, bound: times[earliest]}
+        workflows = parse_parameter("workflows", filters.get("workflows", "false"), bool)
+        selection = {**filters, "labels": labels, "workflows": workflows, bound: times[earliest]}
     return {"action": name, "filter": {**selection, "namespace": request.namespace}}

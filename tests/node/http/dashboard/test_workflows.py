@@ -14,10 +14,20 @@ from quorate.node.http.dashboard.journal import ROWS
 from quorate.node.http.settings import HttpSettings
 from quorate.node.security.authorization import Permissions
 from quorate.node.security.tokens import hash_token
-from quorate.scheduling.model.journal import Called, Ended, Hold, Record, SignalSkipped, Suspend, WorkflowStatus
+from quorate.scheduling.model.journal import (
+    Called,
+    Ended,
+    Hold,
+    Record,
+    Replied,
+    SignalSkipped,
+    Suspend,
+    WorkflowStatus,
+)
 from quorate.scheduling.model.task import State, TaskError, TaskId
 from tests.node.http.conftest import OpenSite, Site
 from tests.node.http.dashboard.visitor import Page, Visitor
+from tests.node.http.fake_peer import START_MS
 from tests.node.http.tasks.test_workflows import FLOW, declare, suspend
 
 
@@ -146,3 +156,61 @@ async def test_actions_need_the_permission_and_the_csrf_token(open_site: OpenSit
     assert (await visitor.post("change-task", [*fields, ("csrf", "forged")])).status == 403
     assert "No calls" in (await visitor.get(f"task?id={task}")).text
     assert 'id="notice" class="banner good"' in (await visitor.post("change-task", fields)).html
+
+
+async def test_long_result_is_complete_on_request(site: Site) -> None:
+    task, visitor = site.peer.put(handler=FLOW), Visitor(site)
+    record(site, task, [Called(call_id(1), "step", "quote"), Ended(call_id(1), b'"%s tail"' % (b"x" * 60_000))])
+    page = await visitor.get(f"task?id={task}")
+    (link,) = re.findall(r'href="([^"#]+)#entry-1">Complete result', page.html)
+    assert "x tail" not in page.text
+    assert "x" * 60_000 + " tail" in (await visitor.get(unescape(link))).text
+
+
+async def test_timeout_of_a_signal_is_shown_as_its_wait_each_time_that_the_code_repeats_it(site: Site) -> None:
+    task, due_ms = site.peer.put(handler=FLOW), START_MS + 3_600_000
+    first, second = (Called(call_id(n), "timer", "timer", line="shop.py:7", due_ms=due_ms) for n in (1, 2))
+    sleep = Called(call_id(3), "timer", "timer", line="shop.py:9", due_ms=due_ms)
+    abandoned = Called(call_id(5), "signal", "stop", line="shop.py:11")
+    record(site, task, [first, Called(call_id(4), "signal", "go", line="shop.py:7"), second, sleep, abandoned])
+    found = [row.partition(" shop.py")[0] for row in rows(await Visitor(site).get(f"task?id={task}"))]
+    assert found == [
+        *["Wait for go, up to 1 h signal wait waiting 1 h left"] * 2,
+        "Wait for 1 h timer waiting 1 h left",
+        "Wait for stop signal wait not received",
+    ]
+
+
+async def test_action_on_all_matching_workflows_leaves_other_tasks_alone(site: Site) -> None:
+    suspend(site, "signal go")
+    site.peer.put()
+    visitor = Visitor(site)
+    for query in ("queue=default", "state=waiting", "awaiting=go"):
+        page = await visitor.get(f"workflows?{query}")
+        assert ("Waiting 1" in page.text, "Attempt" in page.text) == (True, False)
+        (action,) = re.findall(r'action="(confirm-tasks[^"]*)"', page.html)
+        assert "Cancel 1 task?" in (await visitor.post(unescape(action), [("action", "cancel:matching")])).text
+
+
+async def test_failed_workflow_is_submitted_again_once_with_its_arguments_and_options(site: Site) -> None:
+    options = {"args": {"order": 1}, "priority": 7, "labels": {"team": "red"}, "unique_key": "o-1"}
+    old = (await site.post("/v1/tasks", {"handler": FLOW, "key": "first", **options}))[1]["id"]
+    site.peer.fail(old)
+    visitor = Visitor(site)
+    page = await visitor.get(f"task?id={old}")
+    for _ in range(2):
+        assert "This is the new run" in (await visitor.press(page, "Submit again")).text
+    new, failed = (await site.get("/v1/tasks"))[1]["tasks"]
+    assert [new[name] for name in options] == [failed[name] for name in options]
+    assert "same unique key" in (await visitor.press(await visitor.get(f"task?id={old}"), "Submit again")).text
+
+
+async def test_timeline_shows_how_each_update_was_answered(site: Site) -> None:
+    task = site.peer.put(handler=FLOW)
+    for key in "abc":
+        await site.post(f"/v1/tasks/{task}/updates/add", {"value": key}, Idempotency_Key=key)
+    answers = (Replied(0, b"1"), Replied(1, rejection="sold out"))
+    site.peer._apply(AppendJournal(task, site.peer.start(task), 1, WorkflowStatus(4, {"add": 2}), answers))
+    await site.post(f"/v1/tasks/{task}/cancel", {"force": True})
+    found = [row.partition(" +")[0] for row in rows(await Visitor(site).get(f"task?id={task}"))]
+    assert found == ['add update "a" replied', 'add update "b" sold out rejected', 'add update "c" unread']

@@ -7,6 +7,7 @@ import msgspec
 import pytest
 import structlog
 
+from quorate import Signal
 from quorate.api.workflows import JournalEntryInfo
 from quorate.consensus.protocol.commands import (
     AppendJournal,
@@ -28,6 +29,7 @@ from quorate.scheduling.model.declaration import ClusterDefaults, Declaration
 from quorate.scheduling.model.islands import PartitionRule
 from quorate.scheduling.model.journal import Hold, JournalEntry, Suspend, WorkflowStatus
 from quorate.scheduling.model.options import TaskOptions, Throttle
+from quorate.scheduling.model.signals import describe_signals
 from quorate.scheduling.model.task import NewTask, Retry, TaskError, TaskId
 from quorate.scheduling.model.types import RaisedError
 from quorate.testing.journals.files import parse_entry
@@ -107,6 +109,22 @@ async def test_default_retry_and_partition_rules_do_not_apply_to_a_workflow(site
 
 
 # --- Signals and the journal
+
+
+async def test_signal_may_have_the_type_that_any_live_peer_declares(site: Site) -> None:
+    for peer, kind in ((ME, int), ("z", str)):
+        declared = Declaration(FLOW, is_workflow=True, signals=describe_signals([Signal("go", kind)]))
+        site.peer._apply(OpenSession(peer, 1, SESSION_MS, PeerDescriptor("", 4, HANDLERS, declared=(declared,))))
+    path = f"/v1/tasks/{site.peer.put(handler=FLOW)}/signals/go"
+    assert [(await site.post(path, {"value": value}))[0] for value in (1, "one", None)] == [200, 200, 400]
+
+
+async def test_signal_that_overtakes_the_report_of_its_wait_is_not_awaited(site: Site) -> None:
+    task = site.peer.put(handler=FLOW)
+    fence = site.peer.start(task)
+    await site.post(f"/v1/tasks/{task}/signals/go", {})
+    site.peer._apply(Finish(task, fence, (Suspend(WorkflowStatus(1, awaited=("go", "stop")), None, "signals"),)))
+    assert (await site.get(f"/v1/tasks/{task}"))[1]["workflow"]["awaited_signals"] == ["stop"]
 
 
 async def test_signal_is_stored_once_per_key_and_workflow_and_is_audited(site: Site) -> None:
