@@ -137,6 +137,8 @@ class System:
         names["RETRY"] = quorate.Retry(max=3, schedule=[0.1], on=[FlakyError])
         name = f"generated_release_{len(self._releases) + 1}"
         names["see"] = functools.partial(self._see, name)
+        # A faulty release alone would reject the oracle's payments. A rolling deploy also knows the earlier type.
+        names["earlier_payment"] = getattr(self._releases[0], "payment", None) if self._releases else None
         self._releases.append(self._stack.enter_context(load_module(name, self._program.render(change), names)))
         return self._releases[-1]
 
