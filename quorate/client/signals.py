@@ -28,6 +28,7 @@ from quorate.errors import (
     UpdateRejectedError,
     UpdateUnansweredError,
 )
+from quorate.scheduling.model.ulid import is_task_id
 
 T = TypeVar("T")
 
@@ -77,6 +78,8 @@ class UpdateCall:
         options["key"] = self._key
         signal = build_update(self._update, value)
         info = await send_signal(self._transport, UPDATE, self._task, signal, **options)
+        if not is_task_id(self._task):
+            self._task = info.task  # The address may name another run by the time of the next poll.
         for warning in info.warnings:
             logging.getLogger("quorate").warning("Sent an update to task %s, but %s", info.task, warning)
         return await self.receive(info)

@@ -120,6 +120,24 @@ def test_next_run_waits_for_the_failure_handler(cluster: Cluster, has_unread: bo
     assert read_events(second, 1 + has_unread) == ("", [1, 2] if has_unread else [2])
 
 
+def test_next_run_takes_its_turn_at_the_throttle(cluster: Cluster) -> None:
+    limited = obey.options(throttle={"running": 1})
+    first, other = [limited.options(unique_key=user).signal_with_start(event, 1) for user in ("ada", "bob")]
+    read_events(first, 0)
+    cluster.run(1)
+    assert find_next_run(first).info().reason == "throttled"
+    assert [read_events(run, 1) for run in (other, find_next_run(first))] == [("", [1])] * 2
+
+
+def test_debounced_successor_receives_the_unread_signals(cluster: Cluster) -> None:
+    first = ada.signal_with_start(event, 1)
+    cluster.run(1)
+    second = ada.options(debounce=1).submit("debounced")
+    assert ada.signal_with_start(event, 2).id == first.id
+    read_events(first, 0)
+    assert read_events(second, 2) == ("debounced", [1, 2])
+
+
 def test_workflow_that_reads_one_signal_in_each_run_receives_all(cluster: Cluster) -> None:
     @quorate.workflow("start.one")
     async def one() -> int:

@@ -285,3 +285,33 @@ def test_reply_is_deleted_with_the_history(cluster: Cluster, is_purged: bool) ->
     else:
         cluster.run(8 * DAY)
     assert ada.update_with_start(add, TEA) == TEA.price
+
+
+def test_caller_can_read_what_was_published_before_its_reply(cluster: Cluster) -> None:
+    latest = quorate.Published("latest", int)
+
+    @quorate.workflow("updates.publishing")
+    def publishing() -> None:
+        for _ in range(2):
+            request = ask.get()
+            latest.set(request.value)
+            request.reply("done")
+
+    cluster.register(publishing)
+    handle = publishing.submit()
+    for value in (1, 2):
+        handle.update(ask, value)
+        assert handle.read(latest).value == value
+
+
+def test_slow_reply_arrives_although_another_run_has_taken_the_address(cluster: Cluster) -> None:
+    @quorate.workflow("updates.slow")
+    def slow() -> None:
+        request = ask.get()
+        quorate.current().submit_detached(slow.options(unique_key="ada", debounce=1))
+        quorate.sleep(100)
+        request.reply("at last")
+
+    cluster.register(slow)
+    slow.options(unique_key="ada").submit()
+    assert cluster.update("handler=updates.slow,unique_key=ada", ask, 0) == "at last"

@@ -109,7 +109,7 @@ async def test_every_operation_returns_documented_status_and_content_type(site: 
             allowed = {status for status in operation["responses"] if status.startswith("2")}
             if operation["operationId"] == "retry":
                 assert response.status == 409, "there is no failure to retry"
-            elif operation["operationId"] == "signal":
+            elif operation["operationId"] in ("signal", "update"):
                 assert response.status == 409, "the task has been cancelled"
             elif operation["operationId"].endswith(("_force_release", "_proclaim")):
                 assert response.status == 409, "it was released just before"
@@ -117,8 +117,8 @@ async def test_every_operation_returns_documented_status_and_content_type(site: 
                 assert response.status == 404, "the resource does not exist"
             elif operation["operationId"] == "revocation_exchange":
                 assert response.status == 403, "the caller is not a peer"
-            elif operation["operationId"] == "resume":
-                assert response.status == 400, "the request names no pause"
+            elif operation["operationId"] in ("resume", "reply"):
+                assert response.status == 400, "the request names no pause or key"
             else:
                 assert str(response.status) in allowed, (method, path, response.status)
             content = operation["responses"].get(str(response.status), {}).get("content", {})
@@ -128,7 +128,7 @@ async def test_every_operation_returns_documented_status_and_content_type(site: 
                 endpoint.decode(await response.read())
 
 
-ELSEWHERE = {"debounce", "debounce_max", "config"}
+ELSEWHERE = {"debounce", "debounce_max", "config", "signal", "update"}
 """Task fields that this module skips because other tests cover them."""
 
 
