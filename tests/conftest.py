@@ -50,6 +50,7 @@ STARTS_PEERS = {"LiveCluster", "demo_command", "write_cluster"}
 
 TESTS = Path(__file__).parent
 NEEDS_PACKAGE = {
+    TESTS / "agents": "pydantic_ai",
     TESTS / "browser": "playwright",
     TESTS / "live/test_django.py": "psycopg",
     TESTS / "live/test_tooz.py": "testtools",

@@ -28,7 +28,7 @@ import quorate
 assert quorate.__file__.startswith(sys.prefix), quorate.__file__
 names = [found.name for found in pkgutil.walk_packages(quorate.__path__, "quorate.")]
 for name in names:
-    if not name.endswith(".__main__"):
+    if not name.endswith(".__main__") and ".pydantic_ai" not in name:
         importlib.import_module(name)
 print(*names)
 """

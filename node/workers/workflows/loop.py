@@ -29,11 +29,13 @@ from quorate.scheduling.workflows.replay import Call, Replay
 CLOSE_ROUNDS = 100
 _NETWORK_EVENTS = frozenset({"socket.getaddrinfo", "socket.connect", "http.client.send", "smtplib.send"})
 _IO_EVENTS = _NETWORK_EVENTS | {"subprocess.Popen", "os.system", "quorate.client", "quorate.django.query"}
-_OWN_PACKAGES = ("quorate", "asyncio", "contextlib")
+_LIBRARY_PACKAGES = ("quorate", "asyncio", "contextlib", "anyio", "pydantic_ai", "pydantic_graph")
 _IO_ADVICE = "because every replay would repeat it; move it into a @quorate.step or a task"
 
 SAGAS = contextvars.ContextVar[tuple[list[Any], ...]]("quorate_sagas", default=())
 """For each enclosing saga, the calls and the asyncio tasks that were started inside it."""
+ALLOWS_ANYIO = contextvars.ContextVar("quorate_allows_anyio", default=False)
+"""True during the run of an agent, for which `quorate.contrib.pydantic_ai` orders the cancellations of anyio."""
 
 log = logging.getLogger("quorate.worker")
 
@@ -143,9 +145,13 @@ class _Loop:
         if not self._is_closing:
             self._start_branch(generator.aclose()).is_stopped = True  # Closing a generator is a cleanup.
 
-    def get_task_factory(self) -> NoReturn:
+    def get_task_factory(self) -> None:
         # Only anyio calls this. It cancels tasks in the order of memory addresses, which differs between replays.
-        raise RuntimeError("a workflow cannot use the task groups of anyio; use `asyncio.TaskGroup`, or a step")
+        if not ALLOWS_ANYIO.get():
+            raise RuntimeError(
+                "a workflow cannot use the task groups of anyio; use `asyncio.TaskGroup`, or a step. "
+                "A Pydantic AI agent needs the capability `quorate.contrib.pydantic_ai.QuorateDurability`"
+            )
 
     def get_debug(self) -> bool:
         return False
@@ -223,7 +229,7 @@ def _is_discarding_call(frame: FrameType) -> bool:
     """Return whether a statement is discarding the value of a call. Other code may drop spare coroutines."""
     names = [each.opname for each in dis.get_instructions(frame.f_code) if each.offset <= frame.f_lasti]
     is_call = len(names) > 1 and names[-2].startswith("CALL")
-    return is_call and names[-1] == "POP_TOP" and _package_of(frame) not in _OWN_PACKAGES
+    return is_call and names[-1] == "POP_TOP" and _package_of(frame) not in _LIBRARY_PACKAGES
 
 
 def _report_unawaited(warn: Callable[[Any], None], coroutine: Any) -> None:
@@ -255,7 +261,7 @@ def find_source_line() -> str:
     """Return the innermost place in the application's code, as `file:line`, or "" if there is none."""
     frame: FrameType | None = sys._getframe(1)
     while frame is not None and frame.f_code.co_name != "call_interruptibly":
-        if _package_of(frame) not in _OWN_PACKAGES:
+        if _package_of(frame) not in _LIBRARY_PACKAGES:
             file = frame.f_code.co_filename.replace("\\", "/").rpartition("/")[2]
             return f"{file.encode(errors='replace').decode()}:{frame.f_lineno}"
         frame = frame.f_back

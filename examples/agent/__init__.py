@@ -1,0 +1,1 @@
+"""A support agent with parallel tools and a human approval. See README.md."""

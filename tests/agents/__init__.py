@@ -1,0 +1,1 @@
+"""Tests of Pydantic AI agents in workflows."""

@@ -1,0 +1,142 @@
+"""Runs that are cancelled, time out or are evicted while their tools run in parallel."""
+
+import asyncio
+import contextlib
+import gc
+import weakref
+from typing import Any
+
+import anyio
+import pytest
+from anyio._backends._asyncio import CancelScope
+from pydantic_ai.exceptions import RunTimedOut
+
+import quorate
+from quorate.contrib.pydantic_ai.cancellation import order_cancellations
+from quorate.testing import Cluster
+from tests.agents.scripts import create_agent, store, submit, submit_run
+
+pytestmark = pytest.mark.slow
+
+CALLS = [("work", {"number": number}) for number in range(6)]
+
+
+def create_busy_agent(cluster: Cluster, **tool_options: Any) -> Any:
+    agent = create_agent(cluster, CALLS, "done", retries=10)
+
+    @agent.tool_plain(**tool_options)
+    async def work(number: int) -> None:
+        cluster.effect("start")
+        await asyncio.sleep(100 if number else 0)
+        cluster.effect("finish")
+
+    return agent
+
+
+@pytest.mark.parametrize("force_replays", [True, False])
+def test_cancellation_stops_the_tools_and_compensates(cluster: Cluster, force_replays: bool) -> None:
+    cluster.force_replays = force_replays
+    agent = create_busy_agent(cluster)
+
+    @quorate.step
+    async def release() -> None:
+        cluster.effect("release")
+
+    async def body() -> None:
+        async with quorate.saga() as undo:
+            undo(release)
+            await agent.run("go")
+
+    handle = submit(cluster, body)
+    cluster.run(10)
+    handle.cancel()
+    cluster.run(200)
+    assert handle.state == "cancelled"
+    assert [len(cluster.effects(name)) for name in ("model", "start", "finish", "release")] == [1, 6, 1, 1]
+
+
+@pytest.mark.parametrize("kind", ["asyncio", "anyio", "run", "tool", "return"])
+def test_timeout_stops_the_tools(cluster: Cluster, kind: str) -> None:
+    agent = create_busy_agent(cluster, timeout=10 if kind == "tool" else None)
+
+    async def body() -> None:
+        with contextlib.suppress(TimeoutError, RunTimedOut), anyio.fail_after(10 if kind == "anyio" else None):
+            async with asyncio.timeout(10 if kind == "asyncio" else None):
+                run = agent.run("go", timeout=10 if kind == "run" else None)
+                await (asyncio.wait([asyncio.create_task(run)], timeout=10) if kind == "return" else run)
+        await store()
+
+    submit(cluster, body).result(timeout=30)
+    cluster.run(200)
+    assert [len(cluster.effects(name)) for name in ("start", "finish")] == [6, 1]
+
+
+def test_evicted_run_is_freed_and_continues(cluster: Cluster) -> None:
+    cluster.force_replays = False
+    agent = create_agent(cluster, CALLS, "done")
+    loops = weakref.WeakSet[object]()
+
+    @agent.tool_plain(durable=False)
+    async def work(number: int) -> None:
+        loops.add(asyncio.get_running_loop())
+        await asyncio.sleep(60 * number)
+
+    handle = submit_run(cluster, agent)
+    for _ in range(4):
+        cluster.run(62)
+        cluster.evict_workflows()
+    assert handle.result() == "done"
+    assert len(cluster.effects("model")) == 2
+    cluster.run(3600)
+    gc.collect()
+    gc.collect()
+    assert not loops
+
+
+def test_task_group_cancels_its_tasks_in_the_order_of_their_start(cluster: Cluster) -> None:
+    agent = create_agent(cluster, [("race", {})], "done")
+    orders = set()
+
+    @agent.tool_plain(durable=False)
+    async def race() -> None:
+        order = []
+
+        async def lose(number: int) -> None:
+            try:
+                await anyio.sleep_forever()
+            finally:
+                order.append(number)
+
+        async with anyio.create_task_group() as group:
+            for number in range(30):
+                group.start_soon(lose, number)
+            await store()
+            group.cancel_scope.cancel()
+        orders.add(tuple(order))
+
+    submit_run(cluster, agent).result()
+    assert orders == {tuple(range(30))}
+
+
+def test_saga_compensates_inside_a_cancelled_scope(cluster: Cluster) -> None:
+    agent = create_agent(cluster, [("book", {})], "done")
+
+    @quorate.step
+    async def release() -> None:
+        cluster.effect("release")
+
+    @agent.tool_plain(durable=False)
+    async def book() -> None:
+        with anyio.move_on_after(5):
+            async with quorate.saga() as undo:
+                undo(release)
+                await asyncio.sleep(60)
+
+    assert submit_run(cluster, agent).result() == "done"
+    assert len(cluster.effects("release")) == 1
+
+
+def test_anyio_with_unknown_state_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(CancelScope, "_waiters", set(), raising=False)
+    with pytest.raises(RuntimeError, match="cannot make the cancellations of anyio"):
+        order_cancellations()
