@@ -442,3 +442,20 @@ def test_missing_attribute_that_is_not_new_raises(cluster: Cluster, shop: Shop, 
     shop.deploy(f"{declined}\n  other: int", READ)
     assert isinstance(handle.exception(timeout=60), AttributeError)
     assert shop.notes == ["compensation"]
+
+
+def test_error_whose_class_has_the_name_of_its_base_does_not_hold_the_workflow(cluster: Cluster) -> None:
+    namesake = type("RoutingError", (RoutingError, LookupError), {"__module__": __name__})
+
+    @quorate.step
+    def route() -> None:
+        raise namesake
+
+    @quorate.workflow("errors.flow")
+    def flow() -> bool:
+        with pytest.raises(RoutingError) as caught:
+            route()
+        return isinstance(caught.value, LookupError)
+
+    cluster.register(flow)
+    assert cluster.run(flow)

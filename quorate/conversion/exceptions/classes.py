@@ -86,6 +86,8 @@ def describe_changed_class(error: ErrorFields, *, was_raised_here: bool) -> str:
             return f"the class {name} was renamed or removed; keep its old name as an alias"
     if not 0 < len(names) < CLASSES_MAX or names[0] not in importable or not resolved[names[0]]:
         return ""
+    if names[0] in names[1:]:  # The class has taken the name of a base, which does not have its other bases.
+        return ""
     current = resolved[names[0]][0]
     base_names = {base.__qualname__ for base in current.__mro__}
     for name in names[1:]:
