@@ -75,6 +75,7 @@ nav:
       - Integrations:
           - guide/django.md
           - guide/fastapi.md
+          - guide/agents.md
           - guide/hooks.md
           - guide/logging.md
           - guide/tracing.md

@@ -15,7 +15,7 @@ from tests.polling import eventually
 
 pytestmark = pytest.mark.slow
 
-PATIENCE_S = 120
+PATIENCE_S = 8
 recovery = quorate.Signal("recovery", bool)
 
 

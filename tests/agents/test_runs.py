@@ -14,7 +14,7 @@ import anyio
 import msgspec
 import pytest
 from pydantic import BaseModel
-from pydantic_ai import AbstractToolset, FunctionToolset, ModelMessagesTypeAdapter, ModelRetry, RunContext, UserError
+from pydantic_ai import AbstractToolset, BinaryContent, FunctionToolset, ModelMessagesTypeAdapter, ModelRetry, RunContext, UserError
 from pydantic_ai.capabilities import HandleDeferredToolCalls, ModelFallback
 from pydantic_ai.exceptions import ModelHTTPError, ModelRateLimitError
 from pydantic_ai.models.function import FunctionModel
@@ -81,7 +81,7 @@ def test_structured_output_is_validated_and_retried(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize(
-    "value", [math.nan, 2**70, b"\xff", {"b": 1, "$result": 2}, date.min, ["x" * 300_000]], ids=type
+    "value", [math.nan, 2**70, BinaryContent(b"\xff", media_type="image/png"), {"b": 1, "$result": 2}, date.min, ["x" * 300_000]], ids=type
 )
 def test_unusual_result_of_a_tool_is_recorded(cluster: Cluster, value: object) -> None:
     def read() -> Any:
@@ -167,14 +167,10 @@ def test_usage_of_a_delegate_survives_replays(cluster: Cluster, is_step: bool, s
 
     async def body() -> None:
         seen.add((await agent.run("go")).usage.requests)
-
-    cluster.force_replays = False
-
-    async def replayed_body() -> None:
-        await body()
         await asyncio.sleep(60)
 
-    handle = submit(cluster, replayed_body)
+    cluster.force_replays = False
+    handle = submit(cluster, body)
     cluster.run(30)
     cluster.evict_workflows()
     handle.result()
@@ -297,7 +293,7 @@ def test_run_that_cannot_be_replayed_is_rejected(
 def test_synchronous_workflow_cannot_run_an_agent(cluster: Cluster) -> None:
     agent = create_agent(cluster, "done")
     with pytest.raises(UserError, match="async def"):
-        submit(cluster, lambda: agent.run_sync("go").output).result()
+        submit(cluster, lambda: asyncio.run(agent.run("go")).output).result()
 
 
 def test_task_group_of_anyio_is_rejected_after_a_run(cluster: Cluster) -> None:

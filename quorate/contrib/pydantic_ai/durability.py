@@ -41,7 +41,7 @@ class QuorateDurability(BaseDurabilityCapability[Any]):
         durable_unit_noun="step",
         durable_container_noun="workflow",
         codec=JSON_CODEC,
-        serialization_failure=lambda error: Fail(f"the result cannot be recorded: {error}; return a JSON value"),
+        serialization_failure=lambda error: Fail(f"the result cannot be recorded: {error!s:.200}; return JSON or a model"),
         toolset_lifecycles={
             "function": "enter-outside-durable",
             "mcp": "enter-outside-durable",
