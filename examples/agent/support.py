@@ -21,6 +21,8 @@ class Resolution(BaseModel):
 
 
 approval = quorate.Signal("approval", bool)
+pending = quorate.Published("pending", str | None)
+"""The tool call that waits for a decision."""
 
 agent = Agent(
     os.environ.get("SUPPORT_MODEL") or FunctionModel(offline.respond),
@@ -51,7 +53,7 @@ def refund(order: str, cents: int) -> str:
 
 
 async def ask_for_approval(call: ToolCallPart) -> bool:
-    print(f"Waiting for the approval of {call.tool_name} {call.args_as_json_str()}.")
+    pending.set(f"{call.tool_name} {call.args_as_json_str()}")
     try:
         async with asyncio.timeout(APPROVAL_TIMEOUT.total_seconds()):
             return await approval
@@ -66,5 +68,6 @@ async def resolve(complaint: str) -> Resolution:
         decisions = DeferredToolResults()
         for call in result.output.approvals:
             decisions.approvals[call.tool_call_id] = await ask_for_approval(call)
+        pending.set(None)
         result = await agent.run(message_history=result.all_messages(), deferred_tool_results=decisions)
     return result.output

@@ -24,6 +24,7 @@ def payments(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> Payments:
 def test_approved_refund_is_paid_once(cluster: Cluster, payments: Payments) -> None:
     handle = support.resolve.submit("I never received o-1")
     cluster.run(3600)
+    assert handle.read(support.pending).value == 'refund {"order":"o-1","cents":2500}'
     assert not payments
     handle.signal(support.approval, True)
     assert handle.result().refunded_cents == 2_500

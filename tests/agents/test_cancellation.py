@@ -15,6 +15,7 @@ import quorate
 from quorate.contrib.pydantic_ai.cancellation import order_cancellations
 from quorate.testing import Cluster
 from tests.agents.scripts import create_agent, store, submit, submit_run
+from tests.polling import eventually
 
 pytestmark = pytest.mark.slow
 
@@ -71,6 +72,17 @@ def test_timeout_stops_the_tools(cluster: Cluster, kind: str) -> None:
     assert [len(cluster.effects(name)) for name in ("start", "finish")] == [6, 1]
 
 
+def test_tool_that_exceeds_the_workflows_timeout_fails_the_run(cluster: Cluster) -> None:
+    agent = create_agent(cluster, CALLS, "done")
+
+    @agent.tool_plain
+    async def work(number: int) -> None:
+        await asyncio.sleep(1_000 * number)
+
+    with pytest.raises(TimeoutError, match=r"step bot\.tool\.work exceeded"):
+        submit_run(cluster, agent).result()
+
+
 def test_evicted_run_is_freed_and_continues(cluster: Cluster) -> None:
     cluster.force_replays = False
     agent = create_agent(cluster, CALLS, "done")
@@ -88,9 +100,12 @@ def test_evicted_run_is_freed_and_continues(cluster: Cluster) -> None:
     assert handle.result() == "done"
     assert len(cluster.effects("model")) == 2
     cluster.run(3600)
-    gc.collect()
-    gc.collect()
-    assert not loops
+
+    def is_freed() -> bool:
+        gc.collect()
+        return not loops
+
+    eventually(is_freed, 60, "the event loops are freed")
 
 
 def test_task_group_cancels_its_tasks_in_the_order_of_their_start(cluster: Cluster) -> None:

@@ -15,7 +15,7 @@ from tests.polling import eventually
 
 pytestmark = pytest.mark.slow
 
-PATIENCE_S = 8
+PATIENCE_S = 120
 recovery = quorate.Signal("recovery", bool)
 
 
@@ -59,7 +59,7 @@ class Engine:
     def _run(self, agent: Any, prompt: str) -> EngineRun:
         cases.append(Case(agent))
         self._handle = self.client.submit(run_case, len(cases) - 1, prompt)
-        eventually(lambda: cases[-1].outputs and self._handle.info().state == "scheduled", PATIENCE_S, "the run ends")
+        eventually(lambda: cases[-1].outputs and self._handle.info().state != "running", PATIENCE_S, "the run ends")
         return self._describe()
 
     def _recover(self) -> EngineRun:

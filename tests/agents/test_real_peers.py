@@ -104,3 +104,6 @@ def test_no_recorded_request_is_repeated_after_kill_9(tmp_path: Path, provider: 
         provider.released.set()
         assert handle.result(PATIENCE_S) == "done"
         assert set(provider.requests) == {slow[0], "model 2"}
+
+        concurrent = [client.submit("research") for _ in range(10)]
+        assert quorate.gather(concurrent, timeout=PATIENCE_S) == ["done"] * 10

@@ -14,9 +14,20 @@ import anyio
 import msgspec
 import pytest
 from pydantic import BaseModel
-from pydantic_ai import AbstractToolset, BinaryContent, FunctionToolset, ModelMessagesTypeAdapter, ModelRetry, RunContext, UserError
+from pydantic_ai import (
+    AbstractToolset,
+    BinaryContent,
+    ConcurrencyLimiter,
+    FallbackExceptionGroup,
+    FunctionToolset,
+    ModelMessage,
+    ModelRetry,
+    RunContext,
+    UserError,
+)
 from pydantic_ai.capabilities import HandleDeferredToolCalls, ModelFallback
 from pydantic_ai.exceptions import ModelHTTPError, ModelRateLimitError
+from pydantic_ai.models.fallback import FallbackModel
 from pydantic_ai.models.function import FunctionModel
 from pydantic_ai.toolsets import DynamicToolset
 
@@ -39,7 +50,9 @@ async def wait(seconds: int) -> int:
 
 
 def reject_request(*_request: object) -> None:
-    raise ModelHTTPError.for_category(ModelRateLimitError, status_code=429, model_name="busy")
+    raise ModelHTTPError.for_category(
+        ModelRateLimitError, status_code=429, model_name="busy", body="x" * 50_000, headers={"policy": "x" * 50_000}
+    )
 
 
 def test_example_passes_its_tests_including_crash_everywhere() -> None:
@@ -81,7 +94,16 @@ def test_structured_output_is_validated_and_retried(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize(
-    "value", [math.nan, 2**70, BinaryContent(b"\xff", media_type="image/png"), {"b": 1, "$result": 2}, date.min, ["x" * 300_000]], ids=type
+    "value",
+    [
+        math.nan,
+        2**70,
+        BinaryContent(b"\xff", media_type="image/png"),
+        {"b": 1, "$result": 2},
+        date.min,
+        ["x" * 300_000],
+    ],
+    ids=type,
 )
 def test_unusual_result_of_a_tool_is_recorded(cluster: Cluster, value: object) -> None:
     def read() -> Any:
@@ -148,6 +170,12 @@ def test_error_of_the_model_keeps_its_class_after_the_retries(cluster: Cluster) 
     assert sum(entry.error is not None for entry in cluster.journal(handle.id)) == 3
 
 
+def test_failure_of_all_fallback_models_keeps_its_class(cluster: Cluster) -> None:
+    model = FallbackModel(FunctionModel(reject_request), FunctionModel(reject_request))
+    with pytest.raises(FallbackExceptionGroup):
+        submit_run(cluster, create_agent(cluster, model=model)).result()
+
+
 def test_failed_attempt_before_a_fallback_has_the_same_times_in_each_replay(cluster: Cluster) -> None:
     capabilities = [ModelFallback("spare"), QuorateDurability(models={"spare": create_model(cluster, "done")})]
     agent = create_agent(cluster, model=FunctionModel(reject_request), capabilities=capabilities)
@@ -191,13 +219,21 @@ def test_concurrent_runs_keep_their_own_responses(cluster: Cluster) -> None:
 
 
 def test_history_passes_through_a_restart(cluster: Cluster) -> None:
-    agent = create_agent(cluster, "one", "two", "three", system_prompt="Count.")
+    agent = create_agent(
+        cluster,
+        [("wait", {"seconds": "x"}), ("wait", {"seconds": 1})],
+        "one",
+        "two",
+        "three",
+        system_prompt="Count.",
+        tools=[wait],
+    )
 
-    async def body(history: bytes = b"[]") -> int:
-        result = await agent.run("next", message_history=ModelMessagesTypeAdapter.validate_json(history))
+    async def body(history: list[ModelMessage] | None = None) -> int:
+        result = await agent.run("next", message_history=history)
         await store(result.all_messages_json().decode())
         if result.output != "three":
-            quorate.restart(result.all_messages_json())
+            quorate.restart(result.all_messages())
         return len({message.run_id for message in result.all_messages()})
 
     assert submit(cluster, body).result() == 3
@@ -277,6 +313,7 @@ class CustomToolset(AbstractToolset):
     [
         ({"capabilities": []}, {}, "QuorateDurability"),
         ({"max_concurrency": 2}, {}, "throttle"),
+        ({"max_tool_concurrency": ConcurrencyLimiter(2)}, {}, "shared limiter"),
         ({"toolsets": [CustomToolset()]}, {}, "DynamicToolset"),
         ({}, {"toolsets": [FunctionToolset([wait])]}, "Quorate"),
         ({}, {"model": FunctionModel(reject_request)}, "models="),

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from datetime import datetime
 from typing import Any
 
-from pydantic_ai import Agent, UserError
+from pydantic_ai import AbstractConcurrencyLimiter, Agent, UserError
 from pydantic_ai.durable_exec import JSON_CODEC, BaseDurabilityCapability, DurabilityEngineSpec
 from pydantic_ai.models import Model
 
@@ -41,7 +41,9 @@ class QuorateDurability(BaseDurabilityCapability[Any]):
         durable_unit_noun="step",
         durable_container_noun="workflow",
         codec=JSON_CODEC,
-        serialization_failure=lambda error: Fail(f"the result cannot be recorded: {error!s:.200}; return JSON or a model"),
+        serialization_failure=lambda error: Fail(
+            f"the result cannot be recorded: {error!s:.200}; return JSON or a model"
+        ),
         toolset_lifecycles={
             "function": "enter-outside-durable",
             "mcp": "enter-outside-durable",
@@ -100,10 +102,10 @@ def _check_run(agent: Any, body: Body) -> None:
             f"every replay would repeat the model requests of the agent {agent.name}; "
             "create it with `capabilities=[QuorateDurability()]`, or run it in a step"
         )
-    if agent._concurrency_limiter is not None:
+    if agent._concurrency_limiter is not None or isinstance(agent._max_tool_concurrency, AbstractConcurrencyLimiter):
         raise UserError(
-            f"the agent {agent.name} cannot have `max_concurrency` in a workflow, because a replay would depend on "
-            "other workflows; use the workflow's `throttle`, or a `ConcurrencyLimitedModel`"
+            f"the agent {agent.name} cannot have `max_concurrency` or a shared limiter, because a replay would "
+            "depend on other workflows; use the workflow's `throttle`, or a `ConcurrencyLimitedModel`"
         )
 
 

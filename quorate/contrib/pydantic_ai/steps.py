@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from pydantic_ai import RunUsage, _utils, durable_exec
+from pydantic_ai import FallbackExceptionGroup, ModelAPIError, RunUsage, _utils, durable_exec
 from pydantic_ai.durable_exec import JSON_CODEC
 
 from quorate.context import current
@@ -77,7 +77,11 @@ class _StepOperation:
                 return await self._execute(_isolate(params))
 
         step = Step[..., Any](Handler(self._name_step(params), execute, self.retry))
-        recorded = await ENVIRONMENT.get().step_variables.run(step, **_identify(params))
+        try:
+            recorded = await ENVIRONMENT.get().step_variables.run(step, **_identify(params))
+        except (ModelAPIError, FallbackExceptionGroup) as error:
+            _complete_error(error)
+            raise
         if "usage" in recorded:
             params.ctx.usage.incr(JSON_CODEC.load(RunUsage, recorded["usage"]))
         return self.operation.result_codec.load(recorded["result"])
@@ -107,11 +111,23 @@ def _isolate(params: Any) -> Any:
     """Copy the parts of an operation's parameters that the run goes on to use."""
     changes = {}
     for name, value in vars(params).items():
-        if name == "messages":
+        if name in ("messages", "tool_args"):
             changes[name] = copy.deepcopy(value)
         elif name in ("ctx", "run_context") and value is not None:
             changes[name] = replace(value, usage=copy.deepcopy(value.usage), messages=list(value.messages))
     return replace(params, **changes)
+
+
+def _complete_error(error: Exception) -> None:
+    """Fill in the attributes that the library reads. A recorded error has only those that are small and plain."""
+    defaults: dict[str, Any] = {"body": None, "headers": None, "message": str(error)}
+    if isinstance(error, ExceptionGroup):
+        defaults = {"attempts": []}
+        for member in error.exceptions:
+            _complete_error(member)
+    for name, default in defaults.items():
+        if not hasattr(error, name):
+            setattr(error, name, default)
 
 
 def _identify(params: Any) -> dict[str, Any]:
