@@ -98,9 +98,9 @@ def test_no_recorded_request_is_repeated_after_kill_9(tmp_path: Path, provider: 
         provider.requests.clear()
 
         command = [sys.executable, "-m", "quorate.cli", "task", "replay", MODULE]
-        subprocess.run(command, env=cluster.environment({**env, "QUORATE_URL": ",".join(urls)}), check=True)
+        subprocess.run(command, env=cluster.environment({**env, "QUORATE_ENDPOINTS": ",".join(urls)}), check=True)
 
-        cluster.kill(eventually(lambda: handle.info().peer, PATIENCE_S, "the workflow runs"))
+        cluster.kill(eventually(lambda: handle.info().peer or "", PATIENCE_S, "the workflow runs"))
         provider.released.set()
         assert handle.result(PATIENCE_S) == "done"
         assert set(provider.requests) == {slow[0], "model 2"}
