@@ -304,7 +304,12 @@ def test_caller_can_read_what_was_published_before_its_reply(cluster: Cluster) -
         assert handle.read(latest).value == value
 
 
-def test_slow_reply_arrives_although_another_run_has_taken_the_address(cluster: Cluster) -> None:
+def test_slow_reply_arrives_although_another_run_has_taken_the_address(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # For this long, the cluster itself remembers which run the address has named.
+    monkeypatch.setattr("quorate.consensus.fsm.idempotency.RETENTION_MS", 1_000)
+
     @quorate.workflow("updates.slow")
     def slow() -> None:
         request = ask.get()

@@ -227,7 +227,7 @@ async def test_signal_keeps_its_key_when_sent_again_for_missing_blob(
         raise NotFoundError(404, {"type": "urn:quorate:problem:unknown_blob"})
 
     monkeypatch.setattr(connected._core.transport, "send", send)
-    monkeypatch.setattr("quorate.client.core.PendingBlobs", lambda: {"blob": b""})
+    monkeypatch.setattr("quorate.client.signals.PendingBlobs", lambda: {"blob": b""})
     monkeypatch.setattr("quorate.client.blobs._upload", AsyncMock(return_value=None))
     with pytest.raises(NotFoundError):
         await connected.signal("01ARZ3NDEKTSV4RRFFQ69G5FAV", "approval", value=True)
