@@ -310,11 +310,15 @@ def test_slow_reply_arrives_although_another_run_has_taken_the_address(
     # For this long, the cluster itself remembers which run the address has named.
     monkeypatch.setattr("quorate.consensus.fsm.idempotency.RETENTION_MS", 1_000)
 
+    @quorate.step
+    def work() -> None:
+        quorate.current().sleep(5)  # The fixture would skip a timer without ending the first poll.
+
     @quorate.workflow("updates.slow")
     def slow() -> None:
         request = ask.get()
         quorate.current().submit_detached(slow.options(unique_key="ada", debounce=1))
-        quorate.sleep(100)
+        work()
         request.reply("at last")
 
     cluster.register(slow)
