@@ -246,14 +246,15 @@ class ClientCore:
         self, task: str, update: TypedUpdate[Any, Any] | str, value: Any, key: str, timeout_s: float | None
     ) -> Any:
         await self.deadlock_guard.check()
-        return await UpdateCall(self.transport, task, update, key or self.backend.new_key(), timeout_s).send(value)
+        key = key or self.backend.new_key()
+        return await UpdateCall(self.transport, self.backend, task, update, key, timeout_s).send(value)
 
     async def await_reply(
         self, task: str, update: TypedUpdate[Any, Any] | str, key: str, timeout_s: float | None
     ) -> Any:
         """Wait for the reply to an update that was sent with start."""
         await self.deadlock_guard.check()
-        return await UpdateCall(self.transport, task, update, key, timeout_s).receive()
+        return await UpdateCall(self.transport, self.backend, task, update, key, timeout_s).receive()
 
     async def find(self, address: Address, handler: str) -> Address:
         """Return an address with the ID of its task, which must belong to `handler` unless that is ""."""

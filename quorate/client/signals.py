@@ -16,6 +16,7 @@ from quorate.api.workflows import REPLY, UPDATE, UpdateInfo
 from quorate.client.blobs import load_value, send_with_blobs
 from quorate.client.protocol.messages import RequestOptions
 from quorate.client.protocol.tasks import TypedUpdate, build_update
+from quorate.client.transport.backend import Backend
 from quorate.client.transport.http import LONG_POLL_S, HttpTransport
 from quorate.conversion.blobs import INLINE_BYTES
 from quorate.conversion.plain import encode_json
@@ -60,17 +61,19 @@ class UpdateCall:
     def __init__(
         self,
         transport: HttpTransport,
+        backend: Backend,
         task: str,
         update: TypedUpdate[Any, Any] | str,
         key: str,
         timeout_s: float | None,
     ) -> None:
         self._transport = transport
+        self._backend = backend
         self._task = task
         self._update = update
         self._key = key
         self._timeout_s = timeout_s
-        self._deadline = math.inf if timeout_s is None else transport.backend.now() + timeout_s
+        self._deadline = backend.deadline_after(timeout_s)
 
     async def send(self, value: Any) -> Any:
         """Send the update, and return its reply."""
@@ -104,14 +107,14 @@ class UpdateCall:
 
     @property
     def _remaining_s(self) -> float:
-        return max(0.0, self._deadline - self._transport.backend.now())
+        return max(0.0, self._deadline - self._backend.now())
 
     async def _poll(self, *, is_first: bool) -> UpdateInfo:
         remaining_s, options = self._remaining_s, self._build_poll(LONG_POLL_S)
         if not remaining_s and not is_first:
             raise TimeoutError
         options["query"] = {"key": self._key}
-        async with self._transport.backend.timeout(None if remaining_s == math.inf else remaining_s + RESPONSE_GRACE_S):
+        async with self._backend.timeout(None if remaining_s == math.inf else remaining_s + RESPONSE_GRACE_S):
             return await self._transport.call(REPLY, self._task, **options)
 
     def _build_poll(self, limit_s: float) -> RequestOptions:

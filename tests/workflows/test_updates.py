@@ -312,15 +312,29 @@ def test_slow_reply_arrives_although_another_run_has_taken_the_address(
 
     @quorate.step
     def work() -> None:
-        quorate.current().sleep(5)  # The fixture would skip a timer without ending the first poll.
+        quorate.current().sleep(1)
 
     @quorate.workflow("updates.slow")
     def slow() -> None:
         request = ask.get()
         quorate.current().submit_detached(slow.options(unique_key="ada", debounce=1))
-        work()
+        for _ in range(5):  # The fixture would skip one long wait without ending the first poll.
+            work()
         request.reply("at last")
 
     cluster.register(slow)
     slow.options(unique_key="ada").submit()
     assert cluster.update("handler=updates.slow,unique_key=ada", ask, 0) == "at last"
+
+
+@pytest.mark.parametrize("with_start", [False, True])
+@pytest.mark.parametrize("timeout_s", [2, 10, 3_600])
+def test_timeout_is_kept_while_the_fixture_skips_idle_time(cluster: Cluster, timeout_s: int, with_start: bool) -> None:
+    cluster.register(sync_cart)
+    ada = sync_cart.options(unique_key="ada", delay=DAY)
+    handle, started = ada.submit(), cluster.now
+    with pytest.raises(TimeoutError, match="did not reply"):
+        ada.update_with_start(add, TEA, reply_timeout=timeout_s) if with_start else handle.update(
+            add, TEA, timeout=timeout_s
+        )
+    assert timeout_s <= cluster.now - started < timeout_s + 1
