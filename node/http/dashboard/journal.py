@@ -52,6 +52,8 @@ class Row:
     errors: list[ErrorInfo] = field(default_factory=list)
     signals: list[str] = field(default_factory=list)
     """For a timer, the signals whose wait it limits."""
+    read_by: int = 0
+    """For a signal, the number of the entry that records its first reading, or 0."""
 
 
 @dataclass(frozen=True)
@@ -122,6 +124,9 @@ def _list_rows(entries: Sequence[_Entry], now: datetime) -> list[Row]:
             rows[entry.number] = Row(entry, entry.at, entry.at, "received" if entry.event == "signalled" else "")
         elif entry.position in rows:
             rows[entry.position].outcome, rows[entry.position].last = _name_answer(entry), entry
+        elif entry.event == "observed" and entry.kind == "signal" and int(entry.name) in rows:
+            signal = rows[int(entry.name)]
+            signal.read_by = signal.read_by or entry.number
         elif entry.event == "signals_withdrawn":
             for position in rows.keys() & entry.positions:
                 rows[position].outcome = "passed on" if entry.next_run else "unread"
@@ -138,6 +143,7 @@ def _resolve_waits(rows: Sequence[Row], awaited: Collection[str]) -> list[Row]:
     """
     timers: dict[str, Row] = {}  # The latest timer of each line.
     waits: dict[str, Row] = {}  # The unanswered wait for each signal.
+    last_reads: dict[str, int] = {}
     for row in rows:
         entry = row.entry
         if entry.kind == "timer" and entry.line:
@@ -145,7 +151,8 @@ def _resolve_waits(rows: Sequence[Row], awaited: Collection[str]) -> list[Row]:
             # A wait that the code repeats after a timeout is not recorded again.
             row.signals = [name for name, wait in waits.items() if wait.entry.line == entry.line]
         elif entry.kind == "signal":
-            waits[entry.name] = row
+            if last_reads.get(entry.name, 0) < entry.number:  # A signal can overtake the record of its wait.
+                waits[entry.name] = row
             row.outcome, row.end = ("waiting", None) if entry.name in awaited else ("not awaited", row.start)
             timer = timers.get(entry.line)
             if timer is not None and (timer.end is None or timer.end > entry.at):
@@ -153,10 +160,15 @@ def _resolve_waits(rows: Sequence[Row], awaited: Collection[str]) -> list[Row]:
                     timer.signals = []  # The line may wait for another signal each time.
                 timer.signals.append(entry.name)
                 timer.last = entry
-                row.outcome = ""
         elif entry.event == "signalled":
             waits.pop(entry.name, None)
-    return [row for row in rows if row.entry.kind != "signal" or (row.outcome and waits.get(row.entry.name) is row)]
+            last_reads[entry.name] = row.read_by or last_reads.get(entry.name, 0)
+    for timer in rows:
+        for name in waits.keys() & timer.signals:
+            # After a timeout, the code may go on to wait without one.
+            if waits[name].entry.line == timer.entry.line and (timer.end is None or name not in awaited):
+                del waits[name]
+    return [row for row in rows if row.entry.kind != "signal" or waits.get(row.entry.name) is row]
 
 
 def _name_answer(entry: _Entry) -> str:

@@ -43,6 +43,8 @@ def events(connection: CliConnection, task: str | None, follow: bool, after: str
         if follow and (shard_map := client.operations.shards().to_map()):  # Each shard has its own log and events.
             client = connection.client(shard=shard_map.shard_of_id(task))
         entries = _read_events(client, task, client.cluster().commit_index if follow else None)
+        if not connection.output.is_json and client.task(task).info().workflow:
+            entries = (entry | {"attempt": None} for entry in entries)
     for entry in entries:
         _print(connection, entry)
 

@@ -95,6 +95,7 @@ def _print_task(connection: CliConnection, info: TaskInfo, progress: ProgressInf
         fields = to_task_row(fields)
         fields.pop("has_recorded_arguments", None)  # It is true for every child of a workflow.
         fields.pop("warnings", None)
+        fields["dropped_signals"] = fields.get("dropped_signals") or None
     connection.output.record(fields)
     for warning in info.warnings:
         warn(f"Warning: {format_value(warning)}.")

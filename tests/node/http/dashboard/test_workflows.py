@@ -15,9 +15,11 @@ from quorate.node.http.settings import HttpSettings
 from quorate.node.security.authorization import Permissions
 from quorate.node.security.tokens import hash_token
 from quorate.scheduling.model.journal import (
+    CallCancelled,
     Called,
     Ended,
     Hold,
+    Observed,
     Record,
     Replied,
     SignalSkipped,
@@ -214,3 +216,20 @@ async def test_timeline_shows_how_each_update_was_answered(site: Site) -> None:
     await site.post(f"/v1/tasks/{task}/cancel", {"force": True})
     found = [row.partition(" +")[0] for row in rows(await Visitor(site).get(f"task?id={task}"))]
     assert found == ['add update "a" replied', 'add update "b" sold out rejected', 'add update "c" unread']
+
+
+async def test_timeline_shows_the_current_wait_but_not_one_that_its_signal_has_overtaken(site: Site) -> None:
+    task = site.peer.put(handler=FLOW)
+    await site.post(f"/v1/tasks/{task}/signals/early", {})
+    timer = Called(call_id(2), "timer", "timer", line="shop.py:7", due_ms=START_MS + 3_600_000)
+    wait = Called(call_id(3), "signal", "go", line="shop.py:7")
+    fence, status = site.peer.start(task), WorkflowStatus(2, {"early": 1}, awaited=("go",))
+    records = (Called(call_id(1), "signal", "early"), Observed("signal", "0"), timer, wait)
+    site.peer._apply(AppendJournal(task, fence, 1, status, records))
+    site.peer._apply(AppendJournal(task, fence, 2, status, (CallCancelled(timer.call),)))
+    found = [re.split(r" \+| shop", row)[0] for row in rows(await Visitor(site).get(f"task?id={task}"))]
+    assert found == [
+        "early signal received",
+        "Wait for go, up to 1 h signal wait ended early",
+        "Wait for go signal wait waiting",
+    ]
