@@ -52,6 +52,8 @@ def workflow_command(rng: Random, machine: StateMachine, new_task: Callable[[], 
         task = rng.choice([task for task in running if task.id in known] or running)
         length = machine.workflows.read(task.id, 1 << 20).length
         status = WorkflowStatus(rng.choice((length, length, 0)), {"go": rng.randrange(3)})
+        if machine.index % 2:
+            status = replace(status, awaited=("go", "stop"), undeclared_signals=("stop",))
         if machine.index % 3:
             publication = Publication(b"1" * (1 + machine.index % 4), (length, 0, 0))
             status = replace(status, published={f"value-{machine.index % 2}": publication})
