@@ -4,6 +4,7 @@ Invariants:
 - A step or child whose success any execution has seen does not run again, and the tasks of such a step exist.
 - All executions see the same values in the same order and at the same times, until a restart or a manual retry.
 - A workflow reads its signals once and in order, and counts the other acknowledged signals as unread.
+- A child has received exactly the signals that its parent has recorded as sent, and a key finds its own workflow.
 - An attempt whose code no longer matches the journal runs no step, writes nothing and does not end the workflow.
 - A child whose handler a deploy has changed or removed does not fail.
 - A function runs only during an attempt, and continues only after an attempt that has left it in the cache.
@@ -15,6 +16,8 @@ Invariants:
 """
 
 from collections import defaultdict
+
+import msgspec
 
 from quorate.consensus.protocol.events import TaskEvent
 from quorate.netsim.checkers.core.checker import Checker, LedgerChecker, TaskEventChecker
@@ -31,6 +34,7 @@ from quorate.scheduling.model.journal import (
     Ended,
     JournalEvent,
     Retried,
+    Signalled,
     Suspend,
     TimedOut,
 )
@@ -114,6 +118,28 @@ class SignalsDeliveredOnce(Checker):
                     f"workflow {task} read {most[task]} signals and reports {unread} as unread, but {sent} were sent "
                     f"and {acknowledged} acknowledged"
                 )
+
+
+class SignalsSentOnce(Checker):
+    name = "signals_sent_once"
+
+    def end(self) -> None:
+        log = self.world.workflows
+        calls = {event.call: event for _, _, event in log.appended if isinstance(event, Called)}
+        sent: defaultdict[TaskId, list[bytes]] = defaultdict(list)
+        for task, _, event in log.appended:
+            if not isinstance(event, Ended) or event.call not in calls:
+                continue
+            call = calls[event.call]
+            if call.kind == "find" and (event.error or event.result not in (None, msgspec.json.encode(task))):
+                raise self.violation(f"workflow {task} looked up its own key, and got {event}")
+            if call.kind == "send":
+                arguments = msgspec.json.decode(call.arguments)
+                sent[arguments["to"]] += [b"%d" % arguments["value"]] if event.result else []
+        for task, journal in log.list_journals():
+            received = [event.value for event in journal if isinstance(event, Signalled)]
+            if task in sent and received != sent[task]:
+                raise self.violation(f"workflow {task} was sent the signals {sent[task]}, but received {received}")
 
 
 class DivergenceHeld(Checker):

@@ -310,7 +310,10 @@ def _debounce(rng: SeededEntropy, at: float, count: int, _conditions: Conditions
 
 
 def _workflows(rng: SeededEntropy, at: float, count: int, _conditions: Conditions) -> Iterator[Operation]:
-    yield Operation(at=at, do="run_workflow", key=f"workflow{count}", params=generate_workflow(rng, longest_s=0.3))
+    params = generate_workflow(rng, longest_s=0.3)
+    if count % 2:
+        params = replace(params, actions=("send", *params.actions))
+    yield Operation(at=at, do="run_workflow", key=f"workflow{count}", params=params)
 
 
 def _updates(rng: SeededEntropy, at: float, count: int, _conditions: Conditions) -> Iterator[Operation]:

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from functools import partial
 
 import msgspec
+from msgspec.structs import replace
 
 from quorate.consensus.protocol.commands import (
     Cancel,
@@ -83,6 +84,8 @@ class WorkflowClient(SimClient):
             params.actions, params.is_saga, params.run_s, changed_at, params.needs_operator, throttle=params.throttle
         )
         throttle = Throttle(params.throttle, running=1) if params.throttle else None
+        if "send" in params.actions:
+            script = replace(script, key=self.key)
         total_timeout_ms = stop_ms if params.stop in ("total_timeout", "revive") else 0
         task = NewTask(
             connection.peer.new_id(),

@@ -67,6 +67,7 @@ class WorkflowScript(msgspec.Struct, frozen=True, omit_defaults=True):
         changed_at: The simulation time of an incompatible deploy.
         start: The index of the first action after the latest restart.
         signals_read: The number of signals that the workflow read before that restart.
+        key: The idempotency key of the workflow, if it has to find itself.
     """
 
     actions: tuple[WorkflowAction, ...]
@@ -78,6 +79,7 @@ class WorkflowScript(msgspec.Struct, frozen=True, omit_defaults=True):
     throttle: str = ""
     start: int = 0
     signals_read: int = 0
+    key: str = ""
 
     @property
     def restarts(self) -> int:

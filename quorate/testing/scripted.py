@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from quorate import context, tasks, workflows
 from quorate.client.handle import as_completed
-from quorate.errors import ThrottleDeadlockError
+from quorate.errors import ConflictError, ThrottleDeadlockError
 from quorate.netsim.scenario.operations import WorkflowAction
 from quorate.netsim.world.cluster import SimProcess, WorkflowWorkersFactory
 from quorate.netsim.world.workers import HANDLER
@@ -183,7 +183,10 @@ class _Performer:
     def submit(self, action: WorkflowAction, suffix: str = "") -> Any:
         """Submit the child of an action, and return its handle."""
         script = self.script
-        nested: dict[WorkflowAction, tuple[WorkflowAction, ...]] = {"nested": ("step", "child")}
+        nested: dict[WorkflowAction, tuple[WorkflowAction, ...]] = {
+            "nested": ("step", "child"),
+            "send": ("signal", "signal"),
+        }
         if script.depth < self.index % 3:
             nested |= {"hang": ("spawn", "step", "hang"), "fail": ("step", "sleep", "fail")}
         if action in nested:
@@ -261,6 +264,8 @@ def _perform(performer: _Performer, action: WorkflowAction) -> None:
     elif action == "serve":
         with contextlib.suppress(TimeoutError):
             performer.serve(item.get(performer.script.run_s))
+    elif action == "send":
+        _send(performer)
     elif action == "race":
         _race(performer)
     elif action == "parallel":
@@ -270,6 +275,15 @@ def _perform(performer: _Performer, action: WorkflowAction) -> None:
             performer.see_child(handle.result(), suffix)
     else:
         performer.see_child(performer.submit(action).result())
+
+
+def _send(performer: _Performer) -> None:
+    run_script.find(key=performer.script.key)
+    child = performer.submit("send")
+    with contextlib.suppress(ConflictError):  # The last signal races with the end of the child.
+        for value in (1, 2, 3):
+            child.signal(number, value)
+    performer.see_child(child.result())
 
 
 def _race(performer: _Performer) -> None:
@@ -316,6 +330,8 @@ async def _perform_async(performer: _Performer, action: WorkflowAction) -> None:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(performer.script.run_s):
                 performer.serve(await item)
+    elif action == "send":
+        await _send_async(performer)
     elif action == "race":
         await _race_async(performer)
     elif action == "parallel":
@@ -331,6 +347,14 @@ async def _await_step(performer: _Performer, action: WorkflowAction, suffix: str
 
 async def _await_child(performer: _Performer, action: WorkflowAction) -> None:
     performer.see_child(await performer.submit(action))
+
+
+async def _send_async(performer: _Performer) -> None:
+    await run_script_async.afind(key=performer.script.key)
+    child = performer.submit("send")
+    with contextlib.suppress(ConflictError):
+        await asyncio.gather(*[child.signal(number, value) for value in (1, 2, 3)])
+    performer.see_child(await child)
 
 
 async def _race_async(performer: _Performer) -> None:

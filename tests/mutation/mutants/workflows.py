@@ -12,6 +12,7 @@ from quorate.consensus.fsm.store import journals
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import deadlocks, failures, journal_appends, transitions, workflows
 from quorate.consensus.protocol.commands import AppendJournal, Done
+from quorate.consensus.protocol.commands.outcomes import rejection_of
 from quorate.consensus.protocol.handler_rpc import RpcResponse
 from quorate.node.workers.workflows.actions import Action, Event, Proceed
 from quorate.node.workers.workflows.body import Body
@@ -153,6 +154,26 @@ def apply_resent_write_again(patch: Patcher) -> None:
         return journal_appends.append(store, command)
 
     patch.setitem(dispatch.APPLY, AppendJournal, mutated)
+
+
+def send_signal_of_resent_write(patch: Patcher) -> None:
+    """Deliver the signal of a write again, although its records are recognized as a repetition."""
+
+    def mutated(store: Store, command: AppendJournal) -> Done:
+        record = journals.find_open(store, command.task)
+        is_resent = record is not None and command.number < record.next_number
+        outcome = journal_appends.append(store, command)
+        if is_resent and command.signal is not None:
+            journal_appends._send_signal(store, store.tasks.records[command.task], command.signal)
+        return outcome
+
+    patch.setitem(dispatch.APPLY, AppendJournal, mutated)
+
+
+def record_rejected_signal_as_sent(patch: Patcher) -> None:
+    """Apply a write although the recipient of its signal has ended."""
+    send = journal_appends._send_signal
+    patch.setattr(journal_appends, "_send_signal", lambda *arguments: rejection_of(send, *arguments))
 
 
 def _restart_after(patch: Patcher, change: Callable[[WorkflowRecord], Callable[[], object]]) -> None:

@@ -85,6 +85,19 @@ def workflows_share_a_throttle() -> None:
     play_or_raise(SHARED_THROTTLE)
 
 
+SIGNALLED_CHILDREN = Scenario(
+    name="a workflow signals its children",
+    seconds=4.0,
+    conditions=Conditions(workflows=True, workflows_only=True, unknown_write_share=0.4),
+    operations=(Operation(at=2.0, do="run_workflow", key="sender", params=WorkflowParams(actions=("send",) * 10)),),
+)
+
+
+def workflow_signals_its_children() -> None:
+    """Many of the writes with a signal are resent, and the last signal to each child races with its end."""
+    play_or_raise(SIGNALLED_CHILDREN)
+
+
 def throttled_tasks_with_idle_workers() -> None:
     """Submit tasks that share a concurrency limit of one while every peer has free worker slots."""
     cluster = ScenarioCluster(122)

@@ -60,7 +60,7 @@ from tests.mutation.mutants import (
     workflows,
 )
 from tests.mutation.scenarios.disks import HUNG_FOLLOWER, HUNG_LEADER, RESTART_AFTER_PAUSE
-from tests.mutation.scenarios.scheduler import SHARED_THROTTLE
+from tests.mutation.scenarios.scheduler import SHARED_THROTTLE, SIGNALLED_CHILDREN
 from tests.netsim.checkers import bugs
 
 
@@ -381,6 +381,7 @@ SCENARIOS = (
     TASK_OPTIONS,
     THROTTLED,
     SHARED_THROTTLE,
+    SIGNALLED_CHILDREN,
     FLOODED,
     CALENDAR,
     DEPLOYS,
@@ -544,6 +545,8 @@ INJECTED_BUGS = [
     InjectedBug("journals_fenced", workflows.append_without_fence_check, LATE_WRITES),
     InjectedBug("divergence_held", workflows.ignore_divergence, CHANGED),
     InjectedBug("steps_committed_once", workflows.rerun_steps_on_replay, UNCACHED),
+    InjectedBug("signals_sent_once", workflows.send_signal_of_resent_write, SIGNALLED_CHILDREN),
+    InjectedBug("signals_sent_once", workflows.record_rejected_signal_as_sent, SIGNALLED_CHILDREN),
     InjectedBug("signals_delivered_once", workflows.keep_read_signals_on_restart, RESTARTED),
     InjectedBug("signals_delivered_once", workflows.drop_unread_signals_on_restart, RESTARTED),
     InjectedBug("start_signals_delivered", updates.lose_signals_with_start, UPDATED),

@@ -120,6 +120,7 @@ class Generator:
         }
         self._cleanup_probability = random.choice([0, 0.3, 0.7])
         self._signals: list[str] = []
+        self._sends = 0
 
     def program(self, *, is_async: bool) -> Program:
         random = self._random
@@ -127,6 +128,9 @@ class Generator:
         body: list[s.Statement] = []
         while self._budget > 0:
             body += self._block(place)
+        if self._sends:  # A further read would reveal a signal that was sent twice.
+            reads = tuple(s.Receive(self._label("r"), timeout_hours=1) for _ in range(self._sends + 1))
+            body.append(s.Try(self._label("t"), reads, "except TimeoutError"))
         root = s.Workflow("main", is_async, tuple(body), self._has_types and self._chance(0.6))
         kinds: list[Any] = [name for name in self._signals for _ in range(self._pick({0: 1, 1: 8, 2: 2}))]
         kinds += ["cancel"] * self._chance(0.2)
@@ -141,6 +145,7 @@ class Generator:
         rules: dict[Rule, float] = {self._call: 8, self._sleep: 3, self._raise: 0.7 if place.depth else 0.1}
         if not place.is_cleanup:  # A `finally` block also runs when the workflow gives up its worker.
             rules[self._draw] = 0.4
+        rules[self._send] = 1 if place.is_root else 3
         if place.is_in_saga:
             rules[self._undo] = 4
         if place.is_root:
@@ -228,6 +233,10 @@ class Generator:
 
     def _interrupt(self, _place: Place) -> s.Statement:
         return s.Interrupt(self._label("i"))
+
+    def _send(self, _place: Place) -> s.Statement:
+        self._sends += 1
+        return s.Send(1_000 + self._sends, finds_first=self._chance(0.4))
 
     def _receive(self, _place: Place) -> s.Statement:
         signal: Any = "payment" if self._has_types and self._chance(0.7) else "number"

@@ -225,6 +225,11 @@ class Function:
     def options(self, delay: int) -> Self:
         return replace(self, delay_hours=delay // HOUR)
 
+    def find(self, key: str) -> Any:
+        return _call_external(lambda: SimpleNamespace(signal=functools.partial(_signal_root, f"key={key}")))
+
+    afind = find
+
     def submit(self, *arguments: Any) -> "Call":
         return Call(self, arguments, _RUN.get())
 
@@ -581,6 +586,28 @@ class Signal:
         return value
 
 
+class ConflictError(Exception):
+    pass
+
+
+def _signal_root(_address: str, signal: Signal, value: int) -> Any:
+    def deliver() -> None:
+        root = World.current.calls[0]
+        if root.outcome is None:  # Programs ignore the rejection, whose timing is not defined.
+            root.mailboxes[signal.name].put(value)
+
+    return _call_external(deliver)
+
+
+def _call_external(action: Callable[[], Any]) -> Any:
+    """Make a lookup or send a signal. It behaves like a step that runs exactly once."""
+
+    async def perform(_label: str) -> Any:
+        return action()
+
+    return Function("step", perform)("external")
+
+
 # --- Sagas ---
 
 
@@ -677,9 +704,10 @@ async def _pause() -> None:
     pass
 
 
-_CONTEXT = SimpleNamespace(uuid=int, now=int, random=SimpleNamespace(random=int))
+_CONTEXT = SimpleNamespace(signal=_signal_root, uuid=int, now=int, random=SimpleNamespace(random=int))
 _QUORATE = SimpleNamespace(
     **{kind: functools.partial(_declare, kind) for kind in ("task", "step", "workflow")},
+    ConflictError=ConflictError,
     Signal=Signal,
     as_completed=as_completed,
     current=lambda: _CONTEXT,

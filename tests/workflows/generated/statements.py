@@ -174,6 +174,23 @@ class Sleep(Statement):
 
 
 @dataclass(frozen=True)
+class Send(Statement):
+    """Send a value of the signal `number` to the root workflow, which may be the sender or may have ended."""
+
+    value: int
+    finds_first: bool = False
+
+    def render(self, scope: Scope) -> list[str]:
+        if not self.finds_first:
+            call = f'quorate.current().signal("key=root", number, {self.value})'
+        elif scope.is_async:
+            call = f'(await main.afind(key="root")).signal(number, {self.value})'
+        else:
+            call = f'main.find(key="root").signal(number, {self.value})'
+        return ["try:", *indent([scope.prefix + call]), "except quorate.ConflictError:", *indent([])]
+
+
+@dataclass(frozen=True)
 class Receive(Statement):
     """Wait for the signal `number`, or for the signal `payment`, whose values are orders."""
 

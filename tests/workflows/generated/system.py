@@ -74,7 +74,12 @@ class System:
             cluster.register(self._load(NO_CHANGE), queued_child)
             arguments = {"order": make_json(2)} if program.root.takes_order else {}
             client = cluster.options(throttle=THROTTLE) if program.is_throttled else cluster
-            request = {"handler": f"generated.{program.root.name}", "args": arguments, "unique_key": "root"}
+            request = {
+                "handler": f"generated.{program.root.name}",
+                "args": arguments,
+                "key": "root",
+                "unique_key": "root",
+            }
             self._root = client.submit(request).id
             if program.is_throttled:
                 client.submit("builtin.parallel", tasks=[])
