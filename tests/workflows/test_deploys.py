@@ -279,7 +279,7 @@ def start_at_every_point(cluster: Cluster, shop: Any) -> list[str]:
 
 def settle(cluster: Cluster, tasks: list[str]) -> list[str]:
     """Wait until no workflow can continue, and return the workflows and children that are held."""
-    cluster.run(150)
+    cluster.run(200)  # With a throttle, the last workflow starts only after the others have ended.
     held = [info for info in cluster.tasks() if info.reason == "diverged"]
     unable = {info.id for info in held} | {info.parent for info in held}
     assert {cluster.info(task).state for task in tasks if task not in unable} <= {"succeeded"}
