@@ -79,6 +79,7 @@ from quorate.netsim.checkers.membership import (
 )
 from quorate.netsim.checkers.ownership import NamespaceOwnership
 from quorate.netsim.checkers.placement import ArgumentsAccepted, PlacementEnforced, RolloutsEnforced
+from quorate.netsim.checkers.published import PublishedInOrder
 from quorate.netsim.checkers.replication import (
     EqualStates,
     FlushedMajority,
@@ -160,6 +161,7 @@ _SCRIPT_CHECKERS: tuple[type[Checker], ...] = (
     OutcomesWaitForCleanup,
     SagasCompensate,
     ScriptsFollowed,
+    PublishedInOrder,
     DescendantsEnd,
     WorkflowsContinue,
     WorkflowsTakeTurns,

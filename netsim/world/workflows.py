@@ -22,7 +22,7 @@ from quorate.netsim.world.clock import SeededEntropy
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.timeline import Timeline
 from quorate.scheduling.model.journal import Called, Ended, JournalEvent, JournalPage, Record, Retried
-from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, Stopping, TaskError, TaskId
+from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, Stopping, Task, TaskError, TaskId
 
 SYNC_WORKFLOW = "sim.workflow"
 ASYNC_WORKFLOW = "sim.async_workflow"
@@ -30,6 +30,9 @@ WORKFLOWS = (SYNC_WORKFLOW, ASYNC_WORKFLOW)
 """The names of the handlers of scripted workflows."""
 SIGNAL = "number"
 UPDATE = "item"
+PUBLISHED = "action"
+DIVERGED_INDEX = -1
+"""The value that incompatible code publishes."""
 CHANGE_S = 2.0
 """How long incompatible code stays deployed."""
 LATE_WRITE_S = (0.002, 0.06, 0.5)
@@ -105,6 +108,8 @@ class ObservedAttempt:
     outcome: AttemptOutcome | None = None
     execution: "ObservedExecution | None" = None
     """The execution that it has begun, or that of the attempt which it may continue."""
+    published: int = 0
+    """The published value that the attempt knows to be committed."""
 
 
 class Observation(NamedTuple):
@@ -130,6 +135,7 @@ class ObservedExecution:
         staged: The tasks that its completed steps have submitted.
         compensations: The labels of the compensations that it has registered.
         sleeps_ms: How far its clock has advanced during each sleep.
+        published: The latest value that it has set.
     """
 
     first: ObservedAttempt
@@ -143,6 +149,7 @@ class ObservedExecution:
     compensations: list[str] = field(default_factory=list)
     sleeps_ms: list[int] = field(default_factory=list)
     has_returned: bool = False
+    published: int = 0
 
     @property
     def task(self) -> TaskId:
@@ -180,6 +187,7 @@ class WorkflowLog:
             A journal can lack its last signals and outcomes if a peer applied them in one step with the restart.
         appended: The same events in the order of their appearance, each with its workflow and its journal.
         rewritten: The workflows in whose journal an event has changed or disappeared.
+        early_steps: The steps that started before the value that their workflow had set was committed.
         applied: The highest log index that any peer has applied.
     """
 
@@ -189,6 +197,7 @@ class WorkflowLog:
     journals: dict[TaskId, dict[int, list[JournalEvent]]] = field(default_factory=dict)
     appended: list[tuple[TaskId, list[JournalEvent], JournalEvent]] = field(default_factory=list)
     rewritten: list[TaskId] = field(default_factory=list)
+    early_steps: list[str] = field(default_factory=list)
     applied: int = 0
     _reached: dict[TaskId, int] = field(default_factory=dict)
     _watchers: dict[TaskId, list[tuple[int, Callable[[], None]]]] = field(default_factory=dict)
@@ -235,6 +244,14 @@ class WorkflowLog:
             self.watch(task, *watcher)
 
 
+def read_published(task: Task | None) -> tuple[int, int]:
+    """Return the published value of a scripted workflow and its version, or zeros if it has none."""
+    if task is None or task.runtime is None or task.runtime.published is None:
+        return 0, 0
+    found = task.runtime.published[PUBLISHED]
+    return int(found.value), found.version
+
+
 def _read_journal(host: SimHost, task: TaskId, start: int = 0) -> list[JournalEvent]:
     return [entry.event for entry in host.live_peer.machine.workflows.read(task, start, WHOLE_JOURNAL_BYTES).entries]
 
@@ -262,6 +279,7 @@ class WorkflowChannel:
         observed = ObservedAttempt(
             attempt, (host.id, host.boot_id), self.timeline.now, restarts, _read_journal(host, task)
         )
+        observed.published, _ = read_published(host.live_peer.machine.tasks.get(task))
         if attempt.resumed_fence in self.log.attempts:
             observed.execution = self.log.attempts[attempt.resumed_fence].execution
         self.running[task] = self.log.attempts[attempt.fence] = observed
@@ -295,6 +313,8 @@ class WorkflowChannel:
         def on_response(response: RpcResponse) -> None:
             if isinstance(response, JournalPage):
                 observed.acknowledged.append(request)
+                if PUBLISHED in request.status.published:
+                    observed.published = int(request.status.published[PUBLISHED].value)
             respond(response)
 
         if not self.rng.with_probability(self.unknown_share):

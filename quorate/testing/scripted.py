@@ -24,6 +24,8 @@ from quorate.netsim.world.cluster import SimProcess, WorkflowWorkersFactory
 from quorate.netsim.world.workers import HANDLER
 from quorate.netsim.world.workflows import (
     ASYNC_WORKFLOW,
+    DIVERGED_INDEX,
+    PUBLISHED,
     SIGNAL,
     SYNC_WORKFLOW,
     UPDATE,
@@ -49,6 +51,7 @@ STEP_RETRY = Retry(max=1_000, schedule=[0.05], on=[ConnectionError, TimeoutError
 _CHANNEL = contextvars.ContextVar[WorkflowChannel]("quorate_simulated_process")
 number = workflows.Signal(SIGNAL, int)
 item = workflows.Update(UPDATE, int, str)
+action_index = workflows.Published(PUBLISHED, int)
 
 
 class Token(msgspec.Struct):
@@ -78,6 +81,8 @@ def _begin_step(label: str, action: str, is_large: bool) -> StepResult:
     channel, step = _CHANNEL.get(), context.current()
     observed = channel.running.get(step.task)
     channel.log.steps.append(ObservedStep(label, observed, is_compensation=action == "undo"))
+    if observed and observed.execution and observed.published < observed.execution.published:
+        channel.log.early_steps.append(label)
     fence, count = 0 if observed is None else observed.attempt.fence, len(channel.log.steps)
     if step.attempt == 1 and fence % 4 == 0:
         raise ConnectionError("injected by scenario")
@@ -145,6 +150,7 @@ class _Performer:
         """Do what the journal does not have, if the scenario has deployed other code."""
         if not self.execution.is_changed:
             return
+        action_index.set(DIVERGED_INDEX)
         if self.execution.first.attempt.fence % 2:
             raise RuntimeError("the changed code has failed")
         work("changed", "step", 0.0, False)
@@ -153,6 +159,7 @@ class _Performer:
         """Yield each action after registering its compensation. Perform those that do not wait."""
         for self.index in range(self.script.start, len(self.script.actions)):  # noqa: B020 - the label needs it
             self._channel.log.reach(self.execution.task, self.index)
+            self._publish()
             action = self.script.actions[self.index]
             if action == "restart":
                 self._restart()
@@ -162,6 +169,14 @@ class _Performer:
                 self.submit(action)
             else:
                 yield action
+
+    def _publish(self) -> None:
+        """Publish most indexes. Some replays omit the committed one, as if a deploy had removed that call."""
+        first = self.execution.first
+        is_removed = first.attempt.fence % 2 and self.index == first.published
+        if self.index % 3 and not is_removed:
+            action_index.set(self.index)
+            self.execution.published = self.index
 
     def _register_compensation(self, undo: workflows.Saga) -> None:
         label = f"undo {self.label}"

@@ -139,7 +139,7 @@ class Fuzzer:
     def _prepare_special_case(self, name: str, prefix: str, parameter: str, body: Any) -> tuple[str, Any]:
         if name == "retry":
             parameter = self._cluster.wait_for_task("a", self._cluster.submit("a", "builtin.fail"))["id"]
-        elif name in ("signal", "journal"):
+        elif name in ("signal", "journal", "published"):
             parameter = self._cluster.submit("a", "builtin.parallel", args={"tasks": []}, held=True)
         elif prefix.startswith("/v1/tasks/"):
             parameter = self._cluster.submit("a", "builtin.noop", held=True)

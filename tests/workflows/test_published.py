@@ -2,9 +2,11 @@
 
 import asyncio
 import contextlib
+import re
 import uuid
 from dataclasses import dataclass, field
 from decimal import Decimal
+from pathlib import Path
 from typing import Annotated, Any
 
 import pydantic
@@ -54,6 +56,16 @@ def start(cluster: Cluster, workflow: Any, *args: Any) -> quorate.Handle[Any]:
 def send(cluster: Cluster, handle: quorate.Handle[Any], text: str) -> None:
     handle.signal(go, text)
     cluster.run(1)
+
+
+def test_example_of_the_guide_runs(cluster: Cluster) -> None:
+    page = (Path(__file__).parents[2] / "docs/guide/workflow-messages.md").read_text("utf-8")
+    section = page.split("\n## Published state\n")[1].split("\n## ")[0]
+    definition, *scripts = re.findall(r"^```python\n(.*?)^```", section, re.MULTILINE | re.DOTALL)
+    names: dict[str, Any] = {"__name__": __name__, "client": cluster}
+    exec(definition, names)  # noqa: S102
+    cluster.register(names["review"])
+    exec("".join(scripts), names)  # noqa: S102
 
 
 # --- Visibility

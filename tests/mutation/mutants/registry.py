@@ -405,6 +405,8 @@ _ALL = (
     Mutant(workflows.ignore_throttle_deadlocks, "", ("workflows_share_a_throttle",)),
     Mutant(workflows.fire_timers_early, "", (), (("workflows", 0),)),
     Mutant(workflows.compensate_in_order_of_registration, "", (), (("workflows", 0),)),
+    Mutant(workflows.publish_replayed_values, "", (), (("workflows", 0),)),
+    Mutant(workflows.keep_published_moments_on_restart, "", (), (("workflows", 0),)),
     Mutant(workflows.resume_after_any_attempt, "", (), (("workflows", 0),)),
     Mutant(workflows.continue_stale_cached_function, "", (), (("workflows", 13),)),
     Mutant(workflows.compensate_on_eviction, "", (), (("workflows", 11),)),

@@ -30,8 +30,10 @@ from quorate.scheduling.model.journal import (
     Suspend,
     Tick,
 )
+from quorate.scheduling.model.published import Moment, Publication
 from quorate.scheduling.model.task import Task
 from quorate.scheduling.workflows.observations import Observations
+from quorate.scheduling.workflows.published import Publications
 from quorate.scheduling.workflows.replay import Call, Replay
 from quorate.testing.workers import LockstepWorkers, _WorkflowRun
 from tests.mutation.patch import Patcher
@@ -231,6 +233,28 @@ def compensate_in_order_of_registration(patch: Patcher) -> None:
     patch.setattr(
         Body, "exit_saga", lambda self, started, starts, raised: exit_saga(self, started, starts[::-1], raised)
     )
+
+
+def publish_replayed_values(patch: Patcher) -> None:
+    """Write the values that a replay sets, even if later ones are committed."""
+
+    def mutated(self: Publications, name: str, value: bytes, moment: Moment) -> None:
+        self.pending[name] = Publication(value, moment)
+
+    patch.setattr(Publications, "set", mutated)
+
+
+def keep_published_moments_on_restart(patch: Patcher) -> None:
+    """Compare the values of a restarted workflow with the moments of its previous journal."""
+    restart = workflows.restart
+
+    def mutated(store: Store, task: Task, outcome: Restart) -> None:
+        record = store.workflows.records[task.id]
+        moments = record.published_moments
+        restart(store, task, outcome)
+        record.published_moments = moments
+
+    patch.setattr(workflows, "restart", mutated)
 
 
 def resume_after_any_attempt(patch: Patcher) -> None:

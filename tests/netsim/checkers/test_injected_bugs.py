@@ -135,6 +135,13 @@ UPDATED = replace(
         ),
     ),
 )
+PUBLISHES = replace(
+    one_workflow(
+        "a workflow publishes around a restart",
+        WorkflowParams(actions=(*("step", "sleep") * 4, "restart", "step", "step"), run_s=0.01),
+    ),
+    conditions=Conditions(workflows=True, workflow_cache=False),
+)
 QUICK_CHILDREN = one_workflow("children end at once", WorkflowParams(actions=("child",) * 30, run_s=0.001))
 DEPLOYED = one_workflow("a deploy overtakes a child", WorkflowParams(actions=("child", "step"), change_s=0.5))
 CHANGED = replace(
@@ -395,6 +402,7 @@ SCENARIOS = (
     SHARDED,
     WORKFLOWS,
     QUICK_CHILDREN,
+    PUBLISHES,
     SLOW_STEPS,
     LATE_WRITES,
     LATE_WRITES_OF_ONE_ATTEMPT,
@@ -566,6 +574,8 @@ INJECTED_BUGS = [
     InjectedBug("workflows_take_turns", workflows.release_throttle_while_waiting, SHARED_THROTTLE),
     InjectedBug("workflows_take_turns", workflows.release_throttle_before_cleanup, SHARED_THROTTLE),
     InjectedBug("workflows_continue", workflows.ignore_throttle_deadlocks, SHARED_THROTTLE),
+    InjectedBug("published_in_order", workflows.publish_replayed_values, PUBLISHES),
+    InjectedBug("published_in_order", workflows.keep_published_moments_on_restart, PUBLISHES),
     InjectedBug("scripts_followed", workflows.fire_timers_early, SLEEPS),
     InjectedBug("cache_is_current", workflows.resume_after_any_attempt, RESTARTED),
     InjectedBug("cache_is_current", workflows.continue_stale_cached_function, DEPLOYED),

@@ -5,8 +5,10 @@ from typing import Any, NamedTuple
 
 from quorate.api import locks
 from quorate.api.endpoint import Endpoint, PathParameter
-from quorate.consensus.protocol.commands import SaveCheckpoint, SendSignal, SetResult
+from quorate.consensus.protocol.commands import AppendJournal, SaveCheckpoint, SendSignal, SetResult
 from quorate.scheduling.model.effects import Checkpoint, checksum_of
+from quorate.scheduling.model.journal import WorkflowStatus
+from quorate.scheduling.model.published import Publication
 from quorate.scheduling.model.task import TaskId
 from tests.consensus.fsm.reconciliation.builders import episode, offline_result, outbox_task, with_rule
 from tests.node.http.conftest import Site
@@ -141,6 +143,13 @@ async def pending_update(scene: Scene) -> Call:
     return Call(task, query={"key": "click"})
 
 
+async def publishing_task(scene: Scene) -> str:
+    peer, task = scene.site.peer, scene.task()
+    status = WorkflowStatus(1, published={"stage": Publication(SECRET, (1, 0, 0))})
+    peer._apply(AppendJournal(task, peer.start(task), 1, status, ()))
+    return task
+
+
 async def wait_for_task(scene: Scene) -> Call:
     return Call(body={"ids": [await ended_task(scene)], "wait": 0})
 
@@ -232,7 +241,7 @@ CASES: dict[str, Case] = {
     "update": signal_task,
     "reply": pending_update,
     "journal": by_id(signalled_task),
-    "published": by_id(signalled_task),
+    "published": by_id(publishing_task),
     "wait": wait_for_task,
     "bulk": cancel_in_bulk,
     **dict.fromkeys(["outbox", "outbox_entry", "outbox_delete"], by_id(outbox_entry)),

@@ -62,6 +62,7 @@ def _compare(prediction: Prediction, actual: Observation, *, has_crashes: bool) 
     if actual.rejected != expected.rejected:
         yield Difference("rejected signals", f"got {actual.rejected}, expected {expected.rejected}")
     yield from _compare_items("value", actual.seen, expected.seen)
+    yield from _compare_items("published", actual.published, expected.published)
     yield from _compare_items("effect", actual.effects, expected.effects)
     if actual.effects != expected.effects:
         return

@@ -150,6 +150,7 @@ class Generator:
             rules[self._undo] = 4
         if place.is_root:
             rules[self._receive] = 2
+            rules[self._publish] = 2
         if place.is_root and not place.is_branch:
             rules[self._restart] = 0.4
         if place.is_async:
@@ -223,6 +224,10 @@ class Generator:
 
     def _raise(self, _place: Place) -> s.Statement:
         return s.Raise(self._label("e"))
+
+    def _publish(self, _place: Place) -> s.Statement:
+        self._budget += 1  # It does not wait, so it must not displace the statements that do.
+        return s.Publish(self._label("v"), "note" if self._chance(0.2) else "stage")
 
     def _draw(self, _place: Place) -> s.Statement:
         source: Any = self._random.choice(["uuid()", "random.random()", "now()"])

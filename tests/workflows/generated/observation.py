@@ -30,6 +30,7 @@ class Observation:
         effects: The distinct arguments of each call, in the order of the first executions.
         executions: How often each call ran.
         rejected: The signals that were sent after the workflow had ended.
+        published: The values of the root workflow after each hour in which it has set one, and at the end (None).
     """
 
     outcome: tuple[str, Any]
@@ -37,6 +38,7 @@ class Observation:
     effects: dict[Effect, list[Any]]
     executions: Counter[Effect]
     rejected: list[Request]
+    published: dict[int | None, dict[str, Any]] = field(default_factory=dict)
 
     @classmethod
     def collect(cls, outcome: tuple[str, Any], outside: Outside, rejected: list[Request]) -> Self:

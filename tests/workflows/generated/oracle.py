@@ -73,6 +73,7 @@ class World:
         self.runs: list[Run] = []
         self.interventions: list[Intervention] = []
         self.fragile_hours: set[int] = set()
+        self.published: dict[int | None, dict[str, Any]] = {None: {}}
         self.is_over = False
         self.branch_numbers = itertools.count()
         self._module = module
@@ -148,6 +149,7 @@ class World:
             raise UndefinedError(self._problems[0])
         state, value = root.outcome or ("waiting", None)
         observation = Observation.collect((state, describe(value)), self.outside, self._rejected)
+        observation.published = dict(self.published)
         if "unexpected" in repr(observation):
             raise UndefinedError("the program has an error that it does not raise deliberately")
         effects = list(observation.effects)
@@ -608,6 +610,20 @@ def _call_external(action: Callable[[], Any]) -> Any:
     return Function("step", perform)("external")
 
 
+# --- Published state ---
+
+
+@dataclass(frozen=True)
+class Published:
+    name: str
+    kind: type
+
+    def set(self, value: Any) -> None:
+        _RUN.get().actions += 1  # A retry does not take back what the failure has published.
+        world = World.current
+        world.published[None] = world.published[world.loop.hour] = world.published[None] | {self.name: value}
+
+
 # --- Sagas ---
 
 
@@ -708,6 +724,7 @@ _CONTEXT = SimpleNamespace(signal=_signal_root, uuid=int, now=int, random=Simple
 _QUORATE = SimpleNamespace(
     **{kind: functools.partial(_declare, kind) for kind in ("task", "step", "workflow")},
     ConflictError=ConflictError,
+    Published=Published,
     Signal=Signal,
     as_completed=as_completed,
     current=lambda: _CONTEXT,

@@ -218,6 +218,15 @@ class Draw(Statement):
 
 
 @dataclass(frozen=True)
+class Publish(Statement):
+    label: str
+    name: Literal["stage", "note"] = "stage"
+
+    def render(self, scope: Scope) -> list[str]:
+        return [f'quorate.Published("{self.name}", list).set(["{self.label}"{", lap" * scope.has_laps}])']
+
+
+@dataclass(frozen=True)
 class Raise(Statement):
     label: str
 

@@ -59,6 +59,7 @@ class System:
         upgrades = [program.deploy] if isinstance(program.deploy, Upgrade) else []
         self._surprises: list[Crash | Upgrade] = sorted([*program.crashes, *upgrades], key=lambda each: each.progress)
         self._updates = Updates(self.cluster)
+        self._published: dict[int | None, dict[str, Any]] = {}
         self._root = ""
         self._started_at = self._deployed_at = 0.0
         self._random = Random(program.cluster_seed)
@@ -93,7 +94,10 @@ class System:
                 self._check_throttle()
             for problem in self._updates.find_problems(self._root, self._prediction.unread):
                 raise ScriptError(problem)
-            return Observation.collect(self._read_outcome(), self.outside, self._rejected)
+            self._read_published(None)
+            observation = Observation.collect(self._read_outcome(), self.outside, self._rejected)
+            observation.published = self._published
+            return observation
 
     def _list_actions(self) -> list[tuple[float, Callable[[], None]]]:
         requests, interventions, deploy = self._program.requests, self._prediction.interventions, self._program.deploy
@@ -101,10 +105,15 @@ class System:
             *[(each.hour * HOUR, functools.partial(self._send, each)) for each in requests],
             *[(each.hour * HOUR, functools.partial(self._intervene, each)) for each in interventions],
         ]
+        hours = [hour for hour in self._prediction.observation.published if hour is not None]
+        actions += [((hour + 0.75) * HOUR, functools.partial(self._read_published, hour)) for hour in hours]
         if isinstance(deploy, BadDeploy):
             actions.append((deploy.hour * HOUR - MINUTE, functools.partial(self._deploy_badly, deploy.change)))
             actions.append((deploy.hour * HOUR + deploy.seconds, self._roll_back))
         return actions
+
+    def _read_published(self, hour: int | None) -> None:
+        self._published[hour] = {name: each.value for name, each in self.cluster.published(self._root).values.items()}
 
     def _read_outcome(self) -> tuple[str, Any]:
         info = self.cluster.info(self._root)
