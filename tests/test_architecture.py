@@ -32,6 +32,7 @@ DYNAMIC_CODE: dict[str, str] = {
     "tests/workflows/generated/program.py": "runs the programs that the generator writes",
     "tests/workflows/test_deploys.py": "deploys edited copies of a module",
     "tests/workflows/test_errors.py": "deploys edited copies of a module",
+    "tests/workflows/test_published.py": "runs the code blocks of a guide",
     "tests/quorate/test_errors.py": "checks that exceptions survive pickling, which process pools require",
     "tests/quorate/test_task_errors.py": "checks that task errors survive pickling",
 }
@@ -59,6 +60,7 @@ VIRTUAL_SLEEPS: dict[str, str] = {
     "tests/workflows/test_cache.py": "handlers of a simulated cluster",
     "tests/workflows/test_closures.py": "handlers of a simulated cluster",
     "tests/workflows/test_endings.py": "handlers of a simulated cluster",
+    "tests/workflows/test_published.py": "handlers of a simulated cluster",
     "tests/workflows/test_races.py": "handlers of a simulated cluster",
     "tests/workflows/test_interactions.py": "handlers of a simulated cluster",
     "tests/workflows/test_listing.py": "handlers of a simulated cluster",

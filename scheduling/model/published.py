@@ -16,9 +16,12 @@ MAX_PUBLISHED_NAMES = 16
 MAX_PUBLISHED_BYTES = 32 * 1024
 """The limit on the JSON form of one value."""
 
-Moment = tuple[Count, Count, Count]
-"""Orders the points at which the code runs: the entries delivered, the timers fired since, and the retries."""
-BEFORE_START: Moment = (0, 0, 0)
+Moment = tuple[Count, Count, Count, Count]
+"""Orders the values of one name.
+
+It counts the entries delivered, the timers fired since, the values set since, and `Publications.corrections`.
+"""
+BEFORE_START: Moment = (0, 0, 0, 0)
 
 
 class Publication(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):

@@ -5,6 +5,7 @@ Invariants:
 - A name is never removed, so every replay accepts and rejects the same names.
 """
 
+from collections import Counter
 from collections.abc import Mapping
 
 from quorate.scheduling.model.published import (
@@ -20,10 +21,18 @@ class Publications:
     def __init__(self) -> None:
         self.pending: dict[str, Publication] = {}
         """The latest value of each name, if it has yet to be committed."""
+        self.corrections = 0
+        """The number of retries after an error in the body itself. The corrected code may set another value there."""
         self._committed: dict[str, Moment] = {}
+        self._event = (0, 0)
+        self._counts = Counter[str]()
+        """How often the code has set each name since that event."""
 
-    def set(self, name: str, value: bytes, moment: Moment) -> None:
-        """Queue a JSON value, unless a replay has repeated it. Raise `ValueError` if it exceeds a limit."""
+    def set(self, name: str, value: bytes, event: tuple[int, int]) -> None:
+        """Queue a JSON value, unless a replay has repeated it. Raise `ValueError` if it exceeds a limit.
+
+        `event` is the number of entries that the code has seen, and of timers that have fired since the last one.
+        """
         if len(value) > MAX_PUBLISHED_BYTES:
             raise ValueError(
                 f"the published value {name} is too large: got {len(value):,} bytes of JSON, expected at most "
@@ -34,6 +43,11 @@ class Publications:
                 f"cannot publish {name}: a workflow can publish at most {MAX_PUBLISHED_NAMES} names, including those "
                 "from before a restart; combine several values in a dataclass or a dictionary"
             )
+        if event != self._event:
+            self._event = event
+            self._counts.clear()
+        self._counts[name] += 1
+        moment = (*event, self._counts[name], self.corrections)
         if moment > self._committed.get(name, BEFORE_START):
             self.pending[name] = Publication(value, moment)
 

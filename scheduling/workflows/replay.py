@@ -151,7 +151,6 @@ class Replay:
         self._requests_at_reply = 0
         self._task = task
         self._waits: dict[TaskId, Called] = {}
-        self._retries = 0
         self._retried_ms = 0
         """The time of the latest retry, until its entry is delivered."""
         self._timer_starts_ms: dict[TaskId, int] = {}
@@ -207,7 +206,6 @@ class Replay:
                 case Replied():
                     self.replies[event.position], self._calls_end = event, len(self.entries)
                 case Retried():
-                    self._retries += 1
                     self._void_failure(entry.at_ms)
 
     def _void_failure(self, retried_ms: int) -> None:
@@ -222,6 +220,8 @@ class Replay:
                 self.withdrawn.update(entry.event.positions)
         self._retried_ms = retried_ms
         self._void_calls(repeated, failed_ms)
+        failures = [entry.event.call for entry in self.entries if isinstance(entry.event, Ended) and entry.event.error]
+        self.publications.corrections += repeated.isdisjoint(failures)
         for position, entry in enumerate(self.entries):
             event = entry.event
             is_repeated = isinstance(event, Called | Ended) and event.call in repeated
@@ -293,8 +293,7 @@ class Replay:
         return f"{self.cursor}.{self._timers_fired}"
 
     def publish(self, name: str, value: bytes) -> None:
-        """Set a published value. After a retry, the code may go further at the moment at which it failed."""
-        self.publications.set(name, value, (self.cursor, self._timers_fired, self._retries))
+        self.publications.set(name, value, (self.cursor, self._timers_fired))
 
     def _deliver(self, entry: JournalEntry) -> None:
         match event := entry.event:

@@ -264,12 +264,50 @@ def test_retry_publishes_what_corrected_code_sets_after_the_point_of_failure(clu
     def flow() -> None:
         stage.set("checking")
         if bugs:
+            stage.set("broken")
             raise bugs.pop()
         stage.set("checked")
 
     handle = start(cluster, flow)
     cluster.retry(handle.id)
     assert handle.read(stage, after=1) == PublishedValue("checked", 2, State.SUCCEEDED)
+
+
+def test_retry_after_a_deploy_does_not_bring_back_an_older_value(cluster: Cluster) -> None:
+    bugs = [KeyError()]
+
+    @quorate.workflow
+    def flow() -> None:
+        stage.set("older")
+        if bugs:
+            stage.set("newer")
+            raise bugs.pop()
+
+    handle = start(cluster, flow)
+    cluster.retry(handle.id)
+    assert handle.read(stage, after=1) == PublishedValue("newer", 1, State.SUCCEEDED)
+
+
+def test_retry_of_one_parallel_call_does_not_lower_a_count(cluster: Cluster) -> None:
+    errors = [ConnectionError()]
+
+    @quorate.task
+    def work() -> None:
+        if errors:
+            raise errors.pop()
+
+    @quorate.workflow
+    def flow() -> None:
+        children = [work.options(delay=delay_s).submit() for delay_s in (1, 2)]
+        for ended, _ in enumerate(quorate.as_completed(children), 1):
+            count.set(ended)
+        quorate.gather(children)
+
+    cluster.register(work)
+    handle = start(cluster, flow)
+    assert handle.read(count, after=2) == PublishedValue(2, 2, State.FAILED)
+    cluster.retry(handle.id)
+    assert handle.read(count, after=2) == PublishedValue(2, 2, State.SUCCEEDED)
 
 
 # --- Reading

@@ -30,7 +30,7 @@ from quorate.scheduling.model.journal import (
     Suspend,
     Tick,
 )
-from quorate.scheduling.model.published import Moment, Publication
+from quorate.scheduling.model.published import Publication
 from quorate.scheduling.model.task import Task
 from quorate.scheduling.workflows.observations import Observations
 from quorate.scheduling.workflows.published import Publications
@@ -238,8 +238,8 @@ def compensate_in_order_of_registration(patch: Patcher) -> None:
 def publish_replayed_values(patch: Patcher) -> None:
     """Write the values that a replay sets, even if later ones are committed."""
 
-    def mutated(self: Publications, name: str, value: bytes, moment: Moment) -> None:
-        self.pending[name] = Publication(value, moment)
+    def mutated(self: Publications, name: str, value: bytes, event: tuple[int, int]) -> None:
+        self.pending[name] = Publication(value, (*event, 1, 0))
 
     patch.setattr(Publications, "set", mutated)
 

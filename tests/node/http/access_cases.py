@@ -145,7 +145,7 @@ async def pending_update(scene: Scene) -> Call:
 
 async def publishing_task(scene: Scene) -> str:
     peer, task = scene.site.peer, scene.task()
-    status = WorkflowStatus(1, published={"stage": Publication(SECRET, (1, 0, 0))})
+    status = WorkflowStatus(1, published={"stage": Publication(SECRET, (1, 0, 1, 0))})
     peer._apply(AppendJournal(task, peer.start(task), 1, status, ()))
     return task
 

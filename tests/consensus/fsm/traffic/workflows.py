@@ -55,7 +55,7 @@ def workflow_command(rng: Random, machine: StateMachine, new_task: Callable[[], 
         if machine.index % 2:
             status = replace(status, awaited=("go", "stop"), undeclared_signals=("stop",))
         if machine.index % 3:
-            publication = Publication(b"1" * (1 + machine.index % 4), (length, 0, 0))
+            publication = Publication(b"1" * (1 + machine.index % 4), (length, 0, 1, 0))
             status = replace(status, published={f"value-{machine.index % 2}": publication})
         if rng.random() < 0.6:
             return _append(rng, machine, task, status, new_task)

@@ -14,11 +14,12 @@ from quorate.scheduling.model.published import MAX_PUBLISHED_NAMES, Publication
 from quorate.scheduling.model.task import TaskId
 from tests.node.http.conftest import OpenSite, Site
 from tests.node.http.tasks.test_workflows import FLOW, declare
+from tests.polling import wait_until
 
 
 def publish(site: Site, task: TaskId, **values: bytes) -> None:
     machine = site.peer.machine
-    published = {name: Publication(value, (machine.index, 0, 0)) for name, value in values.items()}
+    published = {name: Publication(value, (machine.index, 0, 1, 0)) for name, value in values.items()}
     status = WorkflowStatus(1, published=published)
     site.peer._apply(AppendJournal(task, machine.tasks[task].fence, machine.index, status, ()))
 
@@ -33,9 +34,8 @@ def task(site: Site) -> TaskId:
 
 
 async def wait_for_reader(site: Site, request: "asyncio.Task[Any]") -> None:
-    while not site.peer.reactor.readers:
-        assert not request.done()
-        await asyncio.sleep(0.001)
+    await wait_until(lambda: site.peer.reactor.readers or request.done(), 60)
+    assert not request.done()
 
 
 async def test_wait_for_one_name_outlasts_other_changes(site: Site, task: TaskId) -> None:
