@@ -48,7 +48,9 @@ def test_inbox_shows_live_state_while_the_leader_is_killed(peers: LiveCluster, u
         expect(row.locator(".stage")).to_have_text("pending")
     assert_accessible(page)
 
-    peers.kill(eventually(peers.leader, START_TIMEOUT_S, "the cluster has a leader"))
+    leader = eventually(peers.leader, START_TIMEOUT_S, "the cluster has a leader")
+    assert leader is not None
+    peers.kill(leader)
     with quorate.Client(list(map(peers.url, peers.ids))) as client:
         client.signal(rows["Train"].get_attribute("id") or "", "approval", True)
     expect(rows["Train"].locator(".stage")).to_have_text("paid")
