@@ -7,7 +7,7 @@ from contextlib import aclosing, asynccontextmanager
 from pathlib import Path
 from typing import Annotated
 
-from expenses import Status, approval, reimburse, status
+from expenses import Status, approval, reimburse, status  # type: ignore[import-not-found]
 from fastapi import Body, FastAPI, Query, Request
 from fastapi.responses import FileResponse, JSONResponse
 

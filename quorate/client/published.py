@@ -56,4 +56,5 @@ async def read_values(
         if not wait_s:
             subject = "a value" if name is None else name
             raise TimeoutError(f"workflow {task} did not publish {subject} after version {after} within {timeout_s} s")
+        task = info.id  # An address could lead to a later run, whose versions start again.
         await core.deadlock_guard.check()

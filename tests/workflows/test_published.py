@@ -144,6 +144,23 @@ def test_values_and_versions_survive_a_restart(cluster: Cluster) -> None:
         assert handle.read(count) == PublishedValue(number, 2 * number + 1, State.BLOCKED)
 
 
+def test_caller_of_an_update_reads_the_value_that_preceded_its_reply(cluster: Cluster) -> None:
+    add = quorate.Update("add", int, int)
+
+    @quorate.workflow
+    def flow() -> None:
+        total = 0
+        while True:
+            request = add.get()
+            total += request.value
+            count.set(total)
+            request.reply(total)
+
+    handle = start(cluster, flow)
+    for number in (1, 2, 3):
+        assert handle.update(add, number) == handle.read(count).value
+
+
 def test_frequent_values_add_nothing_to_the_journal(cluster: Cluster) -> None:
     @quorate.workflow
     def flow() -> None:
