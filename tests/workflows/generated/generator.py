@@ -5,7 +5,7 @@ Each program uses a random subset of the statements, so that rare combinations a
 
 import itertools
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, fields, replace
 from random import Random
 from typing import Any, TypeVar, get_args
 
@@ -47,13 +47,43 @@ def generate(seed: int) -> tuple[Program, Prediction]:
                     prediction = predict(program)
                 program = _add_faults(random, program, prediction, deploy)
                 program.render()
-                return program, prediction
+                return _add_publications(random, program, prediction)
         except UndefinedError:
             continue
 
 
 def _pick(random: Random, weights: Mapping[T, float]) -> T:
     return random.choices(list(weights), list(weights.values()))[0]
+
+
+def _add_publications(random: Random, program: Program, prediction: Prediction) -> tuple[Program, Prediction]:
+    """Let the root workflow publish values. They are added last, so that they displace no rarer feature."""
+    labels, probability = itertools.count(1), random.choice([0, 0.2, 0.5])
+
+    def draw() -> s.Block:
+        publish = s.Publish(f"v{next(labels)}", "note" if random.random() < 0.2 else "stage")
+        return (publish,) if random.random() < probability else ()
+
+    def extend_block(block: s.Block) -> s.Block:
+        extended = draw() if block else ()
+        for statement in block:
+            extended += (extend(statement), *draw())
+        return extended
+
+    def extend(node: Any) -> Any:
+        for field in fields(node):
+            if field.type == s.Block:
+                node = replace(node, **{field.name: extend_block(getattr(node, field.name))})
+            elif field.type == tuple[s.Block, ...]:
+                node = replace(node, **{field.name: tuple(map(extend_block, getattr(node, field.name)))})
+        return node
+
+    publishing = replace(program, root=extend(program.root))
+    try:
+        predicted = predict(publishing)
+    except UndefinedError:  # The last value depends on the order of simultaneous events.
+        return program, prediction
+    return (publishing, predicted) if predicted.interventions == prediction.interventions else (program, prediction)
 
 
 def _add_faults(random: Random, program: Program, prediction: Prediction, deploy: str) -> Program:
@@ -150,7 +180,6 @@ class Generator:
             rules[self._undo] = 4
         if place.is_root:
             rules[self._receive] = 2
-            rules[self._publish] = 2
         if place.is_root and not place.is_branch:
             rules[self._restart] = 0.4
         if place.is_async:
@@ -224,10 +253,6 @@ class Generator:
 
     def _raise(self, _place: Place) -> s.Statement:
         return s.Raise(self._label("e"))
-
-    def _publish(self, _place: Place) -> s.Statement:
-        self._budget += 1  # It does not wait, so it must not displace the statements that do.
-        return s.Publish(self._label("v"), "note" if self._chance(0.2) else "stage")
 
     def _draw(self, _place: Place) -> s.Statement:
         source: Any = self._random.choice(["uuid()", "random.random()", "now()"])
