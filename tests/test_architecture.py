@@ -64,7 +64,6 @@ VIRTUAL_SLEEPS: dict[str, str] = {
     "tests/workflows/test_races.py": "handlers of a simulated cluster",
     "tests/workflows/test_interactions.py": "handlers of a simulated cluster",
     "tests/workflows/test_listing.py": "handlers of a simulated cluster",
-    "tests/workflows/test_published.py": "handlers of a simulated cluster",
     "tests/workflows/test_misuse.py": "handlers of a simulated cluster",
     "tests/workflows/test_natural_code.py": "handlers of a simulated cluster",
     "tests/workflows/test_operator_actions.py": "handlers of a simulated cluster",
