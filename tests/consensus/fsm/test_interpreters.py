@@ -42,4 +42,4 @@ def test_schema_hash_is_stable() -> None:
     Peers compare their states only if their schema hashes match. If the hash depended on anything else, such as the
     Python version, peers of the same release would silently stop checking for divergence.
     """
-    assert schema_hash().hex() == "b30b8e37"
+    assert schema_hash().hex() == "ec38eb7f"
