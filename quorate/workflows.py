@@ -433,6 +433,7 @@ class Saga:
 
     def __call__(self, function: ConfiguredTask[P, Any] | Step[P, Any], /, *args: P.args, **kwargs: P.kwargs) -> None:
         """Register a compensation. Do so before the call that it undoes, which may take effect and still fail."""
+        self._body.check_active()  # An eviction can unwind the block before a branch that it has started.
         if self._calls is None:
             raise RuntimeError("a compensation can be registered only inside the block `with quorate.saga() as undo:`")
         inline = function.step_handler if isinstance(function, Step) else None

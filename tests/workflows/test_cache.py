@@ -363,6 +363,59 @@ def test_eviction_at_any_wait_starts_nothing_repeats_no_output_and_leaks_nothing
     assert min(starts[2:]) > 2
 
 
+def test_eviction_does_not_raise_the_errors_that_a_task_group_has_so_far() -> None:
+    caught = []
+
+    async def fail_after_cleanup() -> None:
+        try:
+            await asyncio.sleep(60)
+        finally:
+            await asyncio.sleep(60)
+            raise KeyError
+
+    async def fail() -> None:
+        raise ValueError
+
+    @quorate.workflow("cache.group")
+    async def run_group() -> None:
+        try:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(fail_after_cleanup())
+                group.create_task(fail())
+        except ExceptionGroup as errors:
+            caught.append([type(error) for error in errors.exceptions])
+
+    with start_cluster(run_group) as cluster:
+        cluster.force_replays = True
+        cluster.submit(run_group).result()
+    assert caught
+    assert all(types == [ValueError, KeyError] for types in caught)
+
+
+def test_eviction_does_not_reject_a_compensation_that_a_branch_registers() -> None:
+    caught = []
+
+    @quorate.workflow("cache.late_compensation")
+    async def run_saga() -> None:
+        async def branch() -> None:
+            try:
+                await asyncio.sleep(60)
+            finally:
+                try:
+                    undo(work, "undo")
+                except RuntimeError as error:
+                    caught.append(error)
+
+        async with quorate.saga() as undo:
+            await asyncio.wait([asyncio.create_task(branch())])
+
+    with start_cluster(run_saga) as cluster:
+        cluster.force_replays = True
+        cluster.submit(run_saga).result()
+    assert not caught
+    assert not TRACE.calls
+
+
 # --- A stale function is never continued ---
 
 

@@ -19,11 +19,11 @@ import weakref
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Collection, Generator, Iterable
 from types import FrameType
-from typing import Any, NoReturn
+from typing import Any, NoReturn, cast
 
 from quorate.node.handlers.context import current_or_none
 from quorate.node.workers.workflows.branches import Branch, Branches
-from quorate.node.workers.workflows.unwinding import release_frames
+from quorate.node.workers.workflows.unwinding import Unwind, release_frames
 from quorate.scheduling.workflows.replay import Call, Replay
 
 CLOSE_ROUNDS = 100
@@ -54,6 +54,8 @@ class _Future(asyncio.Future[Any]):
         try:
             return (yield from super().__await__())
         except asyncio.CancelledError as error:
+            if cast("_Loop", self.get_loop()).is_closing:
+                raise Unwind from None  # A `TaskGroup` would replace a cancellation with the errors that it has so far.
             if branch is not None:
                 branch.on_cancelled(error)
             raise
@@ -74,7 +76,7 @@ class _Loop:
         self._timers: dict[int, Call] = {}
         self._generators = weakref.WeakKeyDictionary[AsyncGenerator[Any, Any], None]()
         """The async generators that have started, in that order."""
-        self._is_closing = False
+        self.is_closing = False
         self._thread_hooks: Any = ()
         """The hooks for async generators that the current thread had before it ran this loop."""
 
@@ -107,7 +109,7 @@ class _Loop:
         return handle
 
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
-        if (timer := self._timers.pop(id(handle), None)) is not None and not self._is_closing:
+        if (timer := self._timers.pop(id(handle), None)) is not None and not self.is_closing:
             self._replay.cancel(timer)
 
     def create_future(self) -> asyncio.Future[Any]:
@@ -142,7 +144,7 @@ class _Loop:
         return bool(suspended)
 
     def finalize_generator(self, generator: AsyncGenerator[Any, Any]) -> None:
-        if not self._is_closing:
+        if not self.is_closing:
             self._start_branch(generator.aclose()).is_stopped = True  # Closing a generator is a cleanup.
 
     def get_task_factory(self) -> None:
@@ -163,12 +165,12 @@ class _Loop:
         return False
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        if not self._is_closing and isinstance(error := context.get("exception"), Exception):
+        if not self.is_closing and isinstance(error := context.get("exception"), Exception):
             log.error("%s", context["message"], exc_info=error)
 
     def close(self, run: Callable[[asyncio.Handle], None]) -> None:
         """Unwind the remaining tasks now. The garbage collector would run their cleanup outside the workflow."""
-        self._is_closing = True
+        self.is_closing = True
         unwound: dict[Branch, None] = {}
         for _ in range(CLOSE_ROUNDS):
             if not self.branches.unfinished and not self.ready:

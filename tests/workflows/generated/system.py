@@ -15,7 +15,7 @@ from typing import Any
 import quorate
 from quorate.testing import Cluster
 from tests.workflows.generated.observation import Intervention, Observation, Prediction
-from tests.workflows.generated.outside import Behaviour, FlakyError, Outside, describe
+from tests.workflows.generated.outside import Behaviour, DeclinedError, FlakyError, Outside, describe
 from tests.workflows.generated.program import HOUR, NO_CHANGE, BadDeploy, Crash, Program, Request, Upgrade, load_module
 from tests.workflows.generated.schemas import Change, make_json
 from tests.workflows.generated.updates import Updates
@@ -39,6 +39,18 @@ def queued_child() -> None:
 
 class ScriptError(Exception):
     """The run did not reach a state in which the operator had to act, or the cluster did not answer as documented."""
+
+
+def _replaces_eviction(value: object) -> bool:
+    """Return whether the program itself has raised this error in a `finally` block that an eviction has run.
+
+    No runtime can keep such an error from the program's own handler. The calls that follow it are still compared.
+    """
+    while type(value) is DeclinedError:
+        value = value.__context__
+        if type(value).__name__ == "Unwind":
+            return True
+    return False
 
 
 class System:
@@ -161,7 +173,7 @@ class System:
         is_new_attempt = self.cluster.now - context.elapsed_ms / 1000 > self._deployed_at + ASSIGNMENT_S
         if is_new_attempt and release != self._releases[-1].__name__ and not context.is_replaying:
             self.outside.outdated.append(label)
-        return self.outside.see(label, value, lap)
+        return value if _replaces_eviction(value) else self.outside.see(label, value, lap)
 
     def _execute(self, label: str, behaviour: Behaviour = "ok", argument: Any = None) -> str:
         self.outside.expose_defaults()
