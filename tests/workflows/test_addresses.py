@@ -158,3 +158,13 @@ def test_key_of_another_handler_or_namespace_is_not_found(cluster: Cluster) -> N
 def test_invalid_keys_are_rejected(cluster: Cluster, keys: Any) -> None:
     with pytest.raises((TypeError, ValueError), match="key"):
         cluster.find(**keys)
+
+
+def test_visitor_cannot_pass_an_address_as_a_task_id() -> None:
+    submitted = cart.options(key="order-7", unique_key="ada").submit()
+    for address in ("key=order-7", ADDRESS):
+        with pytest.raises(quorate.NotFoundError, match="not a task ID"):
+            cart.handle(address).cancel()
+        with pytest.raises(quorate.NotFoundError, match="not a task ID"):
+            asyncio.run(cart.ahandle(address).cancel())
+    assert cart.handle(submitted.id).cancel()
