@@ -8,8 +8,9 @@ from pathlib import Path
 from typing import Annotated
 
 from expenses import Status, approval, reimburse, status  # type: ignore[import-not-found]
-from fastapi import Body, FastAPI, Query, Request
+from fastapi import Body, FastAPI, HTTPException, Query, Request
 from fastapi.responses import FileResponse, JSONResponse
+from pydantic import StringConstraints
 
 import quorate
 
@@ -17,6 +18,9 @@ ENDPOINTS = os.environ.get("QUORATE_ENDPOINTS", "http://127.0.0.1:8101,http://12
 PAGE_SIZE = 50
 REFRESH_S = 3
 """The page lists the expenses at least this often, to find those that other people have submitted."""
+
+TaskId = Annotated[str, StringConstraints(pattern="^[0-9A-Z]+$")]
+"""A client also accepts an address such as `key=order-7` as an ID, which a visitor could guess."""
 
 client = quorate.AsyncClient(ENDPOINTS.split(","))
 
@@ -48,7 +52,7 @@ async def list_expenses() -> dict[str, quorate.PublishedValue[Status]]:
 
 
 @app.post("/changes")
-async def wait_for_change(versions: Annotated[dict[str, int], Body(max_length=PAGE_SIZE)]) -> None:
+async def wait_for_change(versions: Annotated[dict[TaskId, int], Body(max_length=PAGE_SIZE)]) -> None:
     """Return as soon as one of the given expenses has a higher version or has ended."""
     reads = [client.task(task_id).read(status, after=version) for task_id, version in versions.items()]
     waits = [asyncio.create_task(wait) for wait in [*reads, asyncio.sleep(REFRESH_S)]]
@@ -67,13 +71,18 @@ async def submit_expense(title: Annotated[str, Query(max_length=200)], cents: An
 
 
 @app.post("/expenses/{task_id}/decision")
-async def decide(task_id: str, approved: bool) -> None:
+async def decide(task_id: TaskId, approved: bool) -> None:
     # Because of the key, a repeated click has no effect, and a contradicting decision is rejected.
-    await client.signal(task_id, approval, approved, key="decision")
+    try:
+        await client.signal(task_id, approval, approved, key="decision")
+    except quorate.RequestRejectedError as error:
+        if error.status == 422:
+            raise HTTPException(409, "This expense has already been decided.") from error
+        raise
 
 
 @app.delete("/expenses/{task_id}")
-async def withdraw(task_id: str) -> None:
+async def withdraw(task_id: TaskId) -> None:
     await client.cancel(task_id)
 
 

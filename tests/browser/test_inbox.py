@@ -60,4 +60,9 @@ def test_inbox_shows_live_state_while_the_leader_is_killed(peers: LiveCluster, u
         rows[title].get_by_role("button", name=button).click()
         expect(rows[title].locator(".stage")).to_have_text(stage)
         expect(rows[title].get_by_role("button")).to_have_count(0)
+
+    hotel = rows["Hotel"].get_attribute("id")
+    contradiction = page.request.post(f"{url}/expenses/{hotel}/decision?approved=false")
+    assert contradiction.json() == {"detail": "This expense has already been decided."}
+    assert page.request.delete(f"{url}/expenses/key=order-7").status == 422
     assert "Traceback" not in peers.log("uvicorn")
