@@ -25,6 +25,7 @@ from quorate.api.cluster import LIVEZ, METRICS, OPENAPI, READYZ, STATUS
 from quorate.api.endpoint import Endpoint
 from quorate.api.overview import HEALTH
 from quorate.api.shards import PRINCIPAL_HEADER, SHARD_HEADER
+from quorate.api.workflows import SIGNAL, UPDATE
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import Unknown
 from quorate.consensus.protocol.ports import NoDescriptorError
@@ -374,11 +375,12 @@ class HttpServer:
 
 
 def _audit(endpoint: Endpoint[Any], principal: str, target: str, status: int) -> None:
-    """Log a signal, or a change by an operator or administrator, even if it was denied.
+    """Log a signal, an update, or a change by an operator or administrator, even if it was denied.
 
     Submissions are not logged, because each task records its principal. `target` is the path parameter.
     """
-    if (endpoint.permission in ("operate", "admin") and endpoint.method != "GET") or endpoint.name == "signal":
+    is_operator_action = endpoint.permission in ("operate", "admin") and endpoint.method != "GET"
+    if is_operator_action or endpoint is SIGNAL or endpoint is UPDATE:
         audit_log.info("audit", operation=endpoint.name, principal=principal, target=target, status=status)
 
 

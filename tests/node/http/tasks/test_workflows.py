@@ -142,6 +142,14 @@ async def test_signal_is_stored_once_per_key_and_workflow_and_is_audited(site: S
     assert (await site.post(f"/v1/tasks/{first}/signals/approval", {"value": 2}, Idempotency_Key="k"))[0] == 422
 
 
+async def test_update_is_audited(site: Site) -> None:
+    task = suspend(site, "signal add")
+    with structlog.testing.capture_logs() as events:
+        await site.post(f"/v1/tasks/{task}/updates/add", {"value": "secret"}, Idempotency_Key="k")
+    assert [(event["operation"], event["target"], event["status"]) for event in events] == [("update", task, 202)]
+    assert "secret" not in str(events)
+
+
 @pytest.mark.parametrize(
     ("name", "body", "status", "field"),
     [
