@@ -25,6 +25,8 @@ TURNS = [["first"], ["fast", "slow"], []]
 
 
 class Provider(ThreadingHTTPServer):
+    request_queue_size = 128  # The concurrent runs open more connections at once than the default of 5.
+
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), ProviderHandler)
         self.requests: list[str] = []

@@ -23,10 +23,14 @@ HOSTILE = "\"'></a></pre></title><img src=x onerror=hacked=1><script>hacked=1</s
 def open_menu(page: Page, label: str) -> None:
     page.get_by_role("navigation", name="Main").get_by_role("link", name=label).click()
     expect(page.get_by_role("heading", level=1)).to_contain_text(label)
+    page.wait_for_load_state()
 
 
 def confirm(page: Page, button: str | re.Pattern[str], within: str = "main") -> None:
-    page.locator(within).get_by_role("button", name=button).click()
+    target = page.locator(within).get_by_role("button", name=button)
+    target.wait_for()
+    page.wait_for_load_state()  # Until the deferred script has run, the button submits its form without a dialog.
+    target.click()
     page.get_by_role("dialog").get_by_role("button", name="Confirm").click()
 
 

@@ -7,7 +7,7 @@ import pytest
 from playwright.sync_api import Page, expect
 
 from tests.browser.conftest import LogIn, SecuredCluster, assert_accessible
-from tests.browser.test_dashboard import HOSTILE, confirm
+from tests.browser.test_dashboard import HOSTILE, confirm, open_menu
 
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("browser")]
 
@@ -98,7 +98,7 @@ def test_operator_finds_a_workflow_by_its_awaited_signal_and_answers_it(
 ) -> None:
     cluster.submit("a", "shop.review", args={"text": "long " * 50 + HOSTILE + " the end"})
     log_in()
-    page.get_by_role("link", name="Workflows").click()
+    open_menu(page, "Workflows")
     expect(page.locator("tbody tr", has_text="shop.review")).to_contain_text("Waiting for signal verdict")
     expect(page.get_by_role("link", name="shop.inspect")).to_have_count(0)
     assert_accessible(page)

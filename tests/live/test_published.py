@@ -9,6 +9,7 @@ import pytest
 import quorate
 from quorate.cli import main
 from tests.live.shards import ShardedCluster
+from tests.polling import eventually
 
 stage = quorate.Published("stage", str)
 go = quorate.Signal("go", str)
@@ -36,6 +37,7 @@ def test_values_are_read_through_another_shard(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with ShardedCluster(tmp_path, {"office": "a", "north": "b"}, more=f"modules: [{__name__}]\n").running() as cluster:
+        eventually(lambda: not any(map(cluster.problems, cluster.ids)), 30.0, "all shards know the owners")
         task = asyncio.run(follow(cluster.url("a")))
         monkeypatch.setenv("QUORATE_ENDPOINTS", cluster.url("a"))
         assert main(["task", "read", task, "-o", "json"]) == 0

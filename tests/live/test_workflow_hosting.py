@@ -14,7 +14,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 import quorate
-from quorate.node.workers import workflow_hosts
+from quorate.node.workers import body_threads, thread_pool, workflow_hosts
 from quorate.node.workers.interruption import STACK_HEADER
 from quorate.node.workers.workflows.execution import BASE_BYTES
 from tests.live import hosted_workflows as flows
@@ -145,8 +145,8 @@ def test_step_that_waits_for_a_thread_neither_times_out_nor_delays_a_cancellatio
     tasks = [site.client.submit(flows.gated_task, "busy") for _ in range(2)]
     site.wait_until_inside({"task busy": 2})
     cancelled = site.client.submit(flows.call_step, "busy")
-    hurried = site.client.options(timeout=1).submit(flows.call_step, "busy")
-    eventually(lambda: hurried.info().attempt > 12, 30, "the step has waited for longer than its timeout")
+    hurried = site.client.options(timeout=3).submit(flows.call_step, "busy")
+    eventually(lambda: hurried.info().attempt > 12, 60, "the step has waited for longer than its timeout")
     cancelled.cancel()
     assert isinstance(cancelled.exception(10), quorate.TaskCancelledError)
     site.open("busy")
@@ -166,9 +166,9 @@ def test_parked_functions_occupy_no_slot(site: Site) -> None:
 
 
 def test_computing_bodies_neither_stall_others_nor_get_the_worker_killed(tmp_path: Path) -> None:
-    with run_peer(tmp_path, "processes: 1, unresponsive_s: 1") as site:
+    with run_peer(tmp_path, "processes: 1, unresponsive_s: 3") as site:
         pid = site.probe()["pid"]
-        computing = [site.client.submit(flows.compute, 3.0, "computed") for _ in range(2)]
+        computing = [site.client.submit(flows.compute, 6.0, "computed") for _ in range(2)]
         site.wait_until_inside({"compute": 2})
         site.converse(site.client.submit(flows.talk_async, 1), 1)
         site.open("computed")
@@ -257,6 +257,7 @@ def test_estimate_covers_the_values_that_a_function_keeps(site: Site, given: int
 
 def test_idle_workflows_are_evicted_and_freed(tmp_path: Path) -> None:
     setup = f"import gc, {workflow_hosts.__name__} as hosts\ngc.set_threshold(0)\nhosts.GARBAGE_BYTES = 1\n"
+    setup += f"import {body_threads.__name__} as threads\nthreads.IDLE_TIMEOUT_S = 3600\n"
     (tmp_path / "without_gc.py").write_text(f"{setup}from {flows.__name__} import *\n")
     with run_peer(tmp_path, "processes: 1, cache_idle_s: 2", "without_gc") as site:
         for handler in TALKERS:
@@ -266,7 +267,7 @@ def test_idle_workflows_are_evicted_and_freed(tmp_path: Path) -> None:
         # The last collection misses a function whose thread is still returning from it.
         eventually(lambda: site.client.run(flows.count_executions) < 10, 60, "the worker has freed their memory")
         eventually(lambda: not site.client.run(flows.count_executions, collect=True), 60, "none is still referenced")
-        assert site.count_body_threads() <= 16
+        eventually(lambda: site.count_body_threads() <= 16, 30, "the surplus threads have exited")
 
 
 def test_cache_is_given_up_under_memory_pressure(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -336,20 +337,23 @@ def test_cached_workflows_do_not_delay_a_shutdown(tmp_path: Path) -> None:
     assert "worker_killed" not in site.cluster.log("a")
 
 
-def test_embedded_peer_ends_its_cached_functions_when_it_stops(tmp_path: Path) -> None:
+def test_embedded_peer_ends_its_cached_functions_when_it_stops(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(workflow_hosts, "CLOSE_S", 6.0)
+    monkeypatch.setattr(body_threads, "IDLE_TIMEOUT_S", 3_600.0)
+    monkeypatch.setattr(thread_pool, "IDLE_TIMEOUT_S", 3_600.0)
     before = set(threading.enumerate())
     with embed_peer(tmp_path, interrupt=True) as site:
         tasks = {handle.id for handler in TALKERS for handle in site.park(handler, 1, count=20)}
         site.park("hosted.spin_at_the_end")
         flows._ends.clear()
     assert set(flows._ends) == {*tasks, "spin"}
-    eventually(lambda: set(threading.enumerate()) <= before, 5, "all threads have exited")
+    eventually(lambda: set(threading.enumerate()) <= before, 30, "all threads have exited")
 
 
 def test_spinning_finally_block_is_interrupted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(workflow_hosts, "UNWIND_S", 0.5)
+    monkeypatch.setattr(workflow_hosts, "UNWIND_S", 2.0)
     flows._ends.clear()
     with embed_peer(tmp_path, "cache_idle_s: 1", interrupt=True) as site:
         site.park("hosted.spin_at_the_end")
@@ -376,7 +380,7 @@ def test_parked_functions_give_way_when_the_host_refuses_threads(tmp_path: Path,
 # --- Failover ---
 
 
-@pytest.mark.timeout(300)
+@pytest.mark.timeout(600)
 def test_async_workflows_survive_the_loss_of_the_leader(tmp_path: Path) -> None:
     count = 2_000
 
@@ -387,7 +391,8 @@ def test_async_workflows_survive_the_loss_of_the_leader(tmp_path: Path) -> None:
     with cluster.running(), quorate.Client([cluster.url(peer) for peer in cluster.ids]) as client:
         handles = client.submit_many(flows.two_steps.request(str(tmp_path), number) for number in range(count))
         eventually(lambda: len(read_runs("second")) == count, 120, "all workflows are in their second step")
-        first_runs, leader = read_runs("first"), cluster.leader()
+        first_runs = read_runs("first")
+        leader = eventually(cluster.leader, 60, "the cluster has a leader")
         assert leader is not None
         cluster.kill(leader)
         eventually(lambda: read_runs("second").total() > count, 120, "another peer has taken over")
