@@ -14,7 +14,13 @@ from quorate.conversion.plain import ConversionError, convert_named, encode_json
 from quorate.conversion.requests import normalize_request
 from quorate.conversion.restoration import restoring
 from quorate.scheduling.model.handler import Handler, SignalDefinition, describe_wrapper, record_in_module
-from quorate.scheduling.model.journal import REJECTION_MAX, SIGNAL_NAME_PATTERN, TEXT_MAX, Replied
+from quorate.scheduling.model.journal import (
+    REJECTION_MAX,
+    SIGNAL_NAME_DESCRIPTION,
+    SIGNAL_NAME_PATTERN,
+    TEXT_MAX,
+    Replied,
+)
 from quorate.scheduling.model.outcomes import RestartRequested
 from quorate.scheduling.model.published import PublishedValue
 from quorate.scheduling.model.task import Retry
@@ -211,7 +217,7 @@ class Signal(SignalDefinition, Generic[T]):
     def __init__(self: "Signal[Any]", name: str, kind: Any = ...) -> None: ...
     def __init__(self, name: str, kind: Any = Any) -> None:
         if not re.fullmatch(SIGNAL_NAME_PATTERN, name):
-            raise ValueError(f"signal name {name!r}: expected 1 to 128 letters, digits or `_.:-`")
+            raise ValueError(f"signal name {name!r}: expected {SIGNAL_NAME_DESCRIPTION}")
         self.name = name
         parameter = inspect.Parameter("value", inspect.Parameter.POSITIONAL_OR_KEYWORD, annotation=kind)
         self.converter = Converter(name, Signal, inspect.Signature([parameter]), {})
@@ -367,7 +373,7 @@ class Published(Generic[T]):
     def __init__(self: "Published[Any]", name: str, kind: Any = ...) -> None: ...
     def __init__(self, name: str, kind: Any = Any) -> None:
         if not re.fullmatch(SIGNAL_NAME_PATTERN, name):
-            raise ValueError(f"published name {name!r}: expected 1 to 128 letters, digits or `_.:-`")
+            raise ValueError(f"published name {name!r}: expected {SIGNAL_NAME_DESCRIPTION}")
         self.name = name
         self._converter = Converter(name, Published, inspect.Signature(return_annotation=kind), {})
 

@@ -281,7 +281,7 @@ class WaiterPool:
             stop_reading()
 
     async def wait_for_result(self, request: int, seconds: float) -> WaitResult | None:
-        """Wait for the result of a lock request, barrier or vote. Return None on timeout or shutdown."""
+        """Wait for the result of a lock request, barrier, vote or update. Return None on timeout or shutdown."""
         future: asyncio.Future[WaitResult | None] = self.loop.create_future()
         unsubscribe = self.peer.replica.waiters.wait(request, partial(_resolve, future))
         return await self._wait(future, [unsubscribe], max(0.0, seconds))

@@ -22,7 +22,7 @@ from quorate.conversion.blobs import BLOB_PATTERN
 from quorate.scheduling.model import ulid
 from quorate.scheduling.model.addresses import ADDRESS_DESCRIPTION, ADDRESS_PATTERN
 from quorate.scheduling.model.effects import KEY_DESCRIPTION, KEY_PATTERN
-from quorate.scheduling.model.journal import SIGNAL_NAME_PATTERN
+from quorate.scheduling.model.journal import SIGNAL_NAME_DESCRIPTION, SIGNAL_NAME_PATTERN
 
 DEFAULT_NAMESPACE: Final = "default"
 
@@ -31,7 +31,7 @@ Consistency = Literal["linearizable", "stale"]
 PageSize = Annotated[int, Meta(ge=1, le=MAX_PAGE_SIZE)]
 RecordNumber = Annotated[int, Meta(ge=0, le=10**15)]
 KeyName = Annotated[str, matching(KEY_PATTERN.pattern, KEY_DESCRIPTION)]
-SignalName = Annotated[str, matching(SIGNAL_NAME_PATTERN, "1 to 128 letters, digits or `_.:-`")]
+SignalName = Annotated[str, matching(SIGNAL_NAME_PATTERN, SIGNAL_NAME_DESCRIPTION)]
 
 TaskSelector = Annotated[str, matching(f"(?:{ulid.PATTERN.pattern}|{ADDRESS_PATTERN.pattern})", "a task ID or address")]
 BlobId = Annotated[str, matching(BLOB_PATTERN, "the ID of a blob")]

@@ -22,6 +22,7 @@ REPLY_MAX_BYTES = 2 * 1024 * 1024
 CLOCK_RESET_MS = 10_000
 """If the cluster's time is set back by this much, a workflow's clock and its pending timers move back with it."""
 SIGNAL_NAME_PATTERN = r"[A-Za-z0-9_][A-Za-z0-9_.:-]{0,127}"
+SIGNAL_NAME_DESCRIPTION = "1 to 128 letters, digits or `_.:-`"
 
 Text = Annotated[str, msgspec.Meta(max_length=TEXT_MAX)]
 SignalNames = Annotated[tuple[Text, ...], msgspec.Meta(max_length=MAX_REPORTED_SIGNALS)]

@@ -135,6 +135,11 @@ class StartSignal(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
     is_update: bool = False
     """Whether the caller waits for a reply, which it finds by the submission's idempotency key."""
 
+    @property
+    def value_field(self) -> str:
+        """The place of the value in a task request."""
+        return "update.value" if self.is_update else "signal.value"
+
 
 class NewTask(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, forbid_unknown_fields=True, gc=False):
     """A validated task submission, as stored in the Raft log.

@@ -498,7 +498,7 @@ class Replay:
 
     def find_awaited_children(self) -> set[TaskId]:
         """Return the unfinished children whose end can continue the code, or none if a signal can too."""
-        if any(arrival.callbacks for arrival in self.arrivals.values()):
+        if self.list_awaited_signals():
             return set()
         watched = set(itertools.chain(*self.watched))
         calls = [self.calls[child] for child in self.unfinished_children]

@@ -153,7 +153,12 @@ def close(store: Store, task: Task, *, has_succeeded: bool) -> None:
     with store.workflows.edit(record):
         record.children, record.waiting_for, record.hold, record.has_succeeded = [], None, "", has_succeeded
         record.awaited = ()
-        record.until_elapsed = ((store.now.elapsed + store.bounds.history_ms) // EXPIRY_STEP_MS + 1) * EXPIRY_STEP_MS
+        record.until_elapsed = expiry_after(store, store.bounds.history_ms)
+
+
+def expiry_after(store: Store, retention_ms: int) -> int:
+    """Return the cluster monotonic time at which a retention period ends, rounded up to the next step."""
+    return ((store.now.elapsed + retention_ms) // EXPIRY_STEP_MS + 1) * EXPIRY_STEP_MS
 
 
 def abandon_cancelled(store: Store, task: Task, record: WorkflowRecord) -> None:

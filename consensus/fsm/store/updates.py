@@ -10,7 +10,7 @@ from collections.abc import Container
 from hashlib import blake2b
 
 from quorate.consensus.fsm.records.updates import UpdateRecord
-from quorate.consensus.fsm.store.journals import EXPIRY_STEP_MS
+from quorate.consensus.fsm.store.journals import expiry_after
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.commands import Rejection
 from quorate.scheduling.model.journal import UpdateState
@@ -57,10 +57,9 @@ def settle(store: Store, number: int, state: UpdateState, detail: str = "", resu
     update, index = store.updates.records.get(number), store.update_index
     if update is None or update.state != "pending":
         return
-    until = store.now.elapsed + max(store.bounds.history_ms, MIN_RETENTION_MS)
     with store.updates.edit(update):
         update.state, update.detail, update.result = state, detail, result
-        update.until_elapsed = (until // EXPIRY_STEP_MS + 1) * EXPIRY_STEP_MS
+        update.until_elapsed = expiry_after(store, max(store.bounds.history_ms, MIN_RETENTION_MS))
     store.timers.expect(update.until_elapsed)
     store.output.settled_updates.append(number)
     if index.outcomes.total > MAX_SETTLED:

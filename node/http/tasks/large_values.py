@@ -79,7 +79,7 @@ async def admit_task_blobs(
 def _list_calls(task: NewTask) -> Iterator[tuple[str, str, bytes]]:
     yield "args", task.handler, task.args
     if task.signal is not None:
-        yield "update.value" if task.signal.is_update else "signal.value", "", task.signal.value
+        yield task.signal.value_field, "", task.signal.value
     if (options := task.options) is None:
         return
     if options.on_failure is not None:

@@ -11,14 +11,17 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple
 
+from quorate.api.workflows import SignalRequest
 from quorate.consensus.replica.lookup import SubmissionLookup, look_up_submission
 from quorate.conversion.plain import decode_exact
 from quorate.conversion.schema import Budget
 from quorate.conversion.uploads import DOCUMENT_TAG
+from quorate.node.admission.decode import decode
 from quorate.node.admission.documents import StoredValue, check_signal_value
+from quorate.node.admission.tasks import encode_signal
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.service import HttpService
-from quorate.node.http.tasks.large_values import admit_blobs
+from quorate.node.http.tasks.large_values import admit_blobs, read_large_body
 from quorate.node.http.tasks.validation import TYPE_CHECK_STEPS, wait_for_registrations
 from quorate.scheduling.model.signals import SignalType, find_signal_mismatch
 from quorate.scheduling.model.task import NewTask, TaskId
@@ -43,6 +46,16 @@ class IncomingSignal(NamedTuple):
     data: Any
     stored: bytes
     field: str = "value"
+
+
+async def read_signal(service: HttpService, request: HttpRequest) -> IncomingSignal:
+    """Read the signal or update of a request whose path has the workflow and the name."""
+    if service.peer.find(request.task_id) is None:
+        await service.gateway.read_index(request.timeout_s())
+    task = service.require_task(request)
+    body = decode(await read_large_body(service, request, task.namespace, is_optional=True), SignalRequest)
+    stored = encode_signal(body.value, service.settings.limits.args_bytes, task.namespace, request.blobs.add)
+    return IncomingSignal(task.handler, task.id, request.path_params[1], body.value, stored)
 
 
 async def admit_signal(
@@ -78,7 +91,7 @@ async def admit_start_signals(
             continue
         if position:
             await service.admission.background.yield_to_others()
-        field = prefix.format(position) + ("update.value" if task.signal.is_update else "signal.value")
+        field = prefix.format(position) + task.signal.value_field
         receiver, stored = service.peer.machine.workflows.find_receiver(task), task.signal.value
         signal = IncomingSignal(task.handler, receiver, task.signal.name, decode_exact(stored), stored, field)
         warnings += await admit_signal(service, request, signal, partial(_is_submitted, service, task), warns=warns)

@@ -4,19 +4,16 @@ Invariant: an update that the cluster has accepted never gets an error status, w
 """
 
 from quorate.api import workflows as api
-from quorate.api.workflows import ReplyQuery, SignalRequest, UpdateInfo
+from quorate.api.workflows import ReplyQuery, UpdateInfo
 from quorate.consensus.fsm.records.updates import UpdateRecord
 from quorate.consensus.protocol.commands import SendSignal
-from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import not_found
-from quorate.node.admission.tasks import encode_signal
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import render_value
 from quorate.node.http.service import HttpService
 from quorate.node.http.tasks.actions import propose_change
-from quorate.node.http.tasks.large_values import read_large_body
-from quorate.node.http.tasks.signal_admission import IncomingSignal, admit_signal
+from quorate.node.http.tasks.signal_admission import admit_signal, read_signal
 
 MESSAGES = {
     "unread": "workflow {run} {ending} without reading the update {name}",
@@ -29,27 +26,23 @@ ENDINGS = {"succeeded": "ended", "cancelled": "was cancelled"}
 @route(api.UPDATE)
 async def send_update(service: HttpService, request: HttpRequest) -> UpdateInfo:
     request.caller.check_permission("read", "principal")  # The reply is data of the workflow, like its result.
-    wait_s, name = request.preferred_wait_s(), request.path_params[1]
+    wait_s = request.preferred_wait_s()
     key = request.idempotency_key() or service.peer.new_id()
-    if service.peer.find(request.task_id) is None:
-        await service.gateway.read_index(request.timeout_s())
-    task = service.require_task(request)
-    body = decode(await read_large_body(service, request, task.namespace, is_optional=True), SignalRequest)
-    value = encode_signal(body.value, service.settings.limits.args_bytes, task.namespace, request.blobs.add)
+    signal = await read_signal(service, request)
+    task = request.task_id
 
     def find_update() -> UpdateRecord | None:
         return service.peer.machine.workflows.find_update(request.task_id, key)
 
-    signal = IncomingSignal(task.handler, task.id, name, body.value, value)
     warnings = await admit_signal(service, request, signal, lambda: find_update() is not None)
     if wait_s:
         service.waiters.require_capacity(1)
     # An update is its own idempotency record, but that does not tie an address to its run.
-    key_scope = None if request.address is None else f"{task.id}\0update"
-    await propose_change(service, request, SendSignal(task.id, name, value, key), key_scope)
+    key_scope = None if request.address is None else f"{task}\0update"
+    await propose_change(service, request, SendSignal(task, signal.name, signal.stored, key), key_scope)
     update = find_update()
     if update is None:
-        return UpdateInfo(task.id, name, key, "expired", message="the outcome of the update is no longer retained")
+        return UpdateInfo(task, signal.name, key, "expired", message="the outcome of the update is no longer retained")
     info = await _await_reply(service, request, update, wait_s)
     info.warnings = warnings if info.state == "pending" else ()
     return info

@@ -7,12 +7,10 @@ import msgspec
 from quorate.api import workflows as api
 from quorate.api.parameters import PageQuery
 from quorate.api.tasks import TaskInfo
-from quorate.api.workflows import JournalEntryInfo, JournalInfo, PublishedInfo, PublishedQuery, SignalRequest
+from quorate.api.workflows import JournalEntryInfo, JournalInfo, PublishedInfo, PublishedQuery
 from quorate.consensus.protocol.commands import SendSignal
 from quorate.consensus.protocol.commands.outcomes import reject
-from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import problem_from_outcome
-from quorate.node.admission.tasks import encode_signal
 from quorate.node.http.parameters import decode_number_cursor
 from quorate.node.http.request import HttpRequest, scoped_idempotency_key
 from quorate.node.http.route import route
@@ -20,23 +18,16 @@ from quorate.node.http.serialization import OMITTED, format_optional_time, forma
 from quorate.node.http.service import HttpService
 from quorate.node.http.task_info import render_error, render_published
 from quorate.node.http.tasks.actions import propose_change
-from quorate.node.http.tasks.large_values import read_large_body
-from quorate.node.http.tasks.signal_admission import IncomingSignal, admit_signal
+from quorate.node.http.tasks.signal_admission import admit_signal, read_signal
 from quorate.scheduling.model.journal import Called, Ended, JournalEntry, Observed, Replied, Signalled
 
 
 @route(api.SIGNAL)
 async def send_signal(service: HttpService, request: HttpRequest) -> TaskInfo:
-    if service.peer.find(request.task_id) is None:
-        await service.gateway.read_index(request.timeout_s())
-    task = service.require_task(request)
-    namespace, name = task.namespace, request.path_params[1]
-    body = decode(await read_large_body(service, request, namespace, is_optional=True), SignalRequest)
-    value = encode_signal(body.value, service.settings.limits.args_bytes, namespace, request.blobs.add)
-    signal = IncomingSignal(task.handler, task.id, name, body.value, value)
-    is_repeated = partial(service.peer.machine.has_applied, scoped_idempotency_key(request) + task.id)
+    signal = await read_signal(service, request)
+    is_repeated = partial(service.peer.machine.has_applied, scoped_idempotency_key(request) + request.task_id)
     warnings = await admit_signal(service, request, signal, is_repeated)
-    command = SendSignal(task.id, name, value)
+    command = SendSignal(request.task_id, signal.name, signal.stored)
     # The key is scoped to the task, so that the ID of one event can be the key of its signals to many workflows.
     await propose_change(service, request, command, key_scope=request.task_id)
     info = service.render_task(request)
@@ -75,9 +66,8 @@ async def get_journal(service: HttpService, request: HttpRequest, query: PageQue
     page = service.peer.machine.workflows.read(service.require_task(request).id, cursor)
     entries = [render_entry(number, entry) for number, entry in enumerate(page.entries[:limit], cursor)]
     for entry in entries:
-        entry.is_workflow = entry.kind in ("task", "detached") and service.peer.machine.workflows.is_declared(
-            entry.name
-        )
+        is_task = entry.kind in ("task", "detached")
+        entry.is_workflow = is_task and service.peer.machine.workflows.is_declared(entry.name)
         if entry.namespace and not request.caller.allows("read", entry.namespace):
             entry.value, entry.error, entry.peer = None, None, ""
     end = cursor + len(entries)

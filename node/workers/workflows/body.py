@@ -45,7 +45,14 @@ from quorate.node.workers.workflows.steps import StepPayload
 from quorate.node.workers.workflows.values import RandomStream, RecordedValues
 from quorate.scheduling.model.addresses import Address, build_address
 from quorate.scheduling.model.handler import Handler
-from quorate.scheduling.model.journal import REPLY_MAX_BYTES, SIGNAL_NAME_PATTERN, CallKind, Released, Replied
+from quorate.scheduling.model.journal import (
+    REPLY_MAX_BYTES,
+    SIGNAL_NAME_DESCRIPTION,
+    SIGNAL_NAME_PATTERN,
+    CallKind,
+    Released,
+    Replied,
+)
 from quorate.scheduling.model.outcomes import Cancelled, RestartRequested
 from quorate.scheduling.model.task import NO_ROOM, Failed
 from quorate.scheduling.model.types import TaskError, TaskId
@@ -574,7 +581,7 @@ class Body:
             name, converter = signal, None
             data = convert_named("value", encode_untyped, value, advice="pass a `quorate.Signal` of its type")
         else:
-            raise ValueError(f"signal name {signal!r:.80}: expected 1 to 128 letters, digits or `_.:-`")
+            raise ValueError(f"signal name {signal!r:.80}: expected {SIGNAL_NAME_DESCRIPTION}")
         arguments = CallArguments({"to": recipient.target, "value": data}, converter)
         return self._call_external("send", name, arguments, recipient._replace(value=encode_json(data)))
 

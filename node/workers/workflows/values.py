@@ -138,6 +138,9 @@ class RecordedValues:
     def store_reply(self, position: int, data: Any) -> tuple[bytes, int]:
         """Return the stored form of a reply and its size. A reply that the journal already has is only measured."""
         max_bytes = 0 if position in self._replay.replies else REPLY_MAX_BYTES
+        return self._dump(data, max_bytes)
+
+    def _dump(self, data: Any, max_bytes: int) -> tuple[bytes, int]:
         try:
             return self._store.dump(data, max_bytes, inline_bytes=JOURNALED_INLINE_BYTES)
         except OSError as error:
@@ -263,10 +266,7 @@ class RecordedValues:
         self._observations.record(self._attach(source, form))
 
     def _attach(self, source: Observed, form: Any) -> Observed:
-        try:
-            stored, _ = self._store.dump(form, sys.maxsize, inline_bytes=JOURNALED_INLINE_BYTES)
-        except OSError as error:
-            raise NoRoomError(f"cannot store a large value: {error}") from error
+        stored, _ = self._dump(form, sys.maxsize)
         return replace(source, value=stored)
 
 

@@ -270,7 +270,7 @@ class AsyncTaskMethods(AsyncResource):
         """Read all values that a workflow has published, or wait until one changes. `Handle.read` converts a value.
 
         Args:
-            task: Task ID of the workflow.
+            task: Task ID of the workflow, or an address such as `key=order-7`.
             name: Read and wait for only the value of this name.
             after: Wait until a version is higher than this one, or the workflow has ended.
             timeout: Seconds to wait, or None to wait indefinitely. A timeout without `after` implies `after=0`.
@@ -297,7 +297,7 @@ class AsyncTaskMethods(AsyncResource):
         """Send an update to a workflow, and wait for its reply. This needs the `submit` and `read` permissions.
 
         Args:
-            task: Task ID of the workflow.
+            task: Task ID of the workflow, or an address such as `key=order-7`.
             update: A `quorate.Update`, or its name.
             value: The value that the workflow receives.
             key: Idempotency key. A call that repeats it gets the first call's outcome. Generated if omitted.
