@@ -260,3 +260,14 @@ def test_invalid_request_names_its_field(cluster: Cluster, fields: dict[str, Any
         cluster.submit(ada.request() | {"signal": {"name": "event", "value": 1}} | fields)
     assert (caught.value.status, caught.value.field) == (400, field)
     assert not list_runs(cluster)
+
+
+def test_retry_of_a_run_that_never_started_does_not_read_what_it_has_passed_on(cluster: Cluster) -> None:
+    holder = obey.options(throttle={"running": 1}).submit()
+    first = ada.options(throttle={"running": 1}, total_timeout=5).submit()
+    ada.signal_with_start(event, 1)
+    assert first.exception()
+    assert read_events(find_next_run(first), 1) == ("", [1])
+    read_events(holder, 0)
+    cluster.retry(first.id)
+    assert read_events(ada.signal_with_start(event, 2), 1) == ("", [2])

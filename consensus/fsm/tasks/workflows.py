@@ -417,6 +417,7 @@ def reopen(store: Store, task: Task) -> None:
         return
     with store.workflows.edit(record):
         record.until_elapsed, record.timed_out, record.has_started = 0, False, False
-    if record.version or record.cancellation is not None:
+    # A run that has not started can have withdrawn signals too, and only this entry hides them from the code.
+    if record.version or record.signals or record.cancellation is not None:
         journals.append(store, record, Retried())
     record.obstacle = record.cancellation = record.cancellation_error = None
