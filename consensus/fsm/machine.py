@@ -271,9 +271,13 @@ class StateMachine:
         return self._store.keys.get((namespace, key))
 
     def by_unique_key(self, key: UniqueKey) -> TaskId | None:
-        """Return the ID of the latest unfinished task that has this unique key, or None."""
+        """Return the workflow that a signal with start would reach, or else the latest unfinished task."""
         seqs = self._store.unique_keys.get(key)
-        return self._store.by_seq[seqs[-1]].id if seqs else None
+        if not seqs:
+            return None
+        latest = self._store.by_seq[seqs[-1]]
+        receiver = self.workflows.find_receiver(latest) if self.workflows.is_workflow(latest) else None
+        return receiver or latest.id
 
     def find_recipient(self, key: str) -> str:
         """Return the task that `IdempotentCommand.recipient` has recorded under a key, or ""."""

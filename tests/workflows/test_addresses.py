@@ -168,3 +168,13 @@ def test_visitor_cannot_pass_an_address_as_a_task_id() -> None:
         with pytest.raises(quorate.NotFoundError, match="not a task ID"):
             asyncio.run(cart.ahandle(address).cancel())
     assert cart.handle(submitted.id).cancel()
+
+
+def test_unique_key_names_the_started_run_and_not_its_debounced_successor(cluster: Cluster) -> None:
+    debounced = cart.options(unique_key="ada", debounce=1)
+    first = debounced.submit()
+    cluster.run(2)
+    second = debounced.submit()
+    for handle in (first, second):
+        assert cluster.signal(ADDRESS, item, "1").id == handle.id
+        assert handle.result() == [1]
