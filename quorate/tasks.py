@@ -166,7 +166,7 @@ class ConfiguredTask(Generic[P, R_co]):
         """Signal the unfinished workflow that has the `unique_key` option, and start it first if there is none.
 
         If the workflow ends without reading the signal, a new run receives it. The `key` option makes the call
-        idempotent. A handler or a workflow sends it as it does a task of `submit_detached`.
+        idempotent. A task or a step sends it with its result. In the body of a workflow, it is a recorded call.
 
         Args:
             signal: A `quorate.Signal`, or its name.
@@ -181,6 +181,8 @@ class ConfiguredTask(Generic[P, R_co]):
             TypeError: The value or the arguments have the wrong type.
             RequestRejectedError: There is no `unique_key`, the handler is not a workflow, or its journal is full.
         """
+        if (body := find_workflow()) is not None:
+            return cast("Handle[Any]", body.signal_with_start(self.request(*args, **kwargs), signal, value))
         call = self._with_signal(signal, value)
         context = _find_context()
         if context is not None:
@@ -202,6 +204,9 @@ class ConfiguredTask(Generic[P, R_co]):
     ) -> "AsyncHandle[R_co]": ...
     async def asignal_with_start(self, signal: Any, value: Any, /, *args: Any, **kwargs: Any) -> "AsyncHandle[Any]":
         """Like `signal_with_start`, but awaitable."""
+        if (body := find_workflow()) is not None:
+            request = self.request(*args, **kwargs)
+            return cast("AsyncHandle[Any]", await body.signal_with_start_async(request, signal, value))
         if _find_context() is not None:
             return cast("AsyncHandle[Any]", self.signal_with_start(signal, value, *args, **kwargs))
         return await self._with_signal(signal, value).asubmit(*args, **kwargs)

@@ -283,3 +283,42 @@ def test_async_body_must_await(cluster: Cluster) -> None:
     assert "use `await f.afind(...)`" in str(deploy(cluster, find).submit().exception())
     with pytest.warns(RuntimeWarning, match="never awaited"):
         assert "never awaited; use `await`" in str(deploy(cluster, send).submit().exception())
+
+
+def test_rejected_signal_with_start_raises_and_a_retry_sends_it(cluster: Cluster) -> None:
+    def flow() -> None:
+        with pytest.raises(quorate.RequestRejectedError, match="unique_key"):
+            inbox.signal_with_start(note, "lost")
+        inbox.options(unique_key="ada").signal_with_start(note, "a")
+        inbox.options(unique_key="ada", **options).signal_with_start(note, "b" * 300_000).signal(note, "c")
+
+    options: dict[str, Any] = {"debounce": 1}
+    handle = deploy(cluster, flow).submit()
+    assert "debounce" in str(handle.exception())
+    options.clear()
+    cluster.retry(handle.id)
+    cluster.task(handle.id).result()
+    assert close(inbox.find(unique_key="ada")) == ["a", "b" * 300_000, "c"]
+
+
+@pytest.mark.parametrize("added", [("ada", "new"), ("bob", "old")])
+def test_added_signal_with_start_does_not_repeat_a_recorded_one(added: tuple[str, str], tmp_path: Path) -> None:
+    def release(*notes: tuple[str, str]) -> Any:
+        def flow() -> None:
+            for user, text in notes:
+                inbox.options(unique_key=user).signal_with_start(note, text)
+            quorate.sleep(60)
+
+        return deploy(cluster, flow)
+
+    with Cluster(peers=1) as cluster:
+        cluster.register(inbox)
+        original = release(("ada", "old"))
+        handle = cluster.submit(original)
+        cluster.run(30)
+        save_journal(cluster, handle.id, tmp_path)
+        replay_journals(tmp_path, original)
+        release(added, ("ada", "old"))
+        cluster.run(60)
+        assert close(cluster.find(inbox, unique_key="ada")) == ["old"]
+        assert cluster.info(handle.id).reason == "diverged"

@@ -35,6 +35,8 @@ class ExternalStaged:
 
     outcome: Ended | Refused
     signal: OutgoingSignal | None = None
+    tasks: Sequence[NewTask] = ()
+    """The request of a signal with start."""
 
 
 @dataclass(slots=True)

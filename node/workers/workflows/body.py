@@ -585,6 +585,23 @@ class Body:
         arguments = CallArguments({"to": recipient.target, "value": data}, converter)
         return self._call_external("send", name, arguments, recipient._replace(value=encode_json(data)))
 
+    def signal_with_start(self, request: Mapping[str, Any], signal: "Signal[Any] | str", value: Any) -> ExternalHandle:
+        self.require_sync("`f.signal_with_start(...)`", "`await f.asignal_with_start(...)`")
+        recipient = self._describe_start(request)
+        self.send_signal(recipient, signal, value, "")
+        return self.open_handle(recipient.target)
+
+    async def signal_with_start_async(
+        self, request: Mapping[str, Any], signal: "Signal[Any] | str", value: Any
+    ) -> ExternalHandle:
+        recipient = self._describe_start(request)
+        await self.send_signal(recipient, signal, value, "")
+        return self.open_handle(recipient.target)
+
+    def _describe_start(self, request: Mapping[str, Any]) -> ExternalPayload:
+        address = _find_address({"namespace": self.execution.context.namespace, **request})
+        return ExternalPayload(address, start=ChildPayload(copy.deepcopy(request), contextvars.copy_context()))
+
     def _call_external(self, kind: CallKind, name: str, arguments: CallArguments, payload: ExternalPayload) -> Any:
         self.check_active()
         self.check_awaited()

@@ -15,14 +15,15 @@ from quorate.consensus.protocol.commands.workflows import OutgoingSignal
 from quorate.consensus.protocol.handler_rpc import FindTask, TaskReply
 from quorate.conversion.plain import decode_exact, encode_json
 from quorate.errors import ORIGIN, ErrorOrigin, RequestRejectedError, make_rejection_error
-from quorate.node.admission.errors import ProblemError, forbidden, problem_from_outcome
+from quorate.node.admission.errors import ProblemError, forbidden, invalid_field, problem_from_outcome
 from quorate.node.handlers.context import Context
+from quorate.node.handlers.effects import InvalidEffectError
 from quorate.node.handlers.rpc import to_error
 from quorate.node.handlers.values import NoRoomError
 from quorate.node.security.authorization import AccessDeniedError, identify_task
 from quorate.node.workers.workflows.actions import Action, ExternalStaged, StageExternal
-from quorate.node.workers.workflows.children import find_retry_time
-from quorate.node.workers.workflows.journal import JournalClient
+from quorate.node.workers.workflows.children import ChildPayload, find_retry_time
+from quorate.node.workers.workflows.journal import DELAYING_REJECTIONS, JournalClient
 from quorate.scheduling.model.addresses import parse_address
 from quorate.scheduling.model.journal import Ended, Record
 from quorate.scheduling.model.task import TERMINAL_STATES
@@ -37,6 +38,8 @@ class ExternalPayload(NamedTuple):
     """The handler that the target must have, or "" for any."""
     value: bytes = b""
     """The JSON value of a signal."""
+    start: ChildPayload | None = None
+    """For a signal with start, the request that starts the target."""
 
 
 class ExternalCaller:
@@ -70,16 +73,17 @@ class ExternalCaller:
             self._delay(staged.outcome)
             return
         records: list[Record] = [self._replay.external_calls[0].record, staged.outcome]
-        self._journal.prepare(records, on_answer=partial(self._on_answer, staged.signal), signal=staged.signal)
+        self._journal.prepare(records, staged.tasks, on_answer=partial(self._on_answer, staged), signal=staged.signal)
 
-    def _on_answer(self, signal: OutgoingSignal | None, rejection: Refused | None) -> None:
+    def _on_answer(self, staged: ExternalStaged, rejection: Refused | None) -> None:
+        signal = staged.signal
         if rejection is None:
             self._replay.external_calls.popleft()
-        elif signal is None or rejection.reason == "journal_full":
+        elif (signal is None and not staged.tasks) or rejection.reason == "journal_full":
             self._journal.give_up(rejection)
-        elif rejection.reason == "delayed":
+        elif rejection.reason in DELAYING_REJECTIONS:
             self._delay(rejection)
-        elif rejection.reason == "already_ended" and signal.task != self._ended_target:
+        elif rejection.reason == "already_ended" and signal is not None and signal.task != self._ended_target:
             self._ended_target = signal.task  # The call is staged again, because another run may have the key by now.
         else:
             self.on_staged(_fail(self._replay.external_calls[0], problem_from_outcome(rejection)))
@@ -94,7 +98,7 @@ def stage_external(call: Call, context: Context) -> ExternalStaged:
     if call.is_cancelled:
         return ExternalStaged(Ended(call.id))
     try:
-        return _stage(call, context)
+        return _stage(call, context) if call.payload.start is None else _stage_with_start(call, context)
     except AccessDeniedError as denial:
         return _fail(call, forbidden(denial))
     except ProblemError as problem:
@@ -125,6 +129,21 @@ def _stage(call: Call, context: Context) -> ExternalStaged:
     limit_bytes = context.settings.limits.args_bytes
     value = encode_signal(decode_exact(payload.value), limit_bytes, found.namespace, context.blob_files.write)
     return ExternalStaged(Ended(call.id, b"null"), OutgoingSignal(found.task, found.namespace, call.record.name, value))
+
+
+def _stage_with_start(call: Call, context: Context) -> ExternalStaged:
+    start: ChildPayload = call.payload.start
+    request = {**start.request, "signal": {"name": call.record.name, "value": decode_exact(call.payload.value)}}
+    buffer = context.create_buffer()
+    try:
+        start.variables.copy().run(buffer.add_request, request, call.id)
+    except OSError:
+        raise
+    # Submit middleware can raise any error, and a replay must find it in the journal.
+    except Exception as error:  # noqa: BLE001
+        field = error.field if isinstance(error, InvalidEffectError) else "signal"
+        return _fail(call, invalid_field(field, str(error).removeprefix(f"{field}: ")))
+    return ExternalStaged(Ended(call.id, b"null"), tasks=buffer.take_tasks())
 
 
 def _fail(call: Call, problem: ProblemError) -> ExternalStaged:
