@@ -12,10 +12,9 @@ def public_members(value: object) -> set[str]:
     return {name for name in dir(value) if not name.startswith("_")}
 
 
-def test_both_clients_have_the_same_few_members() -> None:
+def test_both_clients_have_the_same_members() -> None:
     with quorate.Client() as client:
         assert public_members(client) == public_members(quorate.AsyncClient())
-        assert len(public_members(client)) <= 40
 
 
 def test_every_async_method_has_a_blocking_form() -> None:

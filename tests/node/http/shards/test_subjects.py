@@ -24,7 +24,7 @@ async def subjects_of(name: str, body: object = None, /, **query: str) -> Subjec
         return body if isinstance(body, bytes) else msgspec.json.encode(body or {})
 
     identifier = identify("n", b"content") if name == "blob_download" else "0" * 26
-    request = SimpleNamespace(query=query, path_param=identifier, body=read_body)
+    request = SimpleNamespace(query=query, path_param=identifier, address=None, body=read_body)
     return await find_subjects(ENDPOINTS[name], cast(Any, request))
 
 
