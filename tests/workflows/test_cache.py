@@ -364,7 +364,7 @@ def test_eviction_at_any_wait_starts_nothing_repeats_no_output_and_leaks_nothing
 
 
 def test_eviction_does_not_raise_the_errors_that_a_task_group_has_so_far() -> None:
-    caught = []
+    caught: list[list[type]] = []
 
     async def fail_after_cleanup() -> None:
         try:
@@ -393,7 +393,7 @@ def test_eviction_does_not_raise_the_errors_that_a_task_group_has_so_far() -> No
 
 
 def test_eviction_does_not_reject_a_compensation_that_a_branch_registers() -> None:
-    caught = []
+    caught: list[RuntimeError] = []
 
     @quorate.workflow("cache.late_compensation")
     async def run_saga() -> None:
