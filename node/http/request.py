@@ -2,7 +2,7 @@
 
 import asyncio
 import re
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from hashlib import blake2b
 from typing import Any, Final, Protocol, cast
 from urllib.parse import unquote, unquote_to_bytes
@@ -19,6 +19,7 @@ from quorate.consensus.protocol.commands import Command, IdempotentCommand
 from quorate.consensus.protocol.commands.entry import scope_key
 from quorate.conversion.uploads import PendingBlobs
 from quorate.node.admission.errors import ProblemError, bad_request, invalid_field, too_large
+from quorate.node.http.audit import AuditedStart
 from quorate.node.http.connection import HttpConnection
 from quorate.node.http.overload import RequestPermit
 from quorate.node.http.settings import HttpSettings
@@ -68,10 +69,12 @@ class HttpRequest:
         response_headers: Further headers of this response.
         blobs: The large values that admission has taken from the body and that are not written yet.
         is_body_replaced: Whether references have replaced the large values in the body.
+        audited_starts: The signals and updates in a submission, which the server logs with the response's status.
     """
 
     caller: Caller
     permit: RequestPermit
+    audited_starts: Sequence[AuditedStart] = ()
 
     def __init__(
         self, raw: BaseRequest, endpoint: Endpoint[Any], path: str, query: str, settings: HttpSettings

@@ -41,6 +41,7 @@ from quorate.node.admission.errors import (
     problem_from_outcome,
 )
 from quorate.node.history.database import CorruptHistoryError
+from quorate.node.http.audit import log_audit_event
 from quorate.node.http.authentication import ANONYMOUS, Authenticator, RevocationSync
 from quorate.node.http.blob_gateway import BlobGateway
 from quorate.node.http.cluster.metrics import PeerCollector, RequestMetrics, TaskMetrics
@@ -89,7 +90,6 @@ _UNAUTHENTICATED: Final = Caller(ANONYMOUS, UNLISTED)
 """The caller of a public endpoint, which has no permissions."""
 
 log = structlog.get_logger(__name__)
-audit_log = structlog.get_logger("quorate.audit")
 
 
 def create_server(  # noqa: PLR0913 - one parameter for each dependency
@@ -337,6 +337,8 @@ class HttpServer:
         finally:
             permit.release()
             _audit(route.endpoint, principal, request.path_param, status)
+            for start in request.audited_starts:
+                log_audit_event(start.operation, principal, start.target, status)
 
     def _route(self, route: Route, request: HttpRequest) -> Awaitable[web.StreamResponse]:
         if self._service.shards.enabled:
@@ -377,11 +379,11 @@ class HttpServer:
 def _audit(endpoint: Endpoint[Any], principal: str, target: str, status: int) -> None:
     """Log a signal, an update, or a change by an operator or administrator, even if it was denied.
 
-    Submissions are not logged, because each task records its principal. `target` is the path parameter.
+    Plain submissions are not logged, because each task records its principal. `target` is the path parameter.
     """
     is_operator_action = endpoint.permission in ("operate", "admin") and endpoint.method != "GET"
     if is_operator_action or endpoint is SIGNAL or endpoint is UPDATE:
-        audit_log.info("audit", operation=endpoint.name, principal=principal, target=target, status=status)
+        log_audit_event(endpoint.name, principal, target, status)
 
 
 INTERNAL_ERROR: Final = ProblemError(

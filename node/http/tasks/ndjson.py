@@ -25,6 +25,7 @@ from quorate.consensus.protocol.commands import Done, Outcome, Refused, Unknown
 from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError, invalid_field, no_quorum, problem_from_outcome, too_large
 from quorate.node.admission.tasks import SubmissionContext, admit_task
+from quorate.node.http.audit import find_audited_starts, log_audit_event
 from quorate.node.http.overload import BYTES_PER_WORK
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.serialization import copy_fields, encode
@@ -155,9 +156,16 @@ class _SubmitStream:
             await self._reject_invalid_tasks(_valid(local))
             await self._admit_blobs(_valid(local))
             await self._submit(_valid(local))
+            self._audit(local)
         for shard, remote in by_shard.items():
             await self._forward(shard, remote)
         return lines
+
+    def _audit(self, lines: Sequence[_InputLine]) -> None:
+        for start in find_audited_starts([line.body for line in lines]):
+            line = lines[start.position]
+            status = 201 if line.problem is None else line.problem.status
+            log_audit_event(start.operation, self.request.principal, line.task_id or "", status)
 
     async def _group_by_shard(self, lines: list[_InputLine]) -> dict[str, list[_InputLine]]:
         local, by_shard = self.service.shards.local, dict[str, list[_InputLine]]()

@@ -13,6 +13,7 @@ from quorate.consensus.islands.outbox import with_delivery_key
 from quorate.node.admission.decode import count_tasks, decode, is_batch
 from quorate.node.admission.errors import ProblemError, invalid_field, too_large
 from quorate.node.admission.tasks import SubmissionContext, admit_batch, admit_task
+from quorate.node.http.audit import find_audited_starts
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode
@@ -120,6 +121,7 @@ async def _commit(
     body, prefix = submission.body, submission.prefix
     async with service.admission.admit_submission(count_tasks(body), len(body), timeout_s):
         requests = submission.decode(service)
+        request.audited_starts = find_audited_starts(requests)
         await refresh_configs(service, requests, timeout_s)
         tasks = await _build_tasks(service, request, submission, requests)
         if await check_handlers(service, requests, prefix, timeout_s):
@@ -133,6 +135,8 @@ async def _commit(
             service.waiters.require_capacity(len(tasks))
         is_call = is_awaited and not submission.is_batch
         ids, request.index = await service.gateway.submit(tasks, timeout_s, is_awaited=is_call)
+    for start in request.audited_starts:
+        start.target = ids[start.position]
     if ids != [task.id for task in tasks]:
         request.response_headers[REPLAYED_HEADER] = "true"
     return ids
@@ -158,6 +162,7 @@ async def _store_in_outbox(service: HttpService, request: HttpRequest, submissio
     body = submission.body
     async with service.admission.admit_submission(count_tasks(body), len(body), request.timeout_s()):
         requests = submission.decode(service)
+        request.audited_starts = find_audited_starts(requests)
         tasks = await submission.build(requests, service.peer.new_id)
         require_valid_tasks(service, requests, submission.prefix)
         await admit_task_blobs(service, request, tasks, submission.prefix)

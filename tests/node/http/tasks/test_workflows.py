@@ -142,6 +142,24 @@ async def test_signal_is_stored_once_per_key_and_workflow_and_is_audited(site: S
     assert (await site.post(f"/v1/tasks/{first}/signals/approval", {"value": 2}, Idempotency_Key="k"))[0] == 422
 
 
+@pytest.mark.parametrize("field", ["signal", "update"])
+async def test_signal_with_start_is_audited_in_every_form_of_submission(site: Site, field: str) -> None:
+    plain = {"handler": "cart", "allow_unknown_handler": True}
+    body = plain | {"unique_key": "secret", "key": "secret", field: {"name": "add", "value": "secret"}}
+    invalid = plain | {field: {"name": "add"}}
+    stream = b"\n".join(map(encode, [plain, body, invalid]))
+    with structlog.testing.capture_logs() as events:
+        task = (await site.post("/v1/tasks", body))[1]["id"]
+        await site.post("/v1/tasks", invalid)
+        await site.post("/v1/tasks", {"tasks": [plain, body]})
+        async with site.http.post("/v1/tasks", data=stream, headers={"Content-Type": "application/x-ndjson"}) as sent:
+            await sent.read()
+    accepted, rejected = (f"{field}_with_start", task, 201), (f"{field}_with_start", "", 400)
+    audited = [(event["operation"], event["target"], event["status"]) for event in events if event["event"] == "audit"]
+    assert audited == [accepted, rejected, accepted, accepted, rejected]
+    assert "secret" not in str(events)
+
+
 async def test_update_is_audited(site: Site) -> None:
     task = suspend(site, "signal add")
     with structlog.testing.capture_logs() as events:
