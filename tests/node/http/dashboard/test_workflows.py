@@ -8,9 +8,11 @@ from typing import Any
 
 import pytest
 
+from quorate.api.tasks import TaskInfo, TaskRequest
 from quorate.consensus.protocol.commands import AppendJournal, Finish
 from quorate.node.http.dashboard.api_client import ApiClient
 from quorate.node.http.dashboard.journal import ROWS
+from quorate.node.http.dashboard.pages.task import RESUBMITTED_FIELDS
 from quorate.node.http.settings import HttpSettings
 from quorate.node.security.authorization import Permissions
 from quorate.node.security.tokens import hash_token
@@ -192,6 +194,15 @@ async def test_action_on_all_matching_workflows_leaves_other_tasks_alone(site: S
         assert ("Waiting 1" in page.text, "Attempt" in page.text) == (True, False)
         (action,) = re.findall(r'action="(confirm-tasks[^"]*)"', page.html)
         assert "Cancel 1 task?" in (await visitor.post(unescape(action), [("action", "cancel:matching")])).text
+
+
+def test_every_task_option_is_either_resubmitted_or_deliberately_omitted() -> None:
+    of_the_old_request = {"key", "ref", "signal", "update", "held", "traceparent", "allow_unknown_handler", "config"}
+    of_the_old_timing = {"not_before", "delay", "deadline", "at_deadline", "expires", "debounce", "debounce_max"}
+    not_for_workflows = {"retry", "partition"}
+    omitted = of_the_old_request | of_the_old_timing | not_for_workflows
+    assert set(TaskRequest.__struct_encode_fields__) - omitted == RESUBMITTED_FIELDS
+    assert RESUBMITTED_FIELDS.issubset(TaskInfo.__struct_encode_fields__)
 
 
 async def test_failed_workflow_is_submitted_again_once_with_its_arguments_and_options(site: Site) -> None:
