@@ -40,7 +40,7 @@ def test_any_shard_forwards_updates_and_their_replies(tmp_path: Path, capsys: py
         sent = cluster.send("a", "POST", f"/v1/tasks/{task}/updates/add", {"value": 2})
         assert (sent.status_code, sent.headers["Quorate-Forwarded-By"], sent.json()["state"]) == (202, "a", "pending")
         code, output = cli(f"task update {task} add 13 --key late --wait-timeout 0")
-        assert (code, "--key late" in output) == (6, True)
+        assert (code, "--key late" in output) == (7, True)
         assert cli(f"task ready {task}")[0] == 0
         code, output = cli(f"task update {task} add 13 --key late")
         assert (code, "sold out" in output) == (7, True)

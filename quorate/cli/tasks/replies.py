@@ -29,7 +29,7 @@ def print_reply(connection: CliConnection, key: str, await_reply: Callable[[], A
     try:
         reply = await_reply()
     except TimeoutError:
-        raise CommandError("The workflow has not replied in time.", hint, ExitCode.UNKNOWN) from None
+        raise CommandError("The workflow has not replied in time.", hint, ExitCode.FAILED) from None
     except OutcomeUnknownError as error:
         raise CommandError(str(error), hint, ExitCode.UNKNOWN) from error
     if connection.output.is_json:
