@@ -341,16 +341,12 @@ class TaskFunction(ConfiguredTask[P, R_co], HandlerDefinition):
 
         Returns:
             A handle for reading, awaiting or cancelling the task. In the body of a workflow, it can only signal.
-
-        Raises:
-            NotFoundError: Outside a workflow, `task` is an address such as `key=order-7`. Use `find` for a key.
         """
         if (body := find_workflow()) is not None:
             return cast("Handle[Any]", body.open_handle(task, self.name))
         with LAZY_IMPORT_LOCK:
             from quorate.client import default
 
-        default.reject_address(task)
         return default.CheckedHandle(default.find_blocking_client()[0]._runner, task, "", self.handler.converter)
 
     @overload
@@ -364,7 +360,6 @@ class TaskFunction(ConfiguredTask[P, R_co], HandlerDefinition):
         with LAZY_IMPORT_LOCK:
             from quorate.client import default
 
-        default.reject_address(task)
         runner = default.find_client()[0]._runner
         return default.ThreadedHandle(default.CheckedHandle(runner, task, "", self.handler.converter))
 

@@ -10,7 +10,6 @@ from typing import Annotated
 from expenses import Status, approval, reimburse, status  # type: ignore[import-not-found]
 from fastapi import Body, FastAPI, HTTPException, Query, Request
 from fastapi.responses import FileResponse, JSONResponse
-from pydantic import StringConstraints
 
 import quorate
 
@@ -18,9 +17,6 @@ ENDPOINTS = os.environ.get("QUORATE_ENDPOINTS", "http://127.0.0.1:8101,http://12
 PAGE_SIZE = 50
 REFRESH_S = 3
 """The page lists the expenses at least this often, to find those that other people have submitted."""
-
-TaskId = Annotated[str, StringConstraints(pattern="^[0-9A-Z]+$")]
-"""A client also accepts an address such as `key=order-7` as an ID, which a visitor could guess."""
 
 client = quorate.AsyncClient(ENDPOINTS.split(","))
 
@@ -52,7 +48,7 @@ async def list_expenses() -> dict[str, quorate.PublishedValue[Status]]:
 
 
 @app.post("/changes")
-async def wait_for_change(versions: Annotated[dict[TaskId, int], Body(max_length=PAGE_SIZE)]) -> None:
+async def wait_for_change(versions: Annotated[dict[str, int], Body(max_length=PAGE_SIZE)]) -> None:
     """Return as soon as one of the given expenses has a higher version or has ended."""
     reads = [client.task(task_id).read(status, after=version) for task_id, version in versions.items()]
     waits = [asyncio.create_task(wait) for wait in [*reads, asyncio.sleep(REFRESH_S)]]
@@ -71,7 +67,7 @@ async def submit_expense(title: Annotated[str, Query(max_length=200)], cents: An
 
 
 @app.post("/expenses/{task_id}/decision")
-async def decide(task_id: TaskId, approved: bool) -> None:
+async def decide(task_id: str, approved: bool) -> None:
     # Because of the key, a repeated click has no effect, and a contradicting decision is rejected.
     try:
         await client.signal(task_id, approval, approved, key="decision")
@@ -82,7 +78,7 @@ async def decide(task_id: TaskId, approved: bool) -> None:
 
 
 @app.delete("/expenses/{task_id}")
-async def withdraw(task_id: TaskId) -> None:
+async def withdraw(task_id: str) -> None:
     await client.cancel(task_id)
 
 

@@ -711,7 +711,7 @@ class Context:
         """In the body of a workflow, send a signal to any workflow of the same shard, exactly once.
 
         Args:
-            task: The ID of the workflow, such as `parent`, or its address, such as `key=order-7`.
+            task: The ID of the workflow, such as `parent`.
             signal: A `quorate.Signal`, or its name.
             value: The value that the workflow receives.
 

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Any, Self, TypeVar
 
+from quorate.api.selectors import AddressText
 from quorate.api.tasks import GET, TaskInfo
 from quorate.client.core import ClientCore, PreparedTasks
 from quorate.client.pipelining import PendingTask
@@ -130,7 +131,7 @@ class HandleBase(HasOutput[R]):
     @classmethod
     def _for_address(cls: Any, client: object, found: Address, converter: Converter | None) -> Any:
         handle = cls(client, found.id, "", converter)
-        handle._address = str(found)
+        handle._address = AddressText(found)
         return handle
 
     @classmethod

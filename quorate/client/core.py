@@ -16,6 +16,7 @@ from functools import partial
 from typing import Any
 
 from quorate.api import tasks as tasks_api
+from quorate.api.selectors import AddressText
 from quorate.api.tasks import TaskBatchInfo, TaskInfo
 from quorate.api.workflows import SIGNAL
 from quorate.client.blobs import load_result, send_with_blobs
@@ -258,7 +259,7 @@ class ClientCore:
 
     async def find(self, address: Address, handler: str) -> Address:
         """Return an address with the ID of its task, which must belong to `handler` unless that is ""."""
-        info = await self.transport.call(tasks_api.GET, str(address))
+        info = await self.transport.call(tasks_api.GET, AddressText(address))
         if handler not in ("", info.handler):
             detail = f"the task with the key {address.key!r} is not a task of the handler {handler!r}"
             raise NotFoundError(404, {"type": "urn:quorate:problem:not_found", "field": "key", "detail": detail})

@@ -30,7 +30,7 @@ from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration
 from quorate.errors import NotFoundError
 from quorate.platforms import LAZY_IMPORT_LOCK
-from quorate.scheduling.model.addresses import build_address, parse_address
+from quorate.scheduling.model.addresses import build_address
 from quorate.scheduling.model.hooks import Hook
 
 R = TypeVar("R")
@@ -178,13 +178,6 @@ class CheckedHandle(Handle[T]):
 
     def _wait(self, timeout: float | None) -> TaskInfo:
         return _check_handler(super()._wait(timeout), self._converter)
-
-
-def reject_address(task: str) -> None:
-    """Raise `NotFoundError` if a visitor's task ID is an address, whose key is much easier to guess."""
-    if parse_address(str(task)) is not None:
-        detail = f"{task!r} is an address and not a task ID; use `find` to look up a task by its key"
-        raise NotFoundError(404, {"type": "urn:quorate:problem:not_found", "field": "id", "detail": detail})
 
 
 def _check_handler(info: TaskInfo, converter: Converter | None) -> TaskInfo:

@@ -64,5 +64,5 @@ def test_inbox_shows_live_state_while_the_leader_is_killed(peers: LiveCluster, u
     hotel = rows["Hotel"].get_attribute("id")
     contradiction = page.request.post(f"{url}/expenses/{hotel}/decision?approved=false")
     assert contradiction.json() == {"detail": "This expense has already been decided."}
-    assert page.request.delete(f"{url}/expenses/key=order-7").status == 422
+    assert page.request.delete(f"{url}/expenses/key=order-7").status == 404
     assert "Traceback" not in peers.log("uvicorn")

@@ -8,6 +8,7 @@ from decimal import Decimal
 from pathlib import Path
 
 import quorate
+from quorate.api.selectors import trust_selector
 
 approval = quorate.Signal("approval", bool)
 price = quorate.Signal("price", Decimal)
@@ -53,7 +54,7 @@ def delegate(namespace: str) -> None:
 @quorate.workflow("operated.relay")
 async def relay(targets: list[str]) -> list[str]:
     outcomes = []
-    for target in targets:
+    for target in map(trust_selector, targets):
         try:
             await quorate.current().signal(target, "attachment", bytes(100_000))
             await approve.ahandle(target).signal(approval, True)

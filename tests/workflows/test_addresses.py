@@ -1,17 +1,19 @@
 """Clients find, signal and cancel a workflow by its key or its unique key."""
 
 import asyncio
+from collections.abc import Callable
 from decimal import Decimal
 from typing import Any
 
 import pytest
 
 import quorate
+from quorate.api.selectors import AddressText
 from quorate.testing import Cluster
 
 item = quorate.Signal("item", str)
 size = quorate.Published("size", int)
-ADDRESS = "handler=t:carts/cart,unique_key=ada"
+ADDRESS = AddressText("handler=t:carts/cart,unique_key=ada")
 HISTORY_ONLY_S = 600
 """After this time, a finished task has left the replicated state."""
 
@@ -148,7 +150,7 @@ def test_key_of_another_handler_or_namespace_is_not_found(cluster: Cluster) -> N
     with pytest.raises(quorate.NotFoundError, match="in namespace 'shop'"):
         cluster.find(key="k", namespace="shop")
     with pytest.raises(quorate.NotFoundError, match="invalid address"):
-        cluster.cancel("unique_key=k")
+        cluster.cancel(AddressText("unique_key=k"))
 
 
 @pytest.mark.parametrize(
@@ -160,13 +162,30 @@ def test_invalid_keys_are_rejected(cluster: Cluster, keys: Any) -> None:
         cluster.find(**keys)
 
 
-def test_visitor_cannot_pass_an_address_as_a_task_id() -> None:
+def test_visitor_cannot_pass_an_address_as_a_task_id(cluster: Cluster) -> None:
+    @quorate.workflow("t.forward")
+    def forward(task: str) -> None:
+        quorate.current().signal(task, item, "1")
+
+    operations: list[Callable[[str], object]] = [
+        cluster.cancel,
+        cluster.published,
+        cluster.why,
+        lambda task: cluster.task(task).info(),
+        lambda task: cluster.signal(task, item, "1"),
+        lambda task: cluster.update(task, "item", "1"),
+        lambda task: cart.handle(task).cancel(),
+        lambda task: asyncio.run(cart.ahandle(task).cancel()),
+    ]
+    cluster.register(forward)
     submitted = cart.options(key="order-7", unique_key="ada").submit()
-    for address in ("key=order-7", ADDRESS):
-        with pytest.raises(quorate.NotFoundError, match="not a task ID"):
-            cart.handle(address).cancel()
-        with pytest.raises(quorate.NotFoundError, match="not a task ID"):
-            asyncio.run(cart.ahandle(address).cancel())
+    for address in ("key=order-7", str(ADDRESS)):
+        for operation in operations:
+            with pytest.raises(quorate.NotFoundError, match="not a task ID"):
+                operation(address)
+        with pytest.raises(quorate.RequestRejectedError):
+            cluster.task(address).result(5)
+        assert "not a task ID" in str(forward.submit(address).exception())
     assert cart.handle(submitted.id).cancel()
 
 

@@ -11,6 +11,7 @@ import pydantic
 import pytest
 
 import quorate
+from quorate.api.selectors import AddressText, trust_selector
 from quorate.consensus.fsm.tasks import workflows
 from quorate.node.workers.workflows import children
 from quorate.testing import Cluster, replay_journals, save_journal
@@ -59,7 +60,7 @@ def test_signals_arrive_once_and_in_order_after_any_crash(cluster: Cluster) -> N
 def test_body_signals_by_id_key_and_unique_key(cluster: Cluster, style: Style) -> None:
     def flow(task: str) -> str:
         inbox.handle(task).signal(note, "id")
-        quorate.current().signal("key=k", "note", "address")
+        quorate.current().signal(AddressText("key=k"), "note", "address")
         found = inbox.find(unique_key="u")
         quorate.sleep(1)
         found.signal(note, "found")
@@ -67,7 +68,7 @@ def test_body_signals_by_id_key_and_unique_key(cluster: Cluster, style: Style) -
 
     async def flow_async(task: str) -> str:
         by_id = inbox.ahandle(task).signal(note, "id")
-        await asyncio.gather(by_id, quorate.current().signal("key=k", "note", "address"))
+        await asyncio.gather(by_id, quorate.current().signal(AddressText("key=k"), "note", "address"))
         found = await inbox.afind(unique_key="u")
         await found.signal(note, "found")
         return found.id
@@ -108,7 +109,7 @@ def test_errors_are_those_of_a_client_and_stay_the_same_in_a_replay(cluster: Clu
         errors = []
         for target in targets:
             try:
-                quorate.current().signal(target, note, "a")
+                quorate.current().signal(trust_selector(target), note, "a")
             except quorate.NotFoundError as error:
                 errors.append(f"missing {error.status}")
             except quorate.ConflictError as error:
@@ -133,11 +134,11 @@ def test_errors_are_those_of_a_client_and_stay_the_same_in_a_replay(cluster: Clu
 def test_retry_repeats_only_the_signal_that_failed(cluster: Cluster, style: Style) -> None:
     def flow() -> None:
         for key in "ab":
-            quorate.current().signal(f"key={key}", note, key)
+            quorate.current().signal(AddressText(f"key={key}"), note, key)
 
     async def flow_async() -> None:
         for key in "ab":
-            await quorate.current().signal(f"key={key}", note, key)
+            await quorate.current().signal(AddressText(f"key={key}"), note, key)
 
     first, handle = inbox.options(key="a").submit(), style.deploy(flow, flow_async).submit()
     assert "no task has the key 'b'" in str(handle.exception())
@@ -205,9 +206,9 @@ def test_signal_waits_for_room_unless_it_is_cancelled(cluster: Cluster, monkeypa
 
 @pytest.mark.parametrize("changed", [("key=b", "note", "a"), ("key=a", "other", "a"), ("key=a", "note", "b")])
 def test_changed_signal_holds_the_workflow_and_is_not_sent(changed: tuple[str, str, str], tmp_path: Path) -> None:
-    def release(*arguments: str) -> Any:
+    def release(address: str, name: str, value: str) -> Any:
         def flow() -> None:
-            quorate.current().signal(*arguments)
+            quorate.current().signal(AddressText(address), name, value)
             quorate.sleep(60)
 
         return deploy(cluster, flow)

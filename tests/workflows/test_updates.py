@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 import quorate
+from quorate.api.selectors import AddressText
 from quorate.consensus.fsm.store import updates
 from quorate.testing import Cluster, replay_journals, save_journal
 from tests.workflows.test_scenarios import DAY
@@ -324,7 +325,7 @@ def test_slow_reply_arrives_although_another_run_has_taken_the_address(
 
     cluster.register(slow)
     slow.options(unique_key="ada").submit()
-    assert cluster.update("handler=updates.slow,unique_key=ada", ask, 0) == "at last"
+    assert cluster.update(AddressText("handler=updates.slow,unique_key=ada"), ask, 0) == "at last"
 
 
 @pytest.mark.parametrize("with_start", [False, True])

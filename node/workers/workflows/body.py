@@ -20,6 +20,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Itera
 from random import Random, SystemRandom
 from typing import TYPE_CHECKING, Any, Literal, NoReturn
 
+from quorate.api.selectors import AddressText, check_selector
 from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.conversion.exceptions.task_errors import describe_change, make_task_error
@@ -554,10 +555,12 @@ class Body:
     # --- Other workflows ---
 
     def open_handle(self, task: str, handler: str = "") -> ExternalHandle:
-        """Return a handle for a task ID or an address."""
-        if type(task) is not str:
-            raise TypeError(f"task: got {task!r:.80}, expected a task ID or an address")
-        return ExternalHandle(self, task, ExternalPayload(task, handler))
+        """Return a handle for a task ID or an `AddressText`."""
+        if type(task) not in (str, AddressText):
+            raise TypeError(f"task: got {task!r:.80}, expected a task ID")
+        check_selector(task)
+        target = str(task)  # The journal encodes only plain strings.
+        return ExternalHandle(self, target, ExternalPayload(target, handler))
 
     def find(self, handler: str, keys: Mapping[str, Any]) -> ExternalHandle:
         self.require_sync("`f.find(...)`", "`await f.afind(...)`")
@@ -589,14 +592,14 @@ class Body:
         self.require_sync("`f.signal_with_start(...)`", "`await f.asignal_with_start(...)`")
         recipient = self._describe_start(request)
         self.send_signal(recipient, signal, value, "")
-        return self.open_handle(recipient.target)
+        return self.open_handle(AddressText(recipient.target))
 
     async def signal_with_start_async(
         self, request: Mapping[str, Any], signal: "Signal[Any] | str", value: Any
     ) -> ExternalHandle:
         recipient = self._describe_start(request)
         await self.send_signal(recipient, signal, value, "")
-        return self.open_handle(recipient.target)
+        return self.open_handle(AddressText(recipient.target))
 
     def _describe_start(self, request: Mapping[str, Any]) -> ExternalPayload:
         address = _find_address({"namespace": self.execution.context.namespace, **request})

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.core import ParameterSource
 
+from quorate.api.selectors import AddressText
 from quorate.cli.common.errors import CommandError
 from quorate.cli.common.options import EXISTING_FILE, OUTPUT, Seconds
 from quorate.cli.common.output import TABLE, Output, warn
@@ -124,7 +125,7 @@ class CliConnection:
 
     def resolve_task(self, task: str, consistency: Any = "linearizable") -> str:
         """Return the task ID for an ID or an address, so that all requests of a command concern the same task."""
-        return task if "=" not in task else self.client().task(task).info(consistency).id
+        return task if "=" not in task else self.client().task(AddressText(task)).info(consistency).id
 
     def client(self, only: str = "", shard: str | None = None) -> Client:
         """Create a client, which is closed when the command ends.

@@ -113,7 +113,7 @@ def replay(
         raise click.UsageError("--from cannot be combined with --save or --finished, which need a cluster.")
     if ids and finished:
         raise click.UsageError("--id cannot be combined with --finished.")
-    selection = _Selection(namespace, patterns, ids)
+    selection = _Selection(namespace, patterns, [connection.resolve_task(task) for task in ids])
     sys.path.insert(0, os.getcwd())
     capture_log_records()
     # What the application prints must not corrupt the command's output.

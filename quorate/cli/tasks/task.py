@@ -8,6 +8,7 @@ from typing import Any
 import click
 
 from quorate.api.explain import ProgressInfo
+from quorate.api.selectors import trust_selector
 from quorate.api.tasks import TaskInfo
 from quorate.cli.common.connection import CliConnection, ClientCommand, ClientGroup
 from quorate.cli.common.errors import CommandError, ExitCode
@@ -31,14 +32,14 @@ def checkpoint() -> None:
 
 
 @checkpoint.command("list", epilog=examples("task checkpoint list 01JD2X5Q8ZK4M7N9P3R6T1V0WB"))
-@click.argument("task", metavar="ID")
+@click.argument("task", metavar="ID", type=trust_selector)
 def list_checkpoints(connection: CliConnection, task: str) -> None:
     """List a task's checkpoints, newest first."""
     connection.output.rows(CHECKPOINT_COLUMNS, connection.client().checkpoints.list(task))
 
 
 @checkpoint.command(epilog=examples("task checkpoint restore 01JD2X5Q8ZK4M7N9P3R6T1V0WB 3"))
-@click.argument("task", metavar="ID")
+@click.argument("task", metavar="ID", type=trust_selector)
 @click.argument("number", type=click.IntRange(1), metavar="N")
 def restore(connection: CliConnection, task: str, number: int) -> None:
     """Make a task's next attempt resume from checkpoint N.
@@ -54,7 +55,7 @@ PLACEMENT_SUMMARY = ("id", "state", "reason", "strategy", "requires", "where", "
 
 
 @click.command(cls=ClientCommand, epilog=examples("task placement 01JD2X5Q8ZK4M7N9P3R6T1V0WB"))
-@click.argument("task", metavar="ID")
+@click.argument("task", metavar="ID", type=trust_selector)
 def placement(connection: CliConnection, task: str) -> None:
     """Rank the peers that could run a task.
 
@@ -76,6 +77,7 @@ COLUMNS = ("id", "state", "handler", "attempt", "peer", "submitted_at", "ended_a
 FULL_TABLE_WIDTH = 150
 JOURNAL_ROWS = 100
 DETAIL_CHARS = 100
+WAITING_FOR_CHARS = 60
 JOURNAL_DETAILS = ("error", "result", "due", "arguments", "problem", "reason", "obstacle", "rejection", "next_run")
 OBSERVED_EVENTS = {
     "argument": "argument_read",
@@ -143,8 +145,18 @@ def _describe_entry(entry: dict[str, Any], names: dict[str, Any]) -> dict[str, A
     elif "accept" in entry:
         row["name"], row["reason"] = entry["accept"], "other arguments were accepted"
     detail = " ".join(format_field(name, row.get(name)) for name in JOURNAL_DETAILS).strip()
-    row["detail"] = detail if len(detail) <= DETAIL_CHARS else detail[:DETAIL_CHARS] + "..."
+    row["detail"] = _shorten(detail, DETAIL_CHARS)
     return row
+
+
+def _to_list_row(info: dict[str, Any]) -> dict[str, Any]:
+    row = to_task_row(info)
+    row["waiting_for"] = _shorten(format_value(row.get("waiting_for")), WAITING_FOR_CHARS)
+    return row
+
+
+def _shorten(text: str, limit: int) -> str:
+    return text if len(text) <= limit else text[:limit] + "..."
 
 
 @click.group(cls=ClientGroup, commands=[wait, placement, checkpoint, bulk, replay])
@@ -157,7 +169,7 @@ def task() -> None:
 
 
 @task.command(epilog=examples("task show 01JD2X5Q8ZK4M7N9P3R6T1V0WB"))
-@click.argument("task_id", metavar="ID")
+@click.argument("task_id", metavar="ID", type=trust_selector)
 @CONSISTENCY
 def show(connection: CliConnection, task_id: str, consistency: Any) -> None:
     """Show a task, with its progress or its journal.
@@ -193,7 +205,7 @@ def list_tasks(connection: CliConnection, limit: int, state_reason: str | None, 
     filters["reason"] = state_reason
     found = [to_dict(info) for info in islice(connection.client().tasks(**filters), limit)]
     terminal_width = shutil.get_terminal_size().columns if sys.stdout.isatty() else None
-    connection.output.rows(choose_columns(list(map(to_task_row, found)), terminal_width), found, to_task_row)
+    connection.output.rows(choose_columns(list(map(to_task_row, found)), terminal_width), found, _to_list_row)
 
 
 def choose_columns(tasks: list[dict[str, Any]], terminal_width: int | None) -> list[str]:
@@ -208,7 +220,7 @@ def choose_columns(tasks: list[dict[str, Any]], terminal_width: int | None) -> l
 
 
 @task.command(epilog=examples("task cancel 01JD2X5Q8ZK4M7N9P3R6T1V0WB --reason duplicate"))
-@click.argument("task_id", metavar="ID")
+@click.argument("task_id", metavar="ID", type=trust_selector)
 @REASON
 @click.option("--force", is_flag=True, help="End a workflow at once, without its cleanup.")
 def cancel(connection: CliConnection, task_id: str, reason: str, force: bool) -> None:
@@ -224,7 +236,7 @@ def cancel(connection: CliConnection, task_id: str, reason: str, force: bool) ->
 
 
 @task.command(epilog=examples("task signal 01JD2X5Q8ZK4M7N9P3R6T1V0WB approval true"))
-@click.argument("task_id", metavar="ID")
+@click.argument("task_id", metavar="ID", type=trust_selector)
 @click.argument("name")
 @click.argument("value", default="null")
 @KEY
@@ -238,7 +250,7 @@ def signal(connection: CliConnection, task_id: str, name: str, value: str, key: 
 
 
 @task.command(epilog=examples("task update 01JD2X5Q8ZK4M7N9P3R6T1V0WB add tea --key click-17"))
-@click.argument("task_id", metavar="ID")
+@click.argument("task_id", metavar="ID", type=trust_selector)
 @click.argument("name")
 @click.argument("value", default="null")
 @KEY
@@ -246,8 +258,8 @@ def signal(connection: CliConnection, task_id: str, name: str, value: str, key: 
 def update(connection: CliConnection, task_id: str, name: str, value: str, **options: Any) -> None:
     """Send an update to a workflow and print its reply.
 
-    VALUE is parsed as for `quorate task signal`. Exits with code 7 if the workflow rejects the update, or ends without
-    replying.
+    VALUE is parsed as for `quorate task signal`. Exits with code 7 if the workflow rejects the update, ends without
+    replying, or has not replied within --wait-timeout.
     """
     handle, key = connection.client().task(task_id), options["key"] or new_key()
     print_reply(
@@ -256,7 +268,7 @@ def update(connection: CliConnection, task_id: str, name: str, value: str, **opt
 
 
 @task.command(epilog=examples("task read 01JD2X5Q8ZK4M7N9P3R6T1V0WB", "task read $TASK_ID status --after 3"))
-@click.argument("task_id", metavar="ID")
+@click.argument("task_id", metavar="ID", type=trust_selector)
 @click.argument("name", required=False)
 @click.option("--after", type=click.IntRange(0), metavar="VERSION", help="Wait for a higher version than this one.")
 @WAIT_TIMEOUT
@@ -287,7 +299,7 @@ def read(
 
 
 @task.command(epilog=examples("task ready 01JD2X5Q8ZK4M7N9P3R6T1V0WB"))
-@click.argument("task_id", metavar="ID")
+@click.argument("task_id", metavar="ID", type=trust_selector)
 @click.option("--not-before", metavar="TIME", help="New earliest start time, such as 2026-11-20T18:00:00Z.")
 @click.option("--skip", is_flag=True, help="Make a workflow omit the compensation that has failed.")
 @click.option("--accept", metavar="NAME", help="Let a diverged workflow pass other arguments to the step or task NAME.")
@@ -297,7 +309,7 @@ def ready(connection: CliConnection, task_id: str, not_before: str | None, skip:
 
 
 @task.command(epilog=examples("task retry 01JD2X5Q8ZK4M7N9P3R6T1V0WB"))
-@click.argument("task_id", metavar="ID")
+@click.argument("task_id", metavar="ID", type=trust_selector)
 def retry(connection: CliConnection, task_id: str) -> None:
     """Retry a failed task, and reset its retry count.
 
@@ -307,7 +319,7 @@ def retry(connection: CliConnection, task_id: str) -> None:
 
 
 @task.command(epilog=examples("task why 01JD2X5Q8ZK4M7N9P3R6T1V0WB"))
-@click.argument("task_id", metavar="ID")
+@click.argument("task_id", metavar="ID", type=trust_selector)
 def why(connection: CliConnection, task_id: str) -> None:
     """Explain why a task is in its current state."""
     explanation = to_dict(connection.client().why(task_id))

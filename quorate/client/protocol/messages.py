@@ -9,6 +9,7 @@ from urllib.parse import quote, unquote, urlencode
 import msgspec
 
 from quorate.api.endpoint import JSON, PROBLEM_TYPE_PREFIX, Endpoint, PathParameter, RetrySafety
+from quorate.api.selectors import check_selector
 from quorate.client.protocol.filters import DEFAULT_NAMESPACE
 from quorate.conversion.blobs import value_size
 from quorate.conversion.uploads import DOCUMENT_TAG
@@ -94,6 +95,8 @@ def build_request(
     endpoint: Endpoint[Any], parameter: PathParameter = "", **options: Unpack[RequestOptions]
 ) -> ClientRequest:
     """Build a request for an endpoint, with `parameter` in place of the placeholder in its path."""
+    if endpoint.path.startswith("/v1/tasks/{id}"):
+        check_selector(parameter[0] if isinstance(parameter, tuple) else parameter)
     body = options.pop("body", b"{}" if endpoint.requests else b"")
     fields: dict[str, Any] = {"retry": endpoint.retry, **options}
     fields["body"] = encoded = body if isinstance(body, bytes) else msgspec.json.encode(body)

@@ -242,7 +242,7 @@ class AsyncTaskMethods(AsyncResource):
         """Send a signal to a workflow. It is stored until the workflow reads it, even if the workflow has not started.
 
         Args:
-            task: Task ID of the workflow, or an address such as `key=order-7`.
+            task: Task ID of the workflow.
             signal: A `quorate.Signal`, or its name.
             value: The value that the workflow receives.
             key: Idempotency key. For an hour, the workflow receives only the first signal with this key. Generated if
@@ -270,7 +270,7 @@ class AsyncTaskMethods(AsyncResource):
         """Read all values that a workflow has published, or wait until one changes. `Handle.read` converts a value.
 
         Args:
-            task: Task ID of the workflow, or an address such as `key=order-7`.
+            task: Task ID of the workflow.
             name: Read and wait for only the value of this name.
             after: Wait until a version is higher than this one, or the workflow has ended.
             timeout: Seconds to wait, or None to wait indefinitely. A timeout without `after` implies `after=0`.
@@ -297,7 +297,7 @@ class AsyncTaskMethods(AsyncResource):
         """Send an update to a workflow, and wait for its reply. This needs the `submit` and `read` permissions.
 
         Args:
-            task: Task ID of the workflow, or an address such as `key=order-7`.
+            task: Task ID of the workflow.
             update: A `quorate.Update`, or its name.
             value: The value that the workflow receives.
             key: Idempotency key. A call that repeats it gets the first call's outcome. Generated if omitted.
@@ -361,7 +361,7 @@ class AsyncTaskMethods(AsyncResource):
         A workflow that has started is only asked to cancel. It runs its cleanup first, and may still succeed or fail.
 
         Args:
-            task: Task ID, or an address such as `key=order-7`.
+            task: Task ID.
             reason: Explanation to record with the task.
             force: End a workflow at once, without its cleanup.
 

@@ -186,6 +186,14 @@ def test_task_list_keeps_the_error_readable_in_a_narrow_terminal() -> None:
     assert {"peer", "ended_at", "error"} <= set(choose_columns(failed, 200))
 
 
+def test_task_list_shortens_what_a_workflow_waits_for(run: Run, cluster: FakeCluster) -> None:
+    run("submit", "builtin.sleep")
+    (task,) = cluster.tasks.values()
+    task["workflow"] = {"waiting_for": "x" * 500}
+    assert f" {'x' * 60}..." in run("task", "list").out
+    assert "x" * 500 in run("task", "list", "-o", "json").out
+
+
 def test_wait_timeout_exits_7(run: Run, cluster: FakeCluster) -> None:
     result = run("submit", "builtin.sleep", "--wait", "--wait-timeout", "0.1")
     assert result.code == 7

@@ -733,4 +733,4 @@ _QUORATE = SimpleNamespace(
     saga=Saga,
     sleep=sleep,
 )
-_GLOBALS = {"quorate": _QUORATE, "execute": _execute, "pause": _pause, "RETRY": None}
+_GLOBALS = {"quorate": _QUORATE, "execute": _execute, "pause": _pause, "RETRY": None, "ROOT_ADDRESS": "key=root"}

@@ -182,7 +182,7 @@ class Send(Statement):
 
     def render(self, scope: Scope) -> list[str]:
         if not self.finds_first:
-            call = f'quorate.current().signal("key=root", number, {self.value})'
+            call = f"quorate.current().signal(ROOT_ADDRESS, number, {self.value})"
         elif scope.is_async:
             call = f'(await main.afind(key="root")).signal(number, {self.value})'
         else:

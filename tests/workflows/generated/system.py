@@ -13,6 +13,7 @@ from types import ModuleType
 from typing import Any
 
 import quorate
+from quorate.api.selectors import AddressText
 from quorate.testing import Cluster
 from tests.workflows.generated.observation import Intervention, Observation, Prediction
 from tests.workflows.generated.outside import Behaviour, DeclinedError, FlakyError, Outside, describe
@@ -160,6 +161,7 @@ class System:
     def _load(self, change: Change) -> ModuleType:
         names = self.outside.list_globals() | {"quorate": quorate, "execute": self._execute, "pause": self._pause}
         names["submit_with_own_key"] = queued_child.submit
+        names["ROOT_ADDRESS"] = AddressText("key=root")
         names["RETRY"] = quorate.Retry(max=3, schedule=[0.1], on=[FlakyError])
         name = f"generated_release_{len(self._releases) + 1}"
         names["see"] = functools.partial(self._see, name)
