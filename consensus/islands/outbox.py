@@ -70,8 +70,8 @@ TRANSIENT_REJECTIONS = frozenset(
 )
 """Rejection codes for temporary conditions, which are common after a long partition. Delivery is retried."""
 
-QUOTA_REJECTIONS = frozenset({"quota", "quota_rate"})
-"""Rejection codes for an exceeded namespace quota. Submissions to other namespaces are still delivered."""
+QUOTA_REJECTIONS = frozenset({"quota", "quota_rate", "too_many_signals"})
+"""Rejection codes for a temporary limit within one namespace. Submissions to other namespaces are still delivered."""
 
 _fingerprint = attrgetter("namespace", "key", "digest")
 

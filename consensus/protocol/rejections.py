@@ -153,6 +153,7 @@ MESSAGES: Final[Mapping[str, str]] = {
     "quota_burst.live": (
         "{count} tasks exceed the quota of {limit} live tasks in namespace {namespace!r}; submit fewer at a time"
     ),
+    "quota_burst.signals": "{count} signals for one workflow exceed the limits of a journal; send fewer at a time",
     "quota_rate": "namespace {namespace!r} is limited to {rate} tasks per second; retry later",
     "reentrancy_limit": "this owner has already acquired {name!r} {limit} times, which is the limit",
     "request_pending": "{owner} already has a request for {name!r}; release or withdraw it first",

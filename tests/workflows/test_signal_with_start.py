@@ -7,8 +7,12 @@ from typing import Any
 import pytest
 
 import quorate
+from quorate.consensus.protocol.commands import SetNamespace
+from quorate.scheduling.model.options import TaskOptions
+from quorate.scheduling.model.task import NewTask, StartSignal
 from quorate.testing import Cluster
 from tests.workflows.test_scenarios import DAY, set_journal_limit
+from tests.workflows.test_slots import propose
 
 event = quorate.Signal("event", int)
 order = quorate.Signal("order", str)
@@ -271,3 +275,105 @@ def test_retry_of_a_run_that_never_started_does_not_read_what_it_has_passed_on(c
     read_events(holder, 0)
     cluster.retry(first.id)
     assert read_events(ada.signal_with_start(event, 2), 1) == ("", [2])
+
+
+def build_batch(count: int) -> list[Any]:
+    return [ada.request() | {"signal": {"name": "event", "value": n}} for n in range(count)]
+
+
+def test_repeated_signal_succeeds_after_its_run_was_purged(cluster: Cluster) -> None:
+    first = ada.submit()
+    request = build_batch(1)[0] | {"key": "k"}
+    cluster.submit(request)
+    read_events(first, 0)
+    second = find_next_run(first)
+    cluster.bulk.purge(state="succeeded")
+    repeated = cluster.submit(request)
+    assert repeated.id == first.id
+    with pytest.raises(quorate.NotFoundError):
+        repeated.result()
+    handles = cluster.submit_many([request, build_batch(2)[1]])
+    assert [handle.id for handle in handles] == [first.id, second.id]
+    assert read_events(second, 2) == ("", [0, 1])
+
+
+def test_closed_namespace_rejects_a_signal_with_start_for_an_existing_run(cluster: Cluster) -> None:
+    first = ada.options(key="k").signal_with_start(event, 1)
+    propose(cluster, SetNamespace("default", closed=True))
+    with pytest.raises(quorate.RequestRejectedError, match="closed"):
+        ada.signal_with_start(event, 2)
+    assert ada.options(key="k").signal_with_start(event, 1).id == first.id
+    assert read_events(first, 1) == ("", [1])
+    assert len(list_runs(cluster)) == 1
+
+
+def test_outbox_keeps_a_signal_until_the_journal_has_room(cluster: Cluster) -> None:
+    set_journal_limit(cluster, 20)
+    first = ada.options(held=True).submit()
+    for n in range(20):
+        first.signal(event, n)
+    peer = cluster._world.hosts[cluster.leader].live_peer
+    options, signal = TaskOptions(unique_key="ada"), StartSignal("event", b"20")
+    for namespace in ("default", "other"):
+        task = NewTask(peer.new_id(), "start.obey", b"{}", namespace, options=options, signal=signal)
+        peer.outbox.accept([task], lambda _outcome, _index: None)
+    cluster.run(5)
+    blocked, other = peer.outbox.entries.values()
+    assert (blocked.state, other.state) == ("waiting", "delivered")
+    first.cancel()
+    cluster.run(5)
+    assert read_events(obey.handle(blocked.task_ids[0]), 1) == ("", [20])
+
+
+@pytest.mark.parametrize(("stored", "count", "status"), [(0, 21, 413), (10, 11, 429), (10, 21, 413)])
+def test_batch_cannot_exceed_the_journal_limit(cluster: Cluster, stored: int, count: int, status: int) -> None:
+    set_journal_limit(cluster, 20)
+    cluster.submit_many([request | {"held": True} for request in build_batch(stored)])
+    with pytest.raises(quorate.RequestRejectedError) as caught:
+        cluster.connect(timeout=1).submit_many(build_batch(count))
+    assert caught.value.status == status
+    cluster.submit_many(build_batch(20 - stored))
+    assert [run.workflow.unread_signals for run in list_runs(cluster)] == [20]
+
+
+def test_delayed_step_writes_its_large_signal_again(cluster: Cluster) -> None:
+    page, tries = quorate.Signal("page", str), []
+
+    @quorate.workflow("start.length")
+    def length() -> int:
+        return len(page.get())
+
+    @quorate.step
+    def send() -> None:
+        tries.append(quorate.current().attempt)
+        length.options(unique_key="ada").signal_with_start(page, "v" * 300_000)
+
+    @quorate.workflow("start.delayed")
+    def sender() -> None:
+        quorate.sleep(5)
+        send()
+
+    cluster.register(length, sender)
+    cluster.force_replays = False
+    handle = sender.submit()
+    propose(cluster, SetNamespace("default", live=1))
+    cluster.run(20)
+    propose(cluster, SetNamespace("default"))
+    handle.result()
+    assert length.find(unique_key="ada").result() == 300_000
+    assert len(tries) > 1
+
+
+@pytest.mark.parametrize("ending", ["raise", "on_failure", "cancel", "force"])
+def test_run_with_inherited_signals_passes_on_a_later_one(cluster: Cluster, ending: str) -> None:
+    options: Any = {"on_failure": report.request()} if ending == "on_failure" else {}
+    read_events(ada.options(**options).signal_with_start(event, 1), 0)
+    second = ada.signal_with_start(event, 2)
+    cluster.run(1)
+    if ending in ("cancel", "force"):
+        second.cancel(force=ending == "force")
+    else:
+        second.signal(order, "raise")
+    assert second.exception()
+    assert read_events(find_next_run(second), 1) == ("", [2])
+    assert [run.workflow.dropped_signals for run in list_runs(cluster)] == [0, 1, 0]

@@ -59,6 +59,12 @@ def check_quotas(store: Store, tasks: Iterable[NewTask], *, is_only_child: bool 
         _check_quota(store, namespace, count, is_only_child)
 
 
+def check_open(store: Store, name: str) -> None:
+    namespace = store.namespaces.records.get(name)
+    if namespace is not None and namespace.closed:
+        raise Rejection("namespace_closed", field="namespace", namespace=name)
+
+
 def _count_by_namespace(store: Store, tasks: Iterable[NewTask]) -> list[tuple[NamespaceRecord, int]]:
     known, counts = store.namespaces.records, Counter([task.namespace for task in tasks])
     return [(known[name], count) for name, count in sorted(counts.items()) if name in known]
@@ -66,8 +72,7 @@ def _count_by_namespace(store: Store, tasks: Iterable[NewTask]) -> list[tuple[Na
 
 def _check_quota(store: Store, namespace: NamespaceRecord, count: int, is_only_child: bool) -> None:
     name, live = namespace.name, store.live_in(namespace.name)
-    if namespace.closed:
-        raise Rejection("namespace_closed", field="namespace", namespace=name)
+    check_open(store, name)
     if namespace.live and count > namespace.live:
         raise Rejection("quota_burst.live", field="namespace", count=count, limit=namespace.live, namespace=name)
     throttled = store.throttle_index.held_back.get(name, 0)

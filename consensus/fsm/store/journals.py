@@ -8,7 +8,7 @@ Invariants:
 """
 
 from bisect import bisect_right
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 import msgspec
 
@@ -115,14 +115,19 @@ def read(store: Store, record: WorkflowRecord, start: int, limit_bytes: int) -> 
     return entries
 
 
-def used_fraction(store: Store, record: WorkflowRecord, *, with_signals: bool = False) -> float:
+def used_fraction(
+    store: Store, record: WorkflowRecord, *, with_signals: bool = False, added: Sequence[int] = ()
+) -> float:
     """Return the larger of the used fractions of the limits on entries and bytes.
 
     Signals count only against further signals, so that a sender cannot take the room for calls and compensations.
     Observations do not count, so that a deploy which adds a field to every result cannot fill a journal.
+    `added` has the sizes of entries that are not yet appended.
     """
     entries = record.length - record.observations - (0 if with_signals else record.signals)
     size_bytes = record.size_bytes - record.observation_bytes - (0 if with_signals else record.signal_bytes)
+    entries += len(added)
+    size_bytes += sum(added)
     return max(entries / store.bounds.journal_entries, size_bytes / store.bounds.journal_bytes)
 
 

@@ -255,12 +255,13 @@ def _check_limits(store: Store, plan: SubmissionPlan) -> None:
         raise Rejection("too_many_tasks", count=len(plan.new), limit=bounds.live_tasks)
     size = sum([live_bytes_of(task) if task.options or task.labels else len(task.args) for task in plan.new.values()])
     size += sum([len(known.result or b"") for known in plan.found.values()])
-    for request, receiver in plan.signals:
-        size += workflows.check_start_signal(store, request, receiver)
+    if plan.signals:
+        for request, _ in plan.signals:
+            namespaces.check_open(store, request.namespace)
+        size += workflows.check_start_signals(store, plan.signals)
     for replaced, task in plan.replacements.items():
         size += live_bytes_of(task) - live_bytes_of(plan.new.get(replaced) or store.tasks.records[replaced])
-        if (namespace := store.namespaces.records.get(task.namespace)) is not None and namespace.closed:
-            raise Rejection("namespace_closed", field="namespace", namespace=task.namespace)
+        namespaces.check_open(store, task.namespace)
     if size > 0 and store.live_bytes + size > bounds.live_bytes:
         raise Rejection("too_many_bytes", limit=bounds.live_bytes)
     uses_reserve = 2 * (store.live_bytes + size) > bounds.live_bytes or 2 * count > bounds.live_tasks

@@ -307,7 +307,28 @@ def send_signal(store: Store, command: SendSignal) -> None:
     _deliver_signal(store, task, Signalled(command.name, command.value, update))
 
 
-def check_start_signal(store: Store, request: NewTask, receiver: TaskId) -> int:
+def check_start_signals(store: Store, signals: list[tuple[NewTask, TaskId]]) -> int:
+    """Check the requests of a batch that signal the given workflows, and return the bytes that they need."""
+    batches: dict[TaskId, list[NewTask]] = {}
+    for request, receiver in signals:
+        batches.setdefault(receiver, []).append(request)
+    for receiver, requests in batches.items():
+        if len(requests) > 1:
+            _check_batch_fits(store, requests, receiver)
+    return sum([_check_start_signal(store, request, receiver) for request, receiver in signals])
+
+
+def _check_batch_fits(store: Store, requests: list[NewTask], receiver: TaskId) -> None:
+    """Reject a batch whose last signal would find the journal full."""
+    earlier_sizes = [len(encode(request)) for request in requests[:-1]]
+    if len(earlier_sizes) >= store.bounds.journal_entries or sum(earlier_sizes) >= store.bounds.journal_bytes:
+        raise Rejection("quota_burst.signals", field="tasks", count=len(requests))
+    record = journals.find_open(store, receiver)
+    if record is not None and journals.used_fraction(store, record, with_signals=True, added=earlier_sizes) >= 1:
+        raise Rejection("too_many_signals", task=receiver)
+
+
+def _check_start_signal(store: Store, request: NewTask, receiver: TaskId) -> int:
     """Check the signal of a submission, and return the bytes that it needs. The receiver may not exist yet."""
     signal, options = request.signal, request.options
     assert signal is not None

@@ -18,7 +18,7 @@ import msgspec
 from quorate.api import tasks as api
 from quorate.api.endpoint import JSON
 from quorate.api.tasks import LINKS_HEADER
-from quorate.consensus.islands.outbox import OutboxEntry
+from quorate.consensus.islands.outbox import QUOTA_REJECTIONS, OutboxEntry
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import Done, Refused
 from quorate.conversion.blobs import find_blobs, size_of
@@ -99,7 +99,7 @@ class OutboxDelivery:
                     outbox.maybe_delivered.add(entry.number)
                 if problem.kind == "wrong_shard":
                     self.ownership.suspect(shard)
-                elif not problem.kind.startswith("quota"):
+                elif problem.kind not in QUOTA_REJECTIONS:
                     return False
                 blocked.update(entry.namespaces)
             finally:

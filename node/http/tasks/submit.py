@@ -1,7 +1,7 @@
 """`POST /v1/tasks`: submits one task or an atomic batch. `ndjson` handles streaming submissions."""
 
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Final
 
 from aiohttp import web
@@ -25,7 +25,7 @@ from quorate.node.http.tasks.large_values import admit_task_blobs, read_large_bo
 from quorate.node.http.tasks.ndjson import post_stream
 from quorate.node.http.tasks.signal_admission import admit_start_signals
 from quorate.node.http.tasks.validation import check_handlers, refresh_configs, require_valid_tasks
-from quorate.scheduling.model.task import NewTask, TaskId
+from quorate.scheduling.model.task import NewTask, State, Task, TaskId
 from quorate.scheduling.model.ulid import is_task_id
 
 YIELD_EVERY: Final = 200
@@ -56,6 +56,8 @@ class Submission:
     key: str
     context: SubmissionContext
     warnings: tuple[str, ...] = ()
+    purged: dict[TaskId, Task] = field(default_factory=dict)
+    """Placeholders for the runs that have received a repeated signal and have left the history since."""
 
     @property
     def prefix(self) -> str:
@@ -102,9 +104,9 @@ async def post_tasks(service: HttpService, request: HttpRequest, query: SubmitQu
     if wait_s:
         await service.waiters.wait_for_tasks(ids, request.clamp_wait_s(wait_s))
     service.suggest_leader(request)
-    task = service.require_task(request, ids[0])
+    task = submission.purged.get(ids[0]) or service.require_task(request, ids[0])
     if submission.is_batch:
-        return await _stream_tasks(service, request, ids)
+        return await _stream_tasks(service, request, ids, submission.purged)
     request.response_headers["Location"] = f"/v1/tasks/{task.id}"
     if task.result is not None and await fetch_result(service, request, task):
         return await stream_task(service, request, task)
@@ -139,7 +141,38 @@ async def _commit(
         start.target = ids[start.position]
     if ids != [task.id for task in tasks]:
         request.response_headers[REPLAYED_HEADER] = "true"
+        for task, run in zip(tasks, ids, strict=True):
+            if task.signal is not None and service.peer.find(run) is None:
+                service.require_history()
+                submission.purged[run] = _describe_purged_run(task, run)
     return ids
+
+
+def _describe_purged_run(task: NewTask, run: TaskId) -> Task:
+    """Acknowledge a repeated signal with start. The outcome of its run is no longer known, so none is reported."""
+    return Task(
+        id=run,
+        seq=0,
+        handler=task.handler,
+        args=b"{}",
+        namespace=task.namespace,
+        queue=task.queue,
+        priority=task.priority,
+        key=task.key,
+        digest=task.digest,
+        not_before_ms=0,
+        deadline_ms=0,
+        timeout_ms=0,
+        after=(),
+        run_after_failure=False,
+        retry=None,
+        labels=None,
+        principal=task.principal,
+        trace="",
+        submitted_stamp=0,
+        state=State.READY,
+        reason="purged",
+    )
 
 
 async def _build_tasks(
@@ -169,13 +202,15 @@ async def _store_in_outbox(service: HttpService, request: HttpRequest, submissio
         return await outbox.submit_to_outbox(service, request, tasks)
 
 
-async def _stream_tasks(service: HttpService, request: HttpRequest, ids: Sequence[TaskId]) -> web.StreamResponse:
+async def _stream_tasks(
+    service: HttpService, request: HttpRequest, ids: Sequence[TaskId], purged: Mapping[TaskId, Task]
+) -> web.StreamResponse:
     """Stream the response in chunks, so that a large batch is rendered only as fast as the client reads."""
     response = service.responses.stream(JSON, request.index, request.response_headers, request.status)
     await response.prepare(request.raw)
     separator = b'{"tasks":['  # The caller has found the first task.
     for start in range(0, len(ids), YIELD_EVERY):
-        found = filter(None, map(service.peer.find, ids[start : start + YIELD_EVERY]))
+        found = filter(None, [service.peer.find(task) or purged.get(task) for task in ids[start : start + YIELD_EVERY]])
         if items := [encode(service.render_task(request, task, has_args=False)) for task in found]:
             await response.write(separator + b",".join(items))
             separator = b","

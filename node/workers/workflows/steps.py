@@ -26,7 +26,7 @@ from quorate.node.workers.workflows.journal import (
 )
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.journal import CancelRequested, Ended
-from quorate.scheduling.model.task import AttemptOutcome, Failed, Returned, Snoozed, Succeeded
+from quorate.scheduling.model.task import AttemptOutcome, Failed, Returned, Snoozed, Succeeded, all_arguments
 from quorate.scheduling.policy.retry import next_retry_ms
 from quorate.scheduling.workflows.replay import Call, Replay
 
@@ -166,7 +166,8 @@ class StepScheduler:
             self._outcomes.appendleft((call, Failed(to_staging_error(rejection))))
             return
         # The files of large values belong to this attempt, so a step that has written one has to run again.
-        values = [outcome.result, *[task.args for task in outcome.staged]]
+        values = [outcome.result, *map(all_arguments, outcome.staged)]
+        values += [task.signal.value for task in outcome.staged if task.signal is not None]
         if rejection.reason == "delayed" and not any(map(find_blobs, values)):
             call.payload = call.payload._replace(delayed_outcome=outcome)
         delay_ms = min(2 * CAPACITY_DELAY_MS << min(len(call.tries), 10), STEP_DELAY_MAX_MS)
