@@ -9,6 +9,7 @@ from typing import Any
 import anyio
 import pytest
 from anyio._backends._asyncio import CancelScope
+from pydantic_ai.capabilities import Hooks
 from pydantic_ai.exceptions import RunTimedOut
 
 import quorate
@@ -106,6 +107,38 @@ def test_evicted_run_is_freed_and_continues(cluster: Cluster) -> None:
         return not loops
 
     eventually(is_freed, 60, "the event loops are freed")
+
+
+@pytest.mark.parametrize("is_step", [True, False])
+def test_eviction_reports_no_error(cluster: Cluster, caplog: pytest.LogCaptureFixture, is_step: bool) -> None:
+    agent = create_agent(cluster, CALLS[:3], "done")
+    errors: list[BaseException] = []
+    starts = []
+
+    @agent.tool_plain(durable=is_step)
+    async def work(number: int) -> None:
+        await asyncio.sleep(60 * number)
+
+    async def report(_context: object, *, error: BaseException, **_details: object) -> None:
+        if isinstance(error, Exception):
+            errors.append(error)
+        raise error
+
+    async def body() -> None:
+        starts.append(None)
+        hooks = Hooks(run_error=report, node_run_error=report, tool_execute_error=report, model_request_error=report)
+        try:
+            await agent.run("go", capabilities=[hooks], timeout=1_000)
+        except (Exception, asyncio.CancelledError) as error:
+            errors.append(error)
+            raise
+
+    submit(cluster, body).result()
+    gc.collect()
+    assert len(starts) > 2
+    assert not errors
+    assert not [record for record in caplog.records if record.levelname == "ERROR"]
+    assert len(cluster.effects("model")) == 2
 
 
 def test_task_group_cancels_its_tasks_in_the_order_of_their_start(cluster: Cluster) -> None:

@@ -2,6 +2,7 @@
 
 import contextlib
 import re
+from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
@@ -45,7 +46,10 @@ CHANGES: list[tuple[str, str, dict[str, Any]]] = [
         "Safe",
         {"output_type": create_model("Offer", __doc__="An offer.", cents=int)},
     ),
-    ("Change the output's fields", "Held", {"output_type": create_model("Quote", euros=(int, 0))}),
+    ("Add an output field with a default", "Safe", {"output_type": create_model("Quote", cents=int, tax=(int, 0))}),
+    ("Remove or rename an output field", "Held", {"output_type": create_model("Quote", euros=(int, 0))}),
+    ("Add a required output field", "Held", {"output_type": create_model("Quote", cents=int, tax=int)}),
+    ("Change the type of an output field", "Held", {"output_type": create_model("Quote", cents=Decimal)}),
     ("Change the user prompt", "Held", {"prompt": "coffee"}),
     ("Remove or rename a tool that was called", "Held", {"tools": []}),
     ("Change a tool so that recorded arguments are invalid", "Held", {"tools": [Tool(price_by_number, name="price")]}),

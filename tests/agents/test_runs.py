@@ -17,6 +17,7 @@ from pydantic import BaseModel
 from pydantic_ai import (
     AbstractToolset,
     BinaryContent,
+    CancellationToken,
     ConcurrencyLimiter,
     FallbackExceptionGroup,
     FunctionToolset,
@@ -27,6 +28,7 @@ from pydantic_ai import (
 )
 from pydantic_ai.capabilities import HandleDeferredToolCalls, ModelFallback
 from pydantic_ai.exceptions import ModelHTTPError, ModelRateLimitError
+from pydantic_ai.external_events import wait_for_external_event
 from pydantic_ai.models.fallback import FallbackModel
 from pydantic_ai.models.function import FunctionModel
 from pydantic_ai.toolsets import DynamicToolset
@@ -317,6 +319,7 @@ class CustomToolset(AbstractToolset):
         ({"toolsets": [CustomToolset()]}, {}, "DynamicToolset"),
         ({}, {"toolsets": [FunctionToolset([wait])]}, "Quorate"),
         ({}, {"model": FunctionModel(reject_request)}, "models="),
+        ({}, {"cancellation_token": CancellationToken()}, "cancellation_token"),
     ],
 )
 def test_run_that_cannot_be_replayed_is_rejected(
@@ -325,6 +328,43 @@ def test_run_that_cannot_be_replayed_is_rejected(
     with pytest.raises(UserError, match=advice):
         submit_run(cluster, create_agent(cluster, "done", **agent_options), **run_options).result()
     assert not cluster.effects("model")
+
+
+@pytest.mark.parametrize("place", ["body", "durable tool", "other tool"])
+def test_wait_for_an_external_event_is_rejected(cluster: Cluster, place: str) -> None:
+    agent = create_agent(cluster, [("ask", {})], "done")
+    tokens: list[str] = []
+
+    @agent.tool_plain(durable=place == "durable tool")
+    async def ask() -> None:
+        await wait_for_external_event("approval", ask=tokens.append)
+
+    handle = submit(cluster, ask) if place == "body" else submit_run(cluster, agent)
+    with pytest.raises(UserError, match=r"external.event"):
+        handle.result(timeout=30)
+    assert not tokens
+
+
+def test_tool_cannot_cancel_its_run(cluster: Cluster) -> None:
+    agent = create_agent(cluster, [("stop", {})], "done")
+
+    @agent.tool
+    async def stop(context: RunContext) -> None:
+        context.cancel()
+
+    with pytest.raises(UserError, match="cancel"):
+        submit_run(cluster, agent).result()
+
+
+def test_realtime_session_is_rejected(cluster: Cluster) -> None:
+    agent = create_agent(cluster, "done")
+
+    async def body() -> None:
+        async with agent.realtime("openai:gpt-realtime").session():
+            pass
+
+    with pytest.raises(UserError, match="Realtime sessions cannot run"):
+        submit(cluster, body).result()
 
 
 def test_synchronous_workflow_cannot_run_an_agent(cluster: Cluster) -> None:

@@ -9,14 +9,15 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from datetime import datetime
 from typing import Any
 
-from pydantic_ai import AbstractConcurrencyLimiter, Agent, UserError
+from pydantic_ai import AbstractConcurrencyLimiter, Agent, UserError, external_events
 from pydantic_ai.durable_exec import JSON_CODEC, BaseDurabilityCapability, DurabilityEngineSpec
 from pydantic_ai.models import Model
 
 from quorate.context import current
 from quorate.contrib.pydantic_ai.cancellation import order_cancellations
 from quorate.contrib.pydantic_ai.determinism import replace_sources, run_deterministically
-from quorate.contrib.pydantic_ai.steps import StepBackend
+from quorate.contrib.pydantic_ai.outputs import record_output
+from quorate.contrib.pydantic_ai.steps import StepBackend, name_step
 from quorate.node.workers.workflows.body import Body
 from quorate.scheduling.model.outcomes import Fail
 from quorate.scheduling.model.task import Retry
@@ -82,6 +83,16 @@ class QuorateDurability(BaseDurabilityCapability[Any]):
             toolset.apply(self._check_toolset)
         return super().get_wrapper_toolset(toolset)
 
+    async def wrap_output_validate(self, ctx: Any, *, output_context: Any, output: Any, handler: Any) -> Any:  # noqa: ARG002
+        validated = await handler(output)
+        if not self.in_durable_context:
+            return validated
+        return await record_output(name_step(self.name, "output"), output, validated, output_context.output_type)
+
+    def _realtime_uncalled_hooks(self) -> Any:
+        """Keep a realtime session in a task from warning about the hooks of this class, which only a body needs."""
+        return self._realtime_uncalled_hooks_overriding(QuorateDurability)
+
     def _check_toolset(self, toolset: Any) -> None:
         is_custom = not type(toolset).call_tool.__module__.startswith("pydantic_ai.")
         if is_custom and toolset.id not in self._toolsets_by_id:
@@ -129,6 +140,20 @@ def _wrap_runs() -> None:
     Agent.iter = iterate
 
 
+def _reject_external_events() -> None:
+    """Reject a wait between the runs of a body, which would never end. The library rejects one during a run."""
+    original = external_events._InProcessWaiter.wait
+
+    @functools.wraps(original)
+    def wait(*args: Any, **kwargs: Any) -> Any:
+        if find_workflow() is not None:
+            raise UserError("a workflow cannot record `wait_for_external_event`; await a `quorate.Signal` instead")
+        return original(*args, **kwargs)
+
+    external_events._InProcessWaiter.wait = wait
+
+
 order_cancellations()
 replace_sources()
 _wrap_runs()
+_reject_external_events()

@@ -17,6 +17,7 @@ from pydantic_ai.durable_exec import JSON_CODEC
 
 from quorate.context import current
 from quorate.contrib.pydantic_ai.determinism import ENVIRONMENT
+from quorate.contrib.pydantic_ai.snapshots import warn_of_changed_deps
 from quorate.scheduling.model.declaration import NAME_MAX
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.task import Retry
@@ -89,7 +90,9 @@ class _StepOperation:
     async def _execute(self, params: Any) -> dict[str, Any]:
         usage = params.ctx.usage if isinstance(params, _TOOL_CALLS) else RunUsage()
         usage_before = copy.deepcopy(usage)
-        result = await self.operation.handler(params)
+        deps = params.ctx.deps if isinstance(params, _TOOL_CALLS) else None
+        with warn_of_changed_deps(deps):
+            result = await self.operation.handler(params)
         recorded = {"result": self.operation.result_codec.dump(result)}
         if usage != usage_before:  # The tool has delegated to another agent.
             recorded["usage"] = JSON_CODEC.dump(RunUsage, usage - usage_before)
@@ -104,7 +107,11 @@ class _StepOperation:
             suffix = f"tool.{params.name}"
         else:
             suffix = durable_exec.JournalOperationNamer("").operation_name(operation_id).removeprefix("__")
-        return re.sub(r"^\W|[^\w.:/-]", "_", f"{self.agent_name}.{suffix}", flags=re.ASCII)[:NAME_MAX]
+        return name_step(self.agent_name, suffix)
+
+
+def name_step(agent_name: str, suffix: str) -> str:
+    return re.sub(r"^\W|[^\w.:/-]", "_", f"{agent_name}.{suffix}", flags=re.ASCII)[:NAME_MAX]
 
 
 def _isolate(params: Any) -> Any:
@@ -140,17 +147,4 @@ def _identify(params: Any) -> dict[str, Any]:
     prompt = params.run_context.prompt
     if prompt is not None and not isinstance(prompt, str):
         prompt = [part for part in prompt if isinstance(part, str)]
-    request = params.model_request_parameters
-    schemas = [tool.parameters_json_schema for tool in request.output_tools]
-    if not schemas and request.output_object is not None:
-        schemas = [request.output_object.json_schema]
-    return {"prompt": prompt, "request": params.run_context.run_step, "schema": _remove_descriptions(schemas)}
-
-
-def _remove_descriptions(schema: Any) -> Any:
-    if isinstance(schema, list):
-        return [_remove_descriptions(item) for item in schema]
-    if not isinstance(schema, dict):
-        return schema
-    prose = [key for key in ("title", "description") if isinstance(schema.get(key), str)]
-    return {key: _remove_descriptions(value) for key, value in schema.items() if key not in prose}
+    return {"prompt": prompt, "request": params.run_context.run_step}
