@@ -242,7 +242,7 @@ class Function:
             return await self.submit(*arguments)
 
         if not run.is_async:
-            return run.block(call())
+            return run.block(self.submit(*arguments))  # Only this thread knows the enclosing sagas.
         if inspect.iscoroutinefunction(self.function):
             return call()
         if World.current.loop.list_due_events():
