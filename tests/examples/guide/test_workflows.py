@@ -144,11 +144,11 @@ def test_saved_journal_is_a_test(cluster: Cluster, app: Any, folder: Path, monke
 def test_commands_run_against_a_real_peer(
     folder: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    *checks, block = re.findall(r"^```sh\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
+    *checks, block, listings = re.findall(r"^```sh\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
     with LiveCluster(folder, "a", "modules: [refunds]\n").running() as peer, quorate.Client(peer.url("a")) as client:
         monkeypatch.setenv("QUORATE_ENDPOINTS", peer.url("a"))
         task = ""
-        for line in block.splitlines():
+        for line in (block + listings).splitlines():
             task = next((task.id for task in client.tasks(handler="refunds.refund")), "")
             assert main(shlex.split(line.replace(" ID", f" {task}"), comments=True)[1:]) == 0, line
         assert "900" in capsys.readouterr().out
