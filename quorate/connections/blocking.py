@@ -28,6 +28,7 @@ from urllib3.exceptions import HTTPError
 
 from quorate.connections import CONNECT_S, UnreachableError
 from quorate.connections.tls_errors import explain_validity_error
+from quorate.platforms import delay_forks
 
 READ_BYTES = 64 * 1024
 MAX_SOCKET_TIMEOUT_S = 1_000_000.0
@@ -182,7 +183,9 @@ class _Connection(HTTPConnection):
 
 
 class _TlsConnection(_Connection, HTTPSConnection):
-    pass
+    def connect(self) -> None:
+        with delay_forks():  # OpenSSL takes global locks during a handshake.
+            super().connect()
 
 
 def create_pool(endpoint: str, tls: ssl.SSLContext | None, size: int) -> urllib3.HTTPConnectionPool:

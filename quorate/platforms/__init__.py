@@ -10,7 +10,7 @@ import errno
 import os
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, TypeVar
 
@@ -70,9 +70,33 @@ def _release_import_lock() -> None:
         LAZY_IMPORT_LOCK.release()
 
 
-register_at_fork(
-    before=LAZY_IMPORT_LOCK.acquire, after_in_parent=_release_import_lock, after_in_child=_release_import_lock
-)
+FORK_DELAY_S = 2.0
+"""The longest wait of a fork for `delay_forks`. A slower block is waiting for the network, and holds no lock then."""
+_delaying_threads: dict[object, int] = {}
+
+
+@contextlib.contextmanager
+def delay_forks() -> Iterator[None]:
+    """Make a fork in another thread wait for a block whose native locks would stay held in the child."""
+    block = object()
+    with LAZY_IMPORT_LOCK:  # A fork that has begun holds this lock.
+        _delaying_threads[block] = threading.get_native_id()
+    try:
+        yield
+    finally:
+        _delaying_threads.pop(block, None)
+
+
+def _prepare_fork() -> None:
+    LAZY_IMPORT_LOCK.acquire()
+    deadline = time.monotonic() + FORK_DELAY_S
+    # A greenlet of this thread cannot be in native code.
+    while set(_delaying_threads.values()) - {threading.get_native_id()} and time.monotonic() < deadline:
+        time.sleep(0.001)
+
+
+register_at_fork(before=_prepare_fork, after_in_parent=_release_import_lock, after_in_child=_release_import_lock)
+register_at_fork(after_in_child=_delaying_threads.clear)
 
 
 def flush_file(descriptor: int, *, data_only: bool = False) -> None:

@@ -110,6 +110,31 @@ gevent.killall(held)
     )
 
 
+def test_fork_waits_for_a_tls_handshake_in_another_thread(run_program: RunProgram) -> None:
+    run_program(
+        CREATE
+        + FORK
+        + """
+import ssl, threading, quorate.platforms
+quorate.platforms.FORK_DELAY_S = 120
+handshake, library_lock = ssl.SSLSocket.do_handshake, threading.Lock()
+is_inside, is_forking = threading.Event(), threading.Event()
+def do_handshake(self):
+    with library_lock:
+        is_inside.set()
+        is_forking.wait()
+        handshake(self)
+ssl.SSLSocket.do_handshake = do_handshake
+os.register_at_fork(before=is_forking.set)
+thread = threading.Thread(target=client.run, args=["builtin.noop"])
+thread.start()
+is_inside.wait()
+join(fork(lambda: os._exit(library_lock.locked())))
+thread.join()
+"""
+    )
+
+
 @pytest.mark.parametrize("patch", ["", PATCH], ids=["threads", "gevent"])
 def test_pipeline_survives_a_fork_inside_its_block(run_program: RunProgram, patch: str) -> None:
     run_program(
