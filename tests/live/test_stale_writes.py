@@ -3,6 +3,7 @@
 The tests inspect the order of writes in the database, and verify that stale writes were actually attempted.
 """
 
+import os
 import signal
 import sqlite3
 import subprocess
@@ -55,10 +56,10 @@ class Ledger:
         return sum(fence < highest for fence, highest in zip(fences, accumulate(fences, max), strict=True))
 
     def is_unlocked(self) -> bool:
-        """Return whether no process holds the database's write lock."""
+        """Return whether no process holds a lock on the database. Even a read lock would block every commit."""
         with closing(sqlite3.connect(self.path, timeout=LOCKED_S, isolation_level=None)) as database:
             try:
-                database.execute("BEGIN IMMEDIATE")
+                database.execute("BEGIN EXCLUSIVE")
             except sqlite3.OperationalError:
                 return False
             return True
@@ -97,6 +98,7 @@ class StandbyGroup:
         active, fence = self.active_process(), self._ledger.last[0]
         while True:
             active.send_signal(signal.SIGSTOP)
+            os.waitpid(active.pid, os.WUNTRACED)
             if self._ledger.is_unlocked():
                 break
             active.send_signal(signal.SIGCONT)
