@@ -38,6 +38,7 @@ BODIES: dict[str, Any] = {
     "bulk": {"action": "purge", "all": True},
     "restore": {"checkpoint": 1},
     "signal": {"value": True},
+    "update": {"value": True},
     "kv_put": 1,
     "blob_upload": [1],
     "kv_increment": {"delta": 2},
@@ -97,6 +98,8 @@ class Fuzzer:
         """Send a valid request, and return whether it succeeded."""
         parameter, body = self._prepare(name)
         query = {"kind": "handler", "name": "x"} if name == "resume" else {}
+        if name == "reply":
+            query = {"key": self._create("update", parameter)["key"]}
         return self._send(name, self._case(name, parameter, body, query)) is not None
 
     def send_generated(self, name: str) -> bool:
@@ -139,7 +142,7 @@ class Fuzzer:
     def _prepare_special_case(self, name: str, prefix: str, parameter: str, body: Any) -> tuple[str, Any]:
         if name == "retry":
             parameter = self._cluster.wait_for_task("a", self._cluster.submit("a", "builtin.fail"))["id"]
-        elif name in ("signal", "journal", "published"):
+        elif name in ("signal", "journal", "published", "update", "reply"):
             parameter = self._cluster.submit("a", "builtin.parallel", args={"tasks": []}, held=True)
         elif prefix.startswith("/v1/tasks/"):
             parameter = self._cluster.submit("a", "builtin.noop", held=True)

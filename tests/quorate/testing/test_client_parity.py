@@ -266,6 +266,32 @@ def partitions(cluster: Cluster) -> None:
 
 
 @scenario
+def workflow_messages(cluster: Cluster) -> None:
+    opening, add = quorate.Signal("opening", int), quorate.Update("add", int, int)
+    balance = quorate.Published("balance", int)
+
+    @quorate.workflow("parity.account")
+    def account() -> None:
+        total = opening.get()
+        for _ in range(3):
+            request = add.get()
+            total += request.value
+            balance.set(total)
+            request.reply(total)
+
+    cluster.register(account)
+    submitter = cluster.options(unique_key="ada")
+    started = submitter.signal_with_start(account, opening, 10)
+    handle = cluster.find(account, unique_key="ada")
+    assert handle.id == started.id
+    assert submitter.update_with_start(account, add, 1) == 11
+    assert handle.update(add, 2) == 13
+    assert cluster.update(handle.id, add, 3) == 16
+    handle.result()
+    assert handle.read(balance).value == cluster.published(handle.id).values["balance"].value == 16
+
+
+@scenario
 def locks(cluster: Cluster) -> None:
     with cluster.connect() as other, cluster.lock("door", ttl=2) as grant:
         cluster.run(10)
