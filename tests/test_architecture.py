@@ -44,6 +44,7 @@ DYNAMIC_CALLS = {"eval", "exec"}
 VIRTUAL_SLEEPS: dict[str, str] = {
     "tests/agents/test_cancellation.py": "handlers of a simulated cluster",
     "tests/agents/test_runs.py": "handlers of a simulated cluster",
+    "tests/agents/test_values.py": "handlers of a simulated cluster",
     "tests/workflows/generated/oracle.py": "programs on an event loop with virtual time",
     "tests/workflows/generated/system.py": "handlers of a simulated cluster",
     "tests/live/hosted_workflows.py": "a slow step, of which 2,000 wait at once",

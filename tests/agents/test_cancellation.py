@@ -113,7 +113,7 @@ def test_evicted_run_is_freed_and_continues(cluster: Cluster) -> None:
 def test_eviction_reports_no_error(cluster: Cluster, caplog: pytest.LogCaptureFixture, is_step: bool) -> None:
     agent = create_agent(cluster, CALLS[:3], "done")
     errors: list[BaseException] = []
-    starts = []
+    starts: list[None] = []
 
     @agent.tool_plain(durable=is_step)
     async def work(number: int) -> None:

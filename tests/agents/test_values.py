@@ -20,7 +20,7 @@ pytestmark = pytest.mark.slow
 
 
 class Ticket(BaseModel):
-    title: Annotated[str, AfterValidator(lambda title: f"{title}!")]
+    title: Annotated[str, AfterValidator(lambda text: f"{text}!")]
     id: UUID = Field(default_factory=uuid4)
 
 
