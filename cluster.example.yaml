@@ -203,7 +203,7 @@ http_allow: []
 
 # When the features of a new Quorate version activate (docs/operations/upgrades.md). With `automatic`, they do once all
 # voters are upgraded. With `manual`, they wait for `quorate cluster level raise`. You can downgrade until then.
-#feature_level: automatic
+#feature_level: manual
 
 # Fault injection on this cluster with `quorate netsim live --cluster FILE`.
 drills:

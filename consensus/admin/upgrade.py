@@ -28,8 +28,6 @@ from quorate.consensus.replica.ticker import Wait, WaitList
 CHECK_INTERVAL_S = 0.1
 """The interval at which the leader checks whether the cluster's feature level can be raised."""
 RAISE_TIMEOUT_S = 5.0
-NEW_CLUSTER_MS = 3_000
-"""For this long after bootstrap, a voter that has not connected yet is assumed to support the newest level."""
 MAX_WAITING = 256
 
 
@@ -99,8 +97,7 @@ class UpgradeManager(WaitList):
             return False
         if not self._proctor.had_session:
             return True  # This peer has not caught up with the log yet.
-        is_new = replica.cluster_time.elapsed() < NEW_CLUSTER_MS
-        return replica.settings.auto_raise_level and (is_new or self.highest_common_level() >= level)
+        return replica.settings.auto_raise_level and self.highest_common_level() >= level
 
     # --- raising the level
 

@@ -8,7 +8,6 @@ import re
 from collections.abc import Callable, Sequence
 from functools import partial
 
-import msgspec
 from msgspec.structs import replace
 
 from quorate.consensus.execution.attempts import AttemptManager
@@ -17,6 +16,7 @@ from quorate.consensus.execution.plugins import TaskAnnotator
 from quorate.consensus.fsm.store.store import ApplyResult
 from quorate.consensus.protocol.commands import AppendJournal, Done, FinishedDependency, Outcome, Refused, StageTasks
 from quorate.consensus.protocol.handler_rpc import PUSHED_PAGE_BYTES, RPC_TIMEOUT_S, ReadJournal, RpcResponse
+from quorate.consensus.protocol.levels import pack
 from quorate.consensus.replica.lookup import HISTORY_INCOMPLETE, SubmissionLookup, look_up_current
 from quorate.consensus.replica.replica import Replica
 from quorate.scheduling.model.journal import Called, Ended, JournalPage
@@ -141,7 +141,7 @@ class JournalService:
         # The results of lookups are always replaced, because a worker could forge them.
         has_tasks = lookup.new_tasks or lookup.duplicates
         stage = StageTasks(lookup.new_tasks, replica.machine.index, lookup.found) if has_tasks else None
-        history = {old.id: msgspec.msgpack.encode(old) for old in map(replica.find, repeated) if old is not None}
+        history = {old.id: pack(old) for old in map(replica.find, repeated) if old is not None}
         command = replace(request, tasks=stage, history=history)
         replica.propose_reserved(command, replica.now() + RPC_TIMEOUT_S, on_outcome)
         if request.signal is not None and request.signal.task != request.task:

@@ -85,7 +85,7 @@ class Proctor:
 
         The previous proposal omitted any fields that the old feature level did not support.
         """
-        if self.info is not None and (self.info.declared or self.info.versions or self.info.threads):
+        if self.info is not None:
             # Copy the descriptor, so that `_on_renewal` sees a different object and sends it again even if a proposal
             # is already in flight.
             self.info = replace(self.info)

@@ -10,7 +10,7 @@ import msgspec
 
 from quorate.consensus.fsm.store.msgpack_depth import is_shallow
 from quorate.consensus.fsm.store.tables import record_from
-from quorate.consensus.protocol.bounds import MAX_ITEMS
+from quorate.consensus.protocol.bounds import MAX_ITEMS, Level
 from quorate.consensus.protocol.commands import Command, LogEntry, Op
 from quorate.consensus.protocol.commands.entry import NO_ADJUSTMENTS, ClockAdjustments, Expiry, RecoveryEntry
 from quorate.scheduling.model.task import HlcTimestamp, Ms, Task
@@ -28,6 +28,7 @@ class DecodedEntry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
     ops: Annotated[list[Op], msgspec.Meta(max_length=MAX_ITEMS)]
     expiry: Expiry | None = None
     adjustments: ClockAdjustments = NO_ADJUSTMENTS
+    initial_level: Level = 0
 
 
 _DECODE_ERRORS = (msgspec.MsgspecError, ValueError)

@@ -11,13 +11,12 @@ from collections.abc import Callable
 from hashlib import blake2b
 from typing import NamedTuple
 
-import msgspec
-
 from quorate.consensus.fsm.codec import read_command
 from quorate.consensus.fsm.records.core import IdempotencyRecord
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.commands import Command, Done, Rejection, RetryTask
 from quorate.consensus.protocol.commands.entry import IdempotentCommand, principal_of
+from quorate.consensus.protocol.levels import pack
 from quorate.scheduling.model.task import NewTask, TaskId
 
 RETENTION_MS = 3_600_000
@@ -29,7 +28,7 @@ def apply_once(store: Store, wrapper: IdempotentCommand, apply_command: Callable
     """Apply a command, or return the recorded result if its idempotency key was already used."""
     command = read_command(wrapper.command)
     # What the proposing peer adds from its task history can differ between the retries of one request.
-    request = msgspec.msgpack.encode(RetryTask(command.task)) if isinstance(command, RetryTask) else wrapper.command
+    request = pack(RetryTask(command.task)) if isinstance(command, RetryTask) else wrapper.command
     digest = blake2b(request, digest_size=DIGEST_BYTES).digest()
     if (known := store.idempotency.records.get(wrapper.key)) is not None:
         if known.digest != digest:

@@ -122,6 +122,8 @@ class StateMachine:
             now.elapsed, now.stamp = max(now.elapsed, batch.elapsed), max(now.stamp, batch.stamp)
             if batch.first_of_term:
                 now.clients_renewed = now.elapsed
+            if not self.index:
+                now.level = max(now.level, batch.initial_level)
             if batch.expiry is not None:
                 steps = leases.expire(store, batch.expiry)
             self._apply_ops(batch.ops)

@@ -6,14 +6,12 @@ Invariants:
 - A snapshot contains the state at its start, even if entries are applied while it is written. Each table saves a copy
   of a record before its first change.
 - A restored state equals the original, or the restore raises `CorruptStateError`. It verifies each chunk, the record
-  counts and, if the schema is unchanged, the state hash.
+  counts and the state hash.
 - Snapshots of older releases stay readable. A missing table is empty, and a missing field has its default value.
   `tests/formats` checks this.
 """
 
 from collections import deque
-from functools import cache
-from hashlib import blake2b
 
 import msgspec
 
@@ -23,26 +21,9 @@ from quorate.consensus.fsm.records.coordination import (
 )
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import AnyTable, encode
-from quorate.consensus.protocol.levels import NEWEST, structs_in
+from quorate.consensus.protocol.levels import NEWEST
 from quorate.consensus.storage.snapshot import InvalidSnapshotError
 from quorate.scheduling.model.task import Count, Task
-
-SCHEMA_HASH_BYTES = 4
-
-
-@cache
-def schema_hash() -> bytes:
-    """Return a hash of the names of all tables and record fields.
-
-    Releases with different fields compute different state hashes, so peers compare state hashes only if this hash
-    matches. Only names are hashed, because a full JSON schema would also vary with docstrings and library versions.
-    """
-    tables = Store().tables.items()
-    fields = [
-        (name, sorted(kind.__struct_fields__ for kind in structs_in(table.kind, NEWEST))) for name, table in tables
-    ]
-    return blake2b(msgspec.json.encode(fields), digest_size=SCHEMA_HASH_BYTES).digest()
-
 
 VERSION = 2
 
@@ -57,8 +38,6 @@ class StateHeader(msgspec.Struct, frozen=True, array_like=True):
     state_hash: bytes
     counts: dict[str, Count]
     """Number of records in each non-empty table."""
-    schema: bytes
-    """The writer's `schema_hash`. `state_hash` can be verified only by a reader with the same schema."""
 
 
 class StateChunk(msgspec.Struct, frozen=True, array_like=True):
@@ -77,10 +56,10 @@ class IncrementalSnapshot:
     def __init__(self, store: Store) -> None:
         counts = {name: len(table.records) for name, table in store.tables.items() if table.records}
         self.index = store.now.index
-        self._header: StateHeader | None = StateHeader(VERSION, self.index, store.state_hash, counts, schema_hash())
+        self._header: StateHeader | None = StateHeader(VERSION, self.index, store.state_hash, counts)
         # Copy only the keys, which costs 8 bytes per record.
         self._unwritten = [
-            (table, table.begin_snapshot(store.now.level), iter(list(table.records))) for table in store.tables.values()
+            (table, table.begin_snapshot(), iter(list(table.records))) for table in store.tables.values()
         ]
 
     def chunk(self, limit_bytes: int) -> bytes | None:
@@ -156,14 +135,17 @@ class StoreLoader:
         counts = {name: len(table.records) for name, table in store.tables.items() if table.records}
         if counts != header.counts:
             raise CorruptStateError(f"expected {header.counts} records in the tables, got {counts}")
-        if header.schema == schema_hash() and store.state_hash != header.state_hash:
-            raise CorruptStateError(f"expected state hash {header.state_hash.hex()}, got {store.state_hash.hex()}")
         if "" not in store.counters.records or "" not in store.limits.records:
             raise CorruptStateError("the snapshot lacks the counters or limits record")
         store.now, store.bounds = store.counters.records[""], store.limits.records[""]
         if store.now.level > NEWEST:
             raise CorruptStateError(
                 f"the snapshot has feature level {store.now.level}, but the maximum is {NEWEST}; {NEWER}"
+            )
+        if store.state_hash != header.state_hash:
+            raise CorruptStateError(
+                f"expected state hash {header.state_hash.hex()}, got {store.state_hash.hex()}; if another version of "
+                "Quorate wrote the snapshot, its records are incompatible, so install that version"
             )
         store.tombstone_expiry = deque(sorted(store.tombstone_expiry, key=lambda waiting: waiting[2]))
         store.throttle_index.end_loading()

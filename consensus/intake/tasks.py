@@ -9,8 +9,6 @@ lookup is repeated.
 from collections.abc import Callable, Sequence
 from functools import partial
 
-import msgspec
-
 from quorate.consensus.execution.attempts import AttemptManager
 from quorate.consensus.execution.plugins import TaskAnnotator
 from quorate.consensus.fsm.codec import read_command
@@ -27,6 +25,7 @@ from quorate.consensus.protocol.commands import (
     Withdraw,
 )
 from quorate.consensus.protocol.commands.coordination import CloseClientSession
+from quorate.consensus.protocol.levels import pack
 from quorate.consensus.replica.lookup import (
     HISTORY_INCOMPLETE,
     READ_FAILED,
@@ -158,10 +157,10 @@ class Intake(WaitList):
                 return
             tombstone = replica.machine.tombstones.get(task)
             known = task in replica.machine.tasks or (tombstone is not None and tombstone.packed)
-            data = b"" if known else msgspec.msgpack.encode(record)
+            data = b"" if known else pack(record)
             found, _missing = look_up_ended(replica, record.after)  # `apply` reports missing tasks.
             retry = RetryTask(task, data, replica.machine.index, found)
-            command = IdempotentCommand(key, msgspec.msgpack.encode(retry)) if key else retry
+            command = IdempotentCommand(key, pack(retry)) if key else retry
             replica.propose(command, deadline, self._repeat_if_stale(deadline, start, reply))
 
         start = partial(self._with_history, deadline, reply, look_up)

@@ -19,6 +19,7 @@ import msgspec
 
 from quorate.consensus.protocol.codec import DECODE_ERRORS
 from quorate.consensus.protocol.commands.reconciliation import OfflineResult, PartitionEpisode
+from quorate.consensus.protocol.levels import pack
 from quorate.consensus.protocol.ports import Create, Disk, DiskOp, PeerId, Remove, Sync, Write
 from quorate.consensus.replica.proposer import ignore
 from quorate.scheduling.model.hlc import wall_ms_of
@@ -171,7 +172,7 @@ class OfflineLog:
             self._writer.write_durably([Remove(name) for name in episode.files], ignore)
 
     def _write(self, episode: EpisodeLog, record: OfflineRecord, on_durable: Callable[[], None]) -> None:
-        payload = msgspec.msgpack.encode(record)
+        payload = pack(record)
         data = HEADER.pack(len(payload), crc32(payload)) + payload
         ops: list[DiskOp] = []
         if not (offset := episode.offset):

@@ -10,7 +10,6 @@ Invariants:
 from collections.abc import Sequence
 from math import inf
 
-import msgspec
 from msgspec.structs import replace
 
 from quorate.consensus.execution.attempts import AttemptManager, staging_error
@@ -20,6 +19,7 @@ from quorate.consensus.islands.offline_log import EpisodeLog
 from quorate.consensus.islands.outbox import Outbox
 from quorate.consensus.protocol.commands import Done, FinishOp, Outcome, Refused, SetError, SetResult, StageTasks
 from quorate.consensus.protocol.commands.reconciliation import OfflineResult, Reconcile
+from quorate.consensus.protocol.levels import pack
 from quorate.consensus.replica.lookup import find_finished, look_up_submission
 from quorate.consensus.replica.proposer import MAX_OP_BYTES
 from quorate.consensus.replica.replica import Replica
@@ -124,7 +124,7 @@ class ResultUploader:
         size = 0
         for result in results[:BATCH_RESULTS]:
             prepared = self._attach_history(result)
-            result_bytes = len(msgspec.msgpack.encode(prepared))
+            result_bytes = len(pack(prepared))
             # As in normal operation, a result and its staged side effects must fit in one command.
             if result_bytes > MAX_RESULT_BYTES:
                 error = staging_error(Refused("too_large", f"the result is too large ({result_bytes:,} bytes)"))
@@ -138,7 +138,7 @@ class ResultUploader:
     def _attach_history(self, result: OfflineResult) -> OfflineResult:
         """Add local task history to a result from a network partition, so that the cluster can detect conflicts."""
         record = find_finished(self._replica, result.task, result.new)
-        packed = b"" if record is None else msgspec.msgpack.encode(record)
+        packed = b"" if record is None else pack(record)
         return replace(result, ops=self._resolve_staged(result.ops), record=packed)
 
     def _resolve_staged(self, ops: tuple[FinishOp, ...]) -> tuple[FinishOp, ...]:

@@ -250,7 +250,10 @@ class Leader:
     ) -> bytes:
         now = self._replica.now()  # Read both clocks together, because the step may have started a while ago.
         stamp = clock.stamp(self._host_ms(), now)
-        return codec.encode_entry(clock.elapsed(now), stamp, first_of_term, ops, expiry, adjustments=clock.adjustments)
+        level = 0 if self._replica.machine.index else self._replica.settings.levels[1]
+        return codec.encode_entry(
+            clock.elapsed(now), stamp, first_of_term, ops, expiry, adjustments=clock.adjustments, initial_level=level
+        )
 
     def _is_due(self, clock: LeaderClock, now: float) -> bool:
         """Return whether a state machine timer is due. If none is, set `due` to the next one."""

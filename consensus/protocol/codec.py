@@ -17,7 +17,6 @@ class MalformedMessageError(ValueError):
     """The bytes are not a valid message or operation, or its values are implausible."""
 
 
-_encoder = msgspec.msgpack.Encoder()
 _frames: msgspec.msgpack.Decoder[Message] = msgspec.msgpack.Decoder(Message)
 _ops = msgspec.msgpack.Decoder(Op)
 DECODE_ERRORS = (msgspec.MsgspecError, ValueError, RecursionError)
@@ -25,7 +24,7 @@ DECODE_ERRORS = (msgspec.MsgspecError, ValueError, RecursionError)
 
 
 def encode_message(message: Message) -> bytes:
-    return _encoder.encode(message)
+    return levels.pack(message)
 
 
 def decode_message(frame: bytes) -> Message:
@@ -37,7 +36,7 @@ def decode_message(frame: bytes) -> Message:
 
 def encode_op(peer: str, incarnation: int, number: int, floor: int, command: Command, level: int) -> bytes:
     """Encode a command for the cluster's feature level. Raise `FeatureLevelError` if it needs a higher level."""
-    return _encoder.encode(Op(peer, incarnation, number, floor, levels.encode(command, level)))
+    return levels.pack(Op(peer, incarnation, number, floor, levels.encode(command, level)))
 
 
 def decode_op(data: bytes | msgspec.Raw) -> Op:
@@ -48,7 +47,7 @@ def decode_op(data: bytes | msgspec.Raw) -> Op:
 
 
 def encode_recovery_entry(wall_ms: int) -> bytes:
-    return _encoder.encode(RecoveryEntry(wall_ms))
+    return levels.pack(RecoveryEntry(wall_ms))
 
 
 def encode_entry(
@@ -59,6 +58,7 @@ def encode_entry(
     expiry: Expiry | None = None,
     *,
     adjustments: ClockAdjustments = NO_ADJUSTMENTS,
+    initial_level: int = 0,
 ) -> bytes:
     raw_ops = [msgspec.Raw(op) for op in ops]
-    return _encoder.encode(LogEntry(elapsed, stamp, first_of_term, raw_ops, expiry, adjustments))
+    return levels.pack(LogEntry(elapsed, stamp, first_of_term, raw_ops, expiry, adjustments, initial_level))

@@ -3,11 +3,14 @@
 Invariants:
 
 - The cluster's level is replicated state and only increases. Nothing from a higher level enters the log, because an
-  older peer would reject it and diverge.
-- Every command and field that was added after the first level is listed here under the level that introduced it.
+  older peer could not apply it.
+- Every command and field that was added after the first level is listed in `LEVELS` under the level that introduced
+  it. This includes the fields of records. A new table needs no entry, because an empty table is never encoded.
+- A value that sets no added field has the same encoding as in the first release, at every level. State hashes,
+  snapshots, sizes and request digests therefore change neither with an upgrade nor when the level rises.
 """
 
-from collections.abc import Mapping, Set
+from collections.abc import Callable, Mapping
 from functools import cache
 from typing import Any, get_args
 
@@ -15,67 +18,33 @@ import msgspec
 from msgspec import structs
 
 from quorate.consensus.protocol import commands
-from quorate.scheduling.cron.schedule import QueuedOccurrence, ScheduleSpec
-from quorate.scheduling.model.declaration import Declaration, Signature
-from quorate.scheduling.model.options import TaskOptions
 
 Kind = type[msgspec.Struct]
-Hints = Set[tuple[Kind, str]]
+Encode = Callable[[Any], bytes]
 
 
 class FeatureLevel(msgspec.Struct, frozen=True):
-    """The additions of one feature level. New fields of array-encoded structs must come last.
+    """The additions of one feature level. A new field must come last and have a default.
+
+    A struct is given as its class or, like the records that this module cannot import, by the name of its class.
 
     Attributes:
         commands: New commands.
         fields: New fields by struct. A command that sets one is rejected below this level.
-        hints: New optional fields by struct. They are omitted below this level.
+        hints: New optional fields by struct. They are removed from a command below this level.
     """
 
-    commands: tuple[Kind, ...]
-    fields: Mapping[Kind, tuple[str, ...]] = {}
-    hints: Mapping[Kind, tuple[str, ...]] = {}
+    commands: tuple[Kind, ...] = ()
+    fields: Mapping[Kind | str, tuple[str, ...]] = {}
+    hints: Mapping[Kind | str, tuple[str, ...]] = {}
 
 
-LEVELS: Mapping[int, FeatureLevel] = {
-    2: FeatureLevel(
-        (
-            commands.CreateJoinToken,
-            commands.RevokeJoinToken,
-            commands.Join,
-            commands.Reconcile,
-            commands.ResolveConflict,
-            commands.SetRollout,
-            commands.DeleteRollout,
-            commands.FinishRollout,
-        ),
-        fields={ScheduleSpec: ("config", "overrides")},
-        hints={
-            Declaration: ("idempotent", "partition", "is_async", "signatures"),
-            Signature: ("schema", "positional_types", "named_types", "var_positional_type", "var_keyword_type"),
-            commands.PeerDescriptor: ("versions", "threads", "async_slots"),
-            commands.FireSchedule: ("priority_offset_ms",),
-            commands.TriggerSchedule: ("priority_offset_ms",),
-            TaskOptions: ("precomputed_recovery",),
-            QueuedOccurrence: ("priority_offset_ms",),
-        },
-    ),
-}
+LEVELS: Mapping[int, FeatureLevel] = {}
+"""The additions of each level after the first."""
 
-
-OLDEST, NEWEST = 1, max(LEVELS)
+OLDEST, NEWEST = 1, max(LEVELS, default=1)
 """The range of feature levels that this version supports."""
 
-_KINDS = {kind: number for number, level in LEVELS.items() for kind in level.commands}
-_FIELDS: dict[Kind, dict[str, int]] = {}
-"""The feature level that introduced each field that was added to a struct."""
-for _number, _level in LEVELS.items():
-    for _kind, _names in (*_level.fields.items(), *_level.hints.items()):
-        _FIELDS.setdefault(_kind, {}).update(dict.fromkeys(_names, _number))
-_HINTS: Hints = {(kind, name) for level in LEVELS.values() for kind, names in level.hints.items() for name in names}
-
-canonical = msgspec.msgpack.Encoder(order="deterministic").encode
-"""Encode a value with sorted dictionary keys."""
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(commands.Command).decode
 _fields_of = cache(structs.fields)
@@ -89,56 +58,104 @@ class FeatureLevelError(Exception):
         self.level = level
 
 
-def encode(command: commands.Command, level: int) -> bytes:
-    """Encode a command for the given feature level, or raise `FeatureLevelError`.
-
-    Encoding for an older feature level is slower, because newer fields must be removed first.
-    """
-    if level >= NEWEST:
-        return _encode(command)
-    known_from = _KINDS.get(type(command), OLDEST)
-    if known_from > level:
-        raise FeatureLevelError(known_from)
-    return _encode(_downgrade(command, level, _HINTS))
+class AddedField(msgspec.Struct, frozen=True):
+    level: int
+    is_hint: bool
 
 
-def encode_state_record(record: msgspec.Struct, level: int) -> bytes:
-    """Encode a state record canonically, omitting unset fields that are newer than `level`."""
-    if level < NEWEST and _has_newer_fields(type(record)):
-        try:
-            return canonical(_downgrade(record, level, frozenset()))
-        except FeatureLevelError:
-            pass  # Keep the field, so that an older version fails instead of losing data.
-    return canonical(record)
+class LevelCodec:
+    """Encodes values without the unused fields that the given feature levels have added."""
 
+    def __init__(self, levels: Mapping[int, FeatureLevel]) -> None:
+        self._levels = levels
+        self._newest = max(levels, default=OLDEST)
+        self._commands = {kind: number for number, level in levels.items() for kind in level.commands}
+        self.added_fields = cache(self._find_added_fields)
+        self._nested_fields = cache(self._find_nested_fields)
 
-def _downgrade(value: Any, level: int, hints: Hints) -> Any:
-    """Return an encodable copy of a value without the fields that are newer than the given feature level.
+    def encode_command(self, command: commands.Command, level: int) -> bytes:
+        """Encode a command for the given feature level, or raise `FeatureLevelError`."""
+        if not self._levels:
+            return _encode(command)
+        known_from = self._commands.get(type(command), OLDEST)
+        if known_from > level:
+            raise FeatureLevelError(known_from)
+        if isinstance(command, commands.IdempotentCommand):
+            command = structs.replace(command, command=self.encode_command(_decode(command.command), level))
+        return _encode(self._strip(command, level))
 
-    Raise `FeatureLevelError` if such a field is set and is not listed as safe to omit (`FeatureLevel.hints`).
-    """
-    if isinstance(value, commands.IdempotentCommand):
-        return structs.replace(value, command=encode(_decode(value.command), level))
-    if isinstance(value, msgspec.Struct):
-        return _downgrade_struct(value, level, hints) if _has_newer_fields(type(value)) else value
-    if isinstance(value, dict):
-        return {key: _downgrade(item, level, hints) for key, item in value.items()}
-    return [_downgrade(item, level, hints) for item in value] if isinstance(value, tuple | list) else value
+    def wrap(self, encode_value: Encode) -> Encode:
+        """Return an encoder that omits the added fields that are unset."""
+        if not self._levels:
+            return encode_value
+        return lambda value: encode_value(self._strip(value, self._newest))
 
+    def _strip(self, value: Any, level: int) -> Any:
+        if isinstance(value, msgspec.Struct):
+            return self._strip_struct(value, level)
+        if isinstance(value, dict) and value:
+            return {key: self._strip(item, level) for key, item in value.items()}
+        if isinstance(value, tuple | list) and value:
+            return [self._strip(item, level) for item in value]
+        return value
 
-def _downgrade_struct(value: msgspec.Struct, level: int, hints: Hints) -> Any:
-    kind, config = type(value), value.__struct_config__
-    newer, defaults = _FIELDS.get(kind, {}), _defaults(kind)
-    encoded = {} if config.tag is None else {config.tag_field: config.tag}
-    for name in kind.__struct_fields__:
-        field_value = getattr(value, name)
-        is_default = name in defaults and field_value == defaults[name]
-        if newer.get(name, OLDEST) > level:
-            if not is_default and (kind, name) not in hints:
-                raise FeatureLevelError(newer[name])
-        elif config.array_like or not is_default:
-            encoded[name] = _downgrade(field_value, level, hints)
-    return list(encoded.values()) if config.array_like else encoded
+    def _strip_struct(self, value: msgspec.Struct, level: int) -> msgspec.Struct:
+        kind = type(value)
+        added, nested = self.added_fields(kind), self._nested_fields(kind)
+        if not added and not nested:
+            return value
+        fields, defaults = structs.asdict(value), _defaults(kind)
+        for name in reversed(added):
+            if fields[name] != defaults[name]:
+                if added[name].level <= level:
+                    break
+                if not added[name].is_hint:
+                    raise FeatureLevelError(added[name].level)
+            del fields[name]
+        config = kind.__struct_config__
+        omits_defaults = config.omit_defaults and not config.array_like
+        for name in nested & fields.keys():
+            if not (omits_defaults and fields[name] is defaults.get(name)):  # msgspec recognizes a default by identity.
+                fields[name] = self._strip(fields[name], level)
+        return _truncate_struct(kind, len(fields))(**fields)
+
+    def _find_added_fields(self, kind: Kind) -> dict[str, AddedField]:
+        """Return the fields that a struct has gained since the first level, in the order of their definition."""
+        found = {}
+        for number, level in self._levels.items():
+            for key in (kind, kind.__name__):
+                found.update(dict.fromkeys(level.fields.get(key, ()), AddedField(number, is_hint=False)))
+                found.update(dict.fromkeys(level.hints.get(key, ()), AddedField(number, is_hint=True)))
+        last = kind.__struct_fields__[len(kind.__struct_fields__) - len(found) :]
+        if found.keys() != set(last) or not found.keys() <= _defaults(kind).keys():
+            raise TypeError(f"the new fields of {kind.__name__} must come last and have defaults: {', '.join(found)}")
+        return {name: found[name] for name in last}
+
+    def _find_nested_fields(self, kind: Kind) -> set[str]:
+        """Return the fields of a struct that can contain a struct with added fields."""
+        return {
+            field.name
+            for field in _fields_of(kind)
+            if any(self.added_fields(inner) for inner in self.structs_in(field.type, self._newest))
+        }
+
+    def fields_at(self, kind: Kind, level: int) -> list[structs.FieldInfo]:
+        """Return the fields that a struct has at the given feature level."""
+        added = self.added_fields(kind)
+        return [field for field in _fields_of(kind) if field.name not in added or added[field.name].level <= level]
+
+    def structs_in(self, kind: Any, level: int) -> frozenset[Kind]:
+        """Return the struct types that a type can contain at the given feature level, including the type itself."""
+        found: set[Kind] = set()
+        waiting = [kind]
+        while waiting:
+            node = waiting.pop()
+            if not (isinstance(node, type) and issubclass(node, msgspec.Struct)):
+                waiting += get_args(node)
+            elif node not in found:
+                found.add(node)
+                waiting += [field.type for field in self.fields_at(node, level)]
+        return frozenset(found)
 
 
 @cache
@@ -149,21 +166,27 @@ def _defaults(kind: Kind) -> dict[str, Any]:
 
 
 @cache
-def _has_newer_fields(kind: Kind) -> bool:
-    """Return whether a struct, or any struct nested in it, has gained fields since the oldest feature level."""
-    return not structs_in(kind, NEWEST).isdisjoint(_FIELDS)
+def _truncate_struct(kind: Kind, field_count: int) -> Kind:
+    """Define a struct as it was when it had only its first `field_count` fields."""
+    config = kind.__struct_config__
+    fields = []
+    for field in _fields_of(kind)[:field_count]:
+        options: dict[str, Any] = {"default": field.default, "default_factory": field.default_factory}
+        fields.append((field.name, Any, msgspec.field(name=field.encode_name, **options)))
+    return msgspec.defstruct(
+        kind.__name__,
+        fields,
+        kw_only=True,
+        tag=config.tag,
+        tag_field=config.tag_field,
+        array_like=config.array_like,
+        omit_defaults=config.omit_defaults,
+    )
 
 
-def structs_in(kind: Any, level: int) -> frozenset[Kind]:
-    """Return the struct types that a type can contain at the given feature level, including the type itself."""
-    found: set[Kind] = set()
-    waiting = [kind]
-    while waiting:
-        node = waiting.pop()
-        if not (isinstance(node, type) and issubclass(node, msgspec.Struct)):
-            waiting += get_args(node)
-        elif node not in found:
-            found.add(node)
-            newer = _FIELDS.get(node, {})
-            waiting += [field.type for field in _fields_of(node) if newer.get(field.name, OLDEST) <= level]
-    return frozenset(found)
+_codec = LevelCodec(LEVELS)
+encode, fields_at, structs_in = _codec.encode_command, _codec.fields_at, _codec.structs_in
+pack = _codec.wrap(_encode)
+"""Encode a value that another version may read."""
+canonical = _codec.wrap(msgspec.msgpack.Encoder(order="deterministic").encode)
+"""Like `pack`, but with sorted dictionary keys."""

@@ -6,6 +6,8 @@ Invariants:
   Unknown and invalid messages are counted and dropped.
 - Every number, string and collection has a declared bound (see `bounds.py`). Rules that relate several fields or
   depend on the receiver are in `consensus/admin/validation.py`.
+- A later release may append fields with defaults, which this one ignores. It may send a new message, or rely on a new
+  field, only once the cluster has reached the feature level that introduced it.
 """
 
 from typing import Annotated

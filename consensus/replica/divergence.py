@@ -4,7 +4,6 @@ Invariants:
 
 - A peer whose hash differs from the majority's quarantines itself and gives up leadership. If no majority agrees, all
   peers reject writes.
-- Hashes are compared only between versions with the same record schema, so a rolling upgrade raises no false alarm.
 """
 
 from collections import Counter
@@ -12,7 +11,6 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from quorate.consensus.fsm import StateMachine
-from quorate.consensus.fsm.snapshot import schema_hash
 from quorate.consensus.protocol.members import majority_of
 from quorate.consensus.protocol.messages import HashVerdict
 from quorate.consensus.protocol.ports import PeerId
@@ -30,17 +28,16 @@ class DivergenceDetector:
         self.latest: tuple[int, bytes] = (0, b"")
         """The log index at which the state was last hashed for comparison with other peers, and that hash.
 
-        The index is a multiple of `COMPARE_INTERVAL`. The hash also identifies the record schema.
+        The index is a multiple of `COMPARE_INTERVAL`.
         """
         self.quarantined = ""
         self._compared = 0
-        self._schema = schema_hash()
 
     def on_applied(self, before: int, index: int, machine: StateMachine) -> None:
         """Record the state hash if the applied index passed a multiple of `COMPARE_INTERVAL` since `before`."""
         mark = index - index % COMPARE_INTERVAL
         if before < mark:
-            self.latest = (mark, self._schema + machine.state_hash)
+            self.latest = (mark, machine.state_hash)
 
     def compare(self, index: int, hashes: Mapping[PeerId, bytes]) -> None:
         """On the leader, compare the hashes that a majority reported for `index`, including the leader's own."""
@@ -50,7 +47,7 @@ class DivergenceDetector:
         voters = self._replica.raft.config.voters
         if votes >= majority_of(voters):
             self._announce(HashVerdict(index, winner))
-        elif len(hashes) == len(voters) and all(map(self._has_same_schema, hashes.values())):
+        elif len(hashes) == len(voters):
             self._announce(HashVerdict(index, b""))
 
     def _announce(self, verdict: HashVerdict) -> None:
@@ -71,11 +68,8 @@ class DivergenceDetector:
             self._quarantine(f"no majority agrees on the state at log index {verdict.index}; writes are disabled")
             return
         index, own = self.latest
-        if index == verdict.index and own != verdict.state_hash and self._has_same_schema(verdict.state_hash):
+        if index == verdict.index and own != verdict.state_hash:
             self._quarantine(f"the state of this peer differs from the majority's at log index {verdict.index}")
-
-    def _has_same_schema(self, state_hash: bytes) -> bool:
-        return state_hash.startswith(self._schema)
 
     def _quarantine(self, reason: str) -> None:
         self.quarantined = reason

@@ -14,11 +14,10 @@ from collections.abc import Callable, Sequence
 from math import inf
 from typing import TYPE_CHECKING
 
-import msgspec
-
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.fsm.records.core import unpack_task
 from quorate.consensus.fsm.store.retention import spans_of
+from quorate.consensus.protocol.levels import pack
 from quorate.consensus.protocol.messages import HistoryReply, HistoryRequest
 from quorate.consensus.protocol.ports import HistoryPort, PeerId
 from quorate.consensus.raft.compaction import SnapshotSource
@@ -207,7 +206,7 @@ class HistoryBackfill:
             return
         rows = self._history.rows_between(message.after_end, upto, PAGE_BYTES)
         upto = rows[-1].end_seq if rows else upto
-        self._replica.send(peer, HistoryReply([msgspec.msgpack.encode(row) for row in rows], upto))
+        self._replica.send(peer, HistoryReply([pack(row) for row in rows], upto))
 
     def on_reply(self, peer: PeerId, message: HistoryReply) -> None:
         if self.complete:

@@ -147,7 +147,7 @@ class Proposer:
         except FeatureLevelError as error:
             retry = partial(self.propose_reserved if reserved else self.propose, command, deadline, reply)
             if not self.wait_for_level(error.level, deadline, retry, reply):
-                advice = "upgrade all voters and check `quorate member list`"
+                advice = "upgrade all voters and run `quorate cluster level raise`"
                 reply(Refused("feature_level", f"this request needs feature level {error.level}; {advice}"), 0)
             return
         if REFERENCE_MARKER in data:

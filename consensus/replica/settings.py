@@ -35,7 +35,7 @@ class PeerSettings(RaftSettings, frozen=True, kw_only=True):
     """The version and a digest of the code, as in `0.1.0+3f9a1c0b7d2e`. Equal versions can be different builds."""
     levels: tuple[int, int] = (OLDEST, NEWEST)
     """The lowest and highest feature level that this version supports."""
-    auto_raise_level: bool = True
+    auto_raise_level: bool = False
     """Whether to raise the feature level as soon as all voters support it, without waiting for an operator."""
 
     steal_delay_s: float = 0.05

@@ -132,7 +132,7 @@ FAULT_TEXT = {
 """Templates by fault kind. The last two kinds occur only in live chaos tests."""
 AMOUNT_TEXT = {
     "slow_link": " by {:g} s",
-    "version": " (feature levels up to {:g})",
+    "version": " (release {:g})",
     "starve": ", which delays each step by {:g} s",
     "stale_frames": " by {:g} s",
     "rolling_restart": ", {:g} s each",

@@ -12,7 +12,6 @@ from collections.abc import Sequence
 import msgspec
 from msgspec.structs import asdict, replace
 
-from quorate.consensus.protocol.levels import NEWEST
 from quorate.netsim.scenario.scenario import Conditions
 from quorate.netsim.world.clock import SeededEntropy
 from quorate.netsim.world.failpoints import ISLAND_FAILPOINTS
@@ -229,7 +228,6 @@ _RANGES = {
         controls={"outbox": 2.0},
         snapshot_entries=FREQUENT_SNAPSHOTS,
         keep_entries=(5, 30),
-        conditions=Conditions(initial_level=NEWEST - 1),
     ),
     "overload": Profile(
         faults={"overload": 2.0, "kill": 0.5, "disk_slow": 0.7, "freeze": 0.4, "slow_link": 0.5},

@@ -9,7 +9,6 @@ from typing import Annotated, TypeVar
 
 from msgspec import Meta
 
-from quorate.consensus.protocol.levels import NEWEST, OLDEST
 from quorate.netsim.scenario.operations import (
     RATE_BOUND,
     HandlerScript,
@@ -83,11 +82,6 @@ class Conditions(StrictSpec, frozen=True):
     """The preferred regions for the leader, in order of preference."""
     breaker: BreakerRule | None = None
     """The circuit breaker policy for all handlers."""
-    initial_level: Annotated[int, Meta(ge=OLDEST, le=NEWEST)] = NEWEST
-    """The highest feature level (protocol version) that peers support at the start.
-
-    All peers are upgraded to the newest level when the faults end.
-    """
     sharded: bool = False
     """Whether the peers form the default shard of a sharded cluster. The workload plays the other shards."""
     workflows: bool = False

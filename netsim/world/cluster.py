@@ -33,7 +33,6 @@ from quorate.netsim.world.clock import SeededEntropy
 from quorate.netsim.world.failpoints import DISK_FAILPOINTS, Killed
 from quorate.netsim.world.host import NEVER, NOT_OBSERVED, PeerObservation, SimHost
 from quorate.netsim.world.network import NetworkPort, SimNetwork
-from quorate.netsim.world.peer_config import create_peer
 from quorate.netsim.world.timeline import Timeline, periodic
 from quorate.netsim.world.workers import FinishedAttempt, SimWorkers, StartedAttempt
 from quorate.netsim.world.workflows import WORKFLOWS, WorkflowChannel, WorkflowLog, WorkflowWorkers
@@ -136,12 +135,12 @@ class SimCluster(Timeline):
         return SeededEntropy(f"{self.seed} {name}")
 
     def _settings(self, peer: PeerId) -> PeerSettings:
-        return peer_config.build_settings(self.conditions, peer, self.initial_voters, self.hosts[peer].newest_level)
+        return peer_config.build_settings(self.conditions, peer, self.initial_voters, self.hosts[peer].release)
 
     def info_of(self, peer: PeerId) -> PeerDescriptor:
         """Return the capabilities that a peer advertises, including its region, resources and handler versions."""
         host = self.hosts[peer]
-        info = peer_config.build_session_info(self.conditions, peer, self.info, host.newest_level)
+        info = peer_config.build_session_info(self.conditions, peer, self.info)
         return info if host.deployed is None else replace(info, declared=(*info.declared, host.deployed))
 
     def record(self, kind: str, peer: PeerId = "", /, **fields: str | int | float) -> None:
@@ -156,7 +155,6 @@ class SimCluster(Timeline):
         for pair, link in self.network.links.items():
             link.distance_s = conditions.region_delay_s.get("-".join(sorted(map(conditions.region_of, pair))), 0.0)
         for host in self.hosts.values():
-            host.newest_level = conditions.initial_level
             host.disk.flush_s = conditions.flush_s
             host.history.flush_s = conditions.history_flush_s
             if conditions.drift:
@@ -184,7 +182,7 @@ class SimCluster(Timeline):
         """Start a process. May raise `Killed` or one of `STARTUP_ERRORS`."""
         process = SimProcess(self, host)
         host.work = process.work
-        peer = create_peer(self.settings_of(host.id), process.ports, bootstrap=bootstrap)
+        peer = Peer(self.settings_of(host.id), process.ports, bootstrap=bootstrap)
         recovery = peer.open()
         host.peer = peer
         host.observed = NOT_OBSERVED
@@ -322,10 +320,10 @@ class SimCluster(Timeline):
         while self.workflow_workers:
             self.workflow_workers.popitem()[1].kill_all()
 
-    def install(self, peer_id: PeerId, newest_level: int) -> None:
-        """Kill a peer and simulate installing a release whose highest protocol version is `newest_level`."""
-        self.record("install", peer_id, newest_level=newest_level)
-        self.hosts[peer_id].newest_level = newest_level
+    def install(self, peer_id: PeerId, release: int) -> None:
+        """Kill a peer and install another simulated release of Quorate on its host."""
+        self.record("install", peer_id, release=release)
+        self.hosts[peer_id].release = release
         self.kill(peer_id)
 
     def freeze(self, peer_id: PeerId) -> None:

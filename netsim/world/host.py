@@ -7,12 +7,12 @@ import math
 from collections.abc import Callable
 
 from quorate.consensus.peer import Peer
-from quorate.consensus.protocol.levels import NEWEST
 from quorate.consensus.protocol.ports import PeerId, WorkerPort, Zones, only_utc
 from quorate.netsim.world.blobs import SimBlobFiles
 from quorate.netsim.world.clock import SeededEntropy, VirtualClock
 from quorate.netsim.world.disk import SimDisk
 from quorate.netsim.world.history import SimHistory
+from quorate.netsim.world.releases import CURRENT_RELEASE
 from quorate.netsim.world.timeline import Timeline
 from quorate.scheduling.model.declaration import Declaration
 
@@ -42,8 +42,8 @@ class SimHost:
         """The declaration that `deploy` operations have installed on this host. It survives restarts."""
         self.rates: list[float] = []
         """The speed factor from each source of clock drift. The clock's rate is their product."""
-        self.newest_level = NEWEST
-        """The highest feature level (protocol version) that the Quorate release on this host supports."""
+        self.release = CURRENT_RELEASE
+        """The simulated release of Quorate that is installed on this host."""
         self.peer: Peer | None = None
         self.work: WorkerPort | None = None
         self.boot_id = 0

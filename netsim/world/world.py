@@ -6,7 +6,6 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from quorate.consensus.protocol.levels import NEWEST
 from quorate.consensus.protocol.members import ConfChange
 from quorate.consensus.protocol.ports import PeerId
 from quorate.netsim.scenario.scenario import Fault
@@ -82,8 +81,6 @@ class World(SimCluster):
             link.blocked = min(link.blocked, 1)
             self.network.unblock(source, target)
         for peer_id, host in self.hosts.items():
-            if host.newest_level < NEWEST:
-                self.install(peer_id, NEWEST)
             if host.peer is None and host.startup_error is None:
                 self.try_start(peer_id)
         if self.conditions.spares or self.conditions.raft_only:

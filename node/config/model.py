@@ -336,7 +336,7 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
     """Enable the `builtin.shell` handler, which runs arbitrary commands as the peer's user."""
     http_allow: tuple[UrlPrefix, ...] = ()
     """URL prefixes that the `builtin.http` handler may call."""
-    feature_level: Annotated[Literal["automatic", "manual"], Meta(description="`automatic` or `manual`")] = "automatic"
+    feature_level: Annotated[Literal["automatic", "manual"], Meta(description="`automatic` or `manual`")] = "manual"
     """When to enable the features of a new Quorate version after an upgrade.
 
     `automatic` enables them once all voters are upgraded. `manual` waits for `quorate cluster level raise`.

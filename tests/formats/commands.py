@@ -3,10 +3,9 @@
 from typing import Any
 
 import msgspec
-from msgspec import structs
 
 from quorate.consensus.protocol.commands import Command
-from quorate.consensus.protocol.levels import LEVELS, NEWEST, structs_in
+from quorate.consensus.protocol.levels import LEVELS, NEWEST, fields_at, structs_in
 
 NAME = "commands.json"
 
@@ -28,6 +27,4 @@ def command_schema(level: int = NEWEST) -> CommandSchema:
 
 
 def _fields(kind: Any, level: int) -> tuple[str, ...]:
-    later = [added for number, added in LEVELS.items() if number > level]
-    newer = {name for added in later for names in (added.fields, added.hints) for name in names.get(kind, ())}
-    return tuple([field.name for field in structs.fields(kind) if field.name not in newer])
+    return tuple([field.name for field in fields_at(kind, level)])

@@ -10,6 +10,7 @@ import msgspec
 
 from quorate.consensus.fsm.records.sorted_index import Groups, SortedIndex, SortedSet
 from quorate.consensus.protocol.commands.reconciliation import OfflineResult, PartitionEpisode
+from quorate.consensus.protocol.levels import pack
 from quorate.scheduling.model.options import OnConflict, PartitionOptions
 from quorate.scheduling.model.task import Count, HlcTimestamp, Instant, State, TaskError, TaskId
 
@@ -131,13 +132,13 @@ class ConflictRecord(msgspec.Struct, array_like=True, gc=False):
     @property
     def values(self) -> bytes:
         """The encoded fields that can refer to blobs."""
-        return msgspec.msgpack.encode((self.island, self.cluster, self.offline_result, self.record, self.options))
+        return pack((self.island, self.cluster, self.offline_result, self.record, self.options))
 
     @property
     def size(self) -> int:
         """Approximate size of the retained data, in bytes."""
         result_bytes = sum([len(side.result or b"") for side in (self.island, self.cluster) if side is not None])
-        uploaded = b"" if self.offline_result is None else msgspec.msgpack.encode(self.offline_result)
+        uploaded = b"" if self.offline_result is None else pack(self.offline_result)
         return result_bytes + len(self.record) + len(uploaded)
 
 

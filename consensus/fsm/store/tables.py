@@ -16,13 +16,9 @@ from typing import Any, Generic, TypeVar
 import msgspec
 from xxhash import xxh3_64_intdigest, xxh3_128_intdigest
 
-from quorate.consensus.fsm.records.core import (
-    unpack_task,
-)
 from quorate.consensus.fsm.store.indexes import KeyIndex
 from quorate.consensus.fsm.store.task_records import TaskRecords
 from quorate.consensus.protocol import levels
-from quorate.consensus.protocol.levels import NEWEST
 from quorate.scheduling.model.task import State, Task, TaskId
 
 HASH_BYTES = 16
@@ -54,7 +50,7 @@ def _shared_fields(first: type[msgspec.Struct], second: type[msgspec.Struct]) ->
 class StateTable(Generic[K, R]):
     """Records of one type, by key."""
 
-    __slots__ = ("_level", "_saved", "hashes", "index", "key_of", "kind", "name", "records", "touch", "touched")
+    __slots__ = ("_saved", "hashes", "index", "key_of", "kind", "name", "records", "touch", "touched")
 
     def __init__(self, kind: type[R], *key_fields: str, index: Callable[[R, int], object] | None = None) -> None:
         """Create a table. Without `key_fields`, it has a single record whose key is ""."""
@@ -74,7 +70,6 @@ class StateTable(Generic[K, R]):
         For speed it is normally a plain dict method. During a snapshot it also saves the record's old value.
         """
         self._saved: dict[K, bytes] | None = None
-        self._level = NEWEST
 
     def put(self, record: R) -> None:
         """Insert or replace a record."""
@@ -102,20 +97,13 @@ class StateTable(Generic[K, R]):
         yield
         self.index(record, 1)
 
-    def begin_snapshot(self, level: int) -> dict[K, bytes]:
+    def begin_snapshot(self) -> dict[K, bytes]:
         """Start copy-on-write for a snapshot, and return the dict that collects the old values of changed records."""
-        self._saved, self._level, self.touch = {}, level, self._touch_and_save
+        self._saved, self.touch = {}, self._touch_and_save
         return self._saved
 
-    def image(self, record: R) -> bytes:
-        """Encode a record for a snapshot, in a format that older releases in the cluster can also read.
-
-        The cluster's feature level determines the format.
-        """
-        return levels.encode_state_record(record, self._level)
-
     def image_of(self, key: K) -> bytes:
-        return self.image(self.records[key])
+        return encode(self.records[key])
 
     def end_snapshot(self) -> None:
         self._saved, self.touch = None, self.touched.setdefault
@@ -141,7 +129,7 @@ class StateTable(Generic[K, R]):
         self.touched[key] = None
         record = self.records.get(key)
         if self._saved is not None and record is not None and key not in self._saved:
-            self._saved[key] = self.image(record)
+            self._saved[key] = encode(record)
 
 
 class TaskTable(StateTable[TaskId, Task]):
@@ -164,9 +152,7 @@ class TaskTable(StateTable[TaskId, Task]):
 
     def image_of(self, key: TaskId) -> bytes:
         task = self.records.stored[key]
-        if isinstance(task, bytes):
-            return task if self._level == NEWEST else self.image(unpack_task(task))
-        return self.image(task)
+        return task if isinstance(task, bytes) else encode(task)
 
     def rehash(self) -> int:
         records, hashes, seed = self.records, self.hashes, xxh3_64_intdigest(self.name.encode())

@@ -4,6 +4,7 @@ from typing import Annotated
 
 import msgspec
 
+from quorate.consensus.protocol.bounds import Level
 from quorate.scheduling.model.task import Count, HlcTimestamp, Ms, TaskId
 from quorate.scheduling.model.types import FencingToken
 
@@ -95,6 +96,8 @@ class LogEntry(msgspec.Struct, frozen=True, array_like=True):
     ops: list[msgspec.Raw]
     expiry: Expiry | None = None
     adjustments: ClockAdjustments = NO_ADJUSTMENTS
+    initial_level: Level = 0
+    """In the first entry of a new cluster, the feature level at which it starts."""
 
 
 class RecoveryEntry(LogStruct, frozen=True, tag="recovery"):

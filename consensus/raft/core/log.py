@@ -20,6 +20,7 @@ from zlib import crc32
 import msgspec
 
 from quorate.consensus.protocol.bounds import MAX_APPEND_ENTRIES
+from quorate.consensus.protocol.levels import pack
 from quorate.consensus.protocol.members import Members, RaftConfig, RaftMember
 from quorate.consensus.protocol.messages import EntryId
 from quorate.consensus.protocol.ports import PeerId
@@ -39,7 +40,7 @@ _configs = msgspec.msgpack.Decoder(
 
 def encode_config(members: dict[PeerId, RaftMember], revocations: Revocations) -> bytes:
     """Encode a configuration entry."""
-    return CONFIG + msgspec.msgpack.encode((members, list(revocations.values())))
+    return CONFIG + pack((members, list(revocations.values())))
 
 
 class CommittedConflictError(Exception):

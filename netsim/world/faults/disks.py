@@ -13,7 +13,6 @@ from quorate.netsim.world.disk import SimDisk
 from quorate.netsim.world.faults.base import ActiveFault
 from quorate.netsim.world.history import SimHistory
 from quorate.netsim.world.host import SimHost
-from quorate.netsim.world.peer_config import create_peer
 
 POLL_S = 0.05
 DIAL_INTERVAL_S = 0.2
@@ -168,7 +167,7 @@ def clone(fault: ActiveFault) -> None:
     disk, history = SimDisk(world.after, fault.rng), SimHistory(world.after)
     disk.files = deepcopy(host.disk.files)
     ports = replace(host.peer.ports, disk=disk, history=history, entropy=fault.rng, failpoints=NO_FAILPOINTS)
-    second = create_peer(world.settings_of(host.id), ports, bootstrap=False)
+    second = Peer(world.settings_of(host.id), ports, bootstrap=False)
     second.open()
     _dial(fault, second.hello(), set())
 

@@ -2,12 +2,12 @@
 
 from collections.abc import Callable
 
-from quorate.consensus.protocol.levels import NEWEST
 from quorate.consensus.protocol.messages import TimeoutNow
 from quorate.consensus.protocol.ports import PeerId
 from quorate.netsim.world.cluster import SimCluster
 from quorate.netsim.world.faults.base import ActiveFault, resolve_peers
 from quorate.netsim.world.host import SimHost
+from quorate.netsim.world.releases import NEXT_RELEASE
 
 Stop = Callable[[SimCluster, PeerId], None]
 
@@ -48,8 +48,8 @@ def evict(fault: ActiveFault) -> None:
 
 
 def change_version(fault: ActiveFault) -> None:
-    """Restart a peer with a release whose feature level (protocol version) is `amount` (default: the newest)."""
-    outage(fault, lambda world, peer: world.install(peer, int(fault.amount_or(NEWEST))))
+    """Restart a peer with the simulated release `amount` (default: the next release)."""
+    outage(fault, lambda world, peer: world.install(peer, int(fault.amount_or(NEXT_RELEASE))))
 
 
 def rolling_restart(fault: ActiveFault) -> None:

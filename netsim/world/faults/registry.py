@@ -4,7 +4,6 @@ from collections.abc import Callable, Collection
 from functools import partial
 from typing import NamedTuple
 
-from quorate.consensus.protocol.levels import NEWEST, OLDEST
 from quorate.netsim.scenario.operations import RATE_BOUND
 from quorate.netsim.scenario.streams import FAILPOINT_ORDER
 from quorate.netsim.world.clock import SeededEntropy
@@ -12,6 +11,7 @@ from quorate.netsim.world.cluster import SimCluster
 from quorate.netsim.world.failpoints import ALL_FAILPOINTS, ISLAND_FAILPOINTS
 from quorate.netsim.world.faults import disks, links, members, processes
 from quorate.netsim.world.faults.base import ActiveFault
+from quorate.netsim.world.releases import CURRENT_RELEASE, NEXT_RELEASE
 
 
 class Amount(NamedTuple):
@@ -71,7 +71,7 @@ COMMON_FAILPOINTS = [point for point in FAILPOINT_ORDER if point not in (*ISLAND
 """The failpoints that most workloads reach."""
 
 _FAILPOINT = Amount(lambda rng: rng.choice(COMMON_FAILPOINTS), choices=ALL_FAILPOINTS, is_required=True)
-_LEVEL = Amount(lambda rng: float(NEWEST - rng.with_probability(0.35)), (OLDEST, NEWEST))
+_RELEASE = Amount(lambda rng: float(NEXT_RELEASE - rng.with_probability(0.35)), (CURRENT_RELEASE, NEXT_RELEASE))
 _ROLE = Amount(lambda rng: rng.choice(("voter", *members.ROLES)), choices=members.ROLES, is_required=True)
 _JUMP = Amount(lambda rng: rng.rounded(-3_600.0, 3_600.0, 1), JUMP_BOUNDS_S)
 _SITE_JUMP = Amount(lambda rng: rng.choice(SITE_JUMPS_S), JUMP_BOUNDS_S)
@@ -102,7 +102,7 @@ FAULT_KINDS: dict[str, FaultKind] = {
     "restart_alone": FaultKind(processes.restart_alone, (0.5, 4.0)),
     "rolling_restart": _on_cluster(processes.rolling_restart, (1.0, 4.0), _seconds(0.05, 0.8)),
     "kill_twice": FaultKind(processes.kill_twice, (0.5, 2.0), _seconds(0.01, 0.4)),
-    "version": FaultKind(processes.change_version, (0.05, 1.0), _LEVEL),
+    "version": FaultKind(processes.change_version, (0.05, 1.0), _RELEASE),
     "transfer": _on_cluster(processes.transfer, has_other_side=True),
     "campaign": FaultKind(processes.campaign),
     "overload": FaultKind(processes.overload, None, _count(20, 200)),

@@ -12,6 +12,7 @@ from quorate.consensus.fsm import StateMachine
 from quorate.consensus.fsm.queries.tasks import QueueAddress
 from quorate.consensus.fsm.records.resources import NamespaceRecord
 from quorate.consensus.protocol.commands import SetNamespace
+from quorate.consensus.protocol.levels import pack
 from quorate.node.admission.errors import invalid_field
 from quorate.node.http.parameters import decode_address_cursor, encode_address_cursor
 from quorate.node.http.request import HttpRequest
@@ -55,7 +56,7 @@ async def put_namespace(service: HttpService, request: HttpRequest, body: Namesp
         body.burst or 0,
         body.closed,
         body.queues,
-        b"" if body.retry is None else msgspec.msgpack.encode(body.retry),
+        b"" if body.retry is None else pack(body.retry),
         body.blob_bytes or 0,
     )
     await service.gateway.propose(command, request.timeout_s())

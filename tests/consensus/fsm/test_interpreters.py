@@ -6,7 +6,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.consensus.fsm.snapshot import schema_hash
 from quorate.consensus.fsm.store.quotes import quoted, summarize
 from quorate.consensus.protocol.commands import CastVote, Refused
 from tests.consensus.fsm.harness import LogHarness
@@ -34,12 +33,3 @@ def test_quoted_name_is_valid_python_literal(name: str) -> None:
 @given(st.text(st.characters(max_codepoint=0xFF)) | st.text("'\"\\\x1b\u202e"))
 def test_quoting_matches_repr_for_latin1_and_control_characters(name: str) -> None:
     assert quoted(name) == repr(name)
-
-
-def test_schema_hash_is_stable() -> None:
-    """Update the expected hash when you add a table or field.
-
-    Peers compare their states only if their schema hashes match. If the hash depended on anything else, such as the
-    Python version, peers of the same release would silently stop checking for divergence.
-    """
-    assert schema_hash().hex() == "ec38eb7f"

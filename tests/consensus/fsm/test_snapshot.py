@@ -6,11 +6,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorate.consensus.fsm import CorruptStateError, SnapshotRestore, StateMachine
-from quorate.consensus.protocol.commands import OpenSession, PeerDescriptor, RaiseLevel
+from quorate.consensus.protocol.commands import RaiseLevel
 from quorate.consensus.protocol.levels import NEWEST
 from tests.consensus.fsm.harness import LogHarness, check_invariants, new
 from tests.consensus.fsm.traffic.generator import Traffic
-from tests.formats.commands import command_schema
 
 
 def chunks_of(machine: StateMachine, limit_bytes: int = 400) -> list[bytes]:
@@ -44,18 +43,6 @@ def test_snapshot_is_consistent_while_entries_are_applied(seed: int, limit_bytes
         assert (copy.state_hash, copy.index) == (state_hash, index)
         check_invariants(copy)
         check_invariants(machine)
-
-
-def test_snapshot_omits_fields_of_features_that_the_cluster_has_not_enabled() -> None:
-    descriptors = {}
-    for level in (1, 2):
-        log = LogHarness(level)
-        log.done(OpenSession("a", 1, 5_000, PeerDescriptor("", 4, ("h",))))
-        (chunk,) = chunks_of(log.machine, 1 << 20)
-        descriptors[level] = dict(msgspec.msgpack.decode(chunk)[1])["sessions"][0][4]
-        assert restored([chunk]).dump() == log.machine.dump()
-    assert descriptors[1] == descriptors[2][: len(descriptors[1])]
-    assert len(descriptors[1]) == len(command_schema(1).fields["PeerDescriptor"]) < len(descriptors[2])
 
 
 def test_chunks_respect_size_limit() -> None:

@@ -1,6 +1,7 @@
 """Tests for encoding commands at different feature levels."""
 
 from pathlib import Path
+from typing import Any, get_args
 
 import msgspec
 import pytest
@@ -13,12 +14,10 @@ from quorate.consensus.protocol.commands import (
     OpenSession,
     PeerDescriptor,
     RevokeJoinToken,
-    Submit,
 )
-from quorate.consensus.protocol.levels import LEVELS, NEWEST, OLDEST, FeatureLevelError, encode
-from quorate.scheduling.model.declaration import Declaration
-from quorate.scheduling.model.options import HandlerCall, TaskOptions
-from quorate.scheduling.model.task import NewTask, Retry, TaskId
+from quorate.consensus.protocol.levels import LEVELS, NEWEST, OLDEST, FeatureLevel, FeatureLevelError, LevelCodec
+from quorate.consensus.protocol.messages import Hello, Message
+from quorate.scheduling.model.task import TaskId
 from tests.formats.commands import NAME, CommandSchema, command_schema
 from tests.formats.files import GOLDEN_DIR
 
@@ -42,56 +41,56 @@ def test_command_schemas_of_existing_feature_levels_match_golden_files(path: Pat
         )
 
 
-def session(*declared: Declaration) -> OpenSession:
-    return OpenSession("a", 1, 5_000, PeerDescriptor("", 4, ("h",), declared=declared))
+TRIAL = LevelCodec({2: FeatureLevel((RevokeJoinToken,), {Cancel: ("force",)}, {PeerDescriptor: ("async_slots",)})})
+TASK = TaskId("0" * 26)
 
 
-def test_unset_new_fields_are_omitted_when_encoding_for_older_feature_level() -> None:
-    plain = session(Declaration("h", retry=Retry(max=2)))
-    older = encode(plain, 1)
-    assert b"idempotent" not in older
-    assert msgspec.msgpack.decode(older, type=Command) == plain
-    options = TaskOptions(on_failure=HandlerCall("g", b"{}"), requires={"cpu": 5})
-    tasks = Submit((NewTask(TaskId("0" * 26), "h", b"{}", labels={"b": "1"}, options=options),), 7)
-    assert msgspec.msgpack.decode(encode(tasks, 1), type=Command) == tasks
-
-
-def test_new_command_cannot_be_encoded_for_older_feature_level() -> None:
-    new = RevokeJoinToken("summer")
-    for command in (new, IdempotentCommand("k", encode(new, NEWEST))):
+@pytest.mark.parametrize("new", [RevokeJoinToken("summer"), Cancel(TASK, force=True)])
+def test_new_command_or_field_cannot_be_encoded_for_older_feature_level(new: Command) -> None:
+    for command in (new, IdempotentCommand("k", msgspec.msgpack.encode(new))):
         with pytest.raises(FeatureLevelError) as raised:
-            encode(command, 1)
+            TRIAL.encode_command(command, 1)
         assert raised.value.level == 2
-        assert msgspec.msgpack.decode(encode(command, 2), type=Command) == command
+        assert msgspec.msgpack.decode(TRIAL.encode_command(command, 2), type=Command) == command
 
 
-def test_command_that_uses_new_field_cannot_be_encoded_for_older_feature_level(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(levels, "_FIELDS", {Cancel: {"reason": 2, "if_unstarted": 2, "force": 2}})
-    levels._has_newer_fields.cache_clear()
-    assert msgspec.msgpack.decode(encode(Cancel(TaskId("0" * 26)), 1)) == ["cancel", "0" * 26]
-    with pytest.raises(FeatureLevelError):
-        encode(Cancel(TaskId("0" * 26), "enough"), 1)
-    levels._has_newer_fields.cache_clear()
+@pytest.mark.parametrize("level", [1, 2])
+def test_wrapped_command_keeps_its_encoding_so_that_a_retry_matches_its_idempotency_key(level: int) -> None:
+    wrapper = IdempotentCommand("k", msgspec.msgpack.encode(Cancel(TASK, "enough")))
+    sent = msgspec.msgpack.decode(TRIAL.encode_command(wrapper, level), type=IdempotentCommand)
+    assert msgspec.msgpack.decode(sent.command) == ["cancel", TASK, "enough", False]
 
 
-def test_nonessential_new_field_is_dropped_when_encoding_for_older_feature_level() -> None:
-    """An upgraded peer includes a new field in the command that opens its session.
-
-    If encoding rejected that field instead of dropping it, the peer would have no session until all peers were
-    upgraded.
-    """
-    new, plain = Declaration("h", queue="q", idempotent=True), Declaration("h", queue="q")
-    assert msgspec.msgpack.decode(encode(session(new), 1), type=Command) == session(plain)
-    assert msgspec.msgpack.decode(encode(session(new), 2), type=Command) == session(new)
+@pytest.mark.parametrize(("level", "expected"), [(1, 0), (2, 3)])
+def test_hint_is_dropped_below_its_feature_level(level: int, expected: int) -> None:
+    command = OpenSession("a", 1, 5_000, PeerDescriptor("", 4, ("h",), async_slots=3))
+    assert msgspec.msgpack.decode(TRIAL.encode_command(command, level), type=OpenSession).info.async_slots == expected
 
 
-def test_nested_command_is_encoded_for_same_feature_level_as_its_wrapper() -> None:
-    inner = Cancel(TaskId("0" * 26), "enough")
-    once = msgspec.msgpack.decode(encode(IdempotentCommand("k", encode(inner, NEWEST)), 1), type=IdempotentCommand)
-    assert msgspec.msgpack.decode(once.command, type=Command) == inner
+@pytest.mark.parametrize("array_like", [False, True])
+@pytest.mark.parametrize("omit_defaults", [False, True])
+def test_record_with_unset_new_field_is_encoded_as_by_previous_release(array_like: bool, omit_defaults: bool) -> None:
+    options: dict[str, Any] = {"array_like": array_like, "omit_defaults": omit_defaults, "frozen": True, "tag": True}
+
+    def define(*added: Any) -> tuple[Any, Any]:
+        part: Any = msgspec.defstruct("Part", [("z", int, 0), ("a", str, ""), *added], **options)
+        fields: Any = [("first", part, part()), ("parts", dict[str, list[part]], {}), ("last", part, part())]
+        return part, msgspec.defstruct("Record", fields, **options)
+
+    def examples(part: Any, record: Any) -> list[Any]:
+        return [record(), record(part(1, "x")), record(parts={"b": [part()], "a": [part(2)]})]
+
+    encode = LevelCodec({2: FeatureLevel(fields={"Part": ("new",)})}).wrap(levels.canonical)
+    part, record = define(("new", int, 0))
+    assert encode(examples(part, record)) == levels.canonical(examples(*define()))
+    assert msgspec.msgpack.decode(encode(record(part(new=7))), type=record).first.new == 7
 
 
-def test_fields_listed_in_feature_levels_exist() -> None:
-    for level in LEVELS.values():
-        for struct, names in (*level.fields.items(), *level.hints.items()):
-            assert set(names) <= set(struct.__struct_fields__), struct.__name__
+def test_new_field_must_come_last() -> None:
+    with pytest.raises(TypeError, match="Cancel must come last and have defaults: reason"):
+        LevelCodec({2: FeatureLevel(fields={Cancel: ("reason",)})}).encode_command(Cancel(TASK), 1)
+
+
+def test_messages_tolerate_fields_that_a_later_release_appends() -> None:
+    kinds = [Hello, *get_args(Message)]
+    assert [kind.__name__ for kind in kinds if kind.__struct_config__.forbid_unknown_fields] == []

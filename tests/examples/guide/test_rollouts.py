@@ -8,14 +8,12 @@ import quorate
 from examples.guide import rollouts
 from quorate.cli.app import main
 from tests.live.processes import LiveCluster
-from tests.polling import eventually
 
 
 @pytest.fixture(scope="module")
 def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[quorate.Client]:
     cluster = LiveCluster(tmp_path_factory.mktemp("rollouts"), "a")
     with quorate.Peer(cluster.file, "a", rollouts.HANDLERS) as peer, quorate.Client([peer.url]) as client:
-        eventually(lambda: client.cluster().level >= 2, 30, "the feature level that rollouts need")
         yield client
 
 

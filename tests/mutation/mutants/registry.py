@@ -103,7 +103,7 @@ _ALL = (
     Mutant(membership.skip_recovery_tracking, "", (), (("plain", 3),)),
     Mutant(membership.swap_two_voters_in_one_change, "", ("partition_during_voter_replacement",)),
     Mutant(upgrades.reject_new_commands_while_starting, "", ("new_command_reaches_starting_peers",)),
-    Mutant(upgrades.propose_above_feature_level, "", ("one_voter_runs_previous_version",), (("versions", 0),)),
+    Mutant(upgrades.propose_above_feature_level, "", ("one_voter_runs_previous_version",)),
     Mutant(upgrades.raise_level_without_all_voters, "", ("one_voter_runs_previous_version",)),
     Mutant(upgrades.use_new_behaviour_before_level_raise, "", ("one_voter_runs_previous_version",)),
     Mutant(attempts.reuse_read_request_ids, "S6", ("read_index_reply_for_previous_incarnation",)),

@@ -5,9 +5,9 @@ from typing import Any
 from quorate.consensus.admin.upgrade import UpgradeManager
 from quorate.consensus.fsm.tasks import tombstones, transitions
 from quorate.consensus.peer import Peer
-from quorate.consensus.protocol.levels import NEWEST
 from quorate.consensus.replica.proposer import Proposer
 from tests.mutation.patch import Patcher
+from tests.mutation.scenarios.upgrades import TRIAL_LEVEL
 
 
 def propose_above_feature_level(patch: Patcher) -> None:
@@ -15,7 +15,7 @@ def propose_above_feature_level(patch: Patcher) -> None:
     original_init: Any = Proposer.__init__
 
     def mutated(self: Proposer, *args: Any) -> None:
-        original_init(self, *args[:-1], lambda: NEWEST)
+        original_init(self, *args[:-1], lambda: TRIAL_LEVEL)
 
     patch.setattr(Proposer, "__init__", mutated)
 
@@ -39,7 +39,7 @@ def use_new_behaviour_before_level_raise(patch: Patcher) -> None:
     patch.setattr(transitions, "TOMBSTONE_MS", tombstone_ms)
 
     def mutated(self: Peer, *entry: Any) -> None:
-        is_new = self.settings.levels[1] >= NEWEST
+        is_new = self.settings.levels[1] >= TRIAL_LEVEL
         vars(transitions)["TOMBSTONE_MS"] = tombstone_ms + (transitions.TOMBSTONE_STEP_MS if is_new else 0)
         apply(self, *entry)
 

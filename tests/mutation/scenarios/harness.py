@@ -78,7 +78,7 @@ class ScenarioCluster:
             me=peer,
             voters=world.ids,
             cluster="sim",
-            levels=(OLDEST, world.hosts[peer].newest_level),
+            levels=(OLDEST, world.hosts[peer].release),  # Release 2 supports a trial level.
             **settings,  # type: ignore[arg-type]
         )
         self.replies: list[ReplyRecorder] = []

@@ -1,17 +1,33 @@
 """Scenarios for clusters that run mixed versions of Quorate."""
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from quorate.consensus.protocol import levels
 from quorate.consensus.protocol.commands import Cancel, Command, Refused, RevokeJoinToken
-from quorate.consensus.protocol.levels import NEWEST
 from quorate.consensus.protocol.ports import PeerId
+from quorate.consensus.replica.settings import PeerSettings
 from quorate.netsim.world.world import World
 from quorate.scheduling.model.task import TaskId
+from tests.mutation.patch import Patch
 from tests.mutation.scenarios.harness import ReplyRecorder, ScenarioCluster, require
 
 NEW_COMMAND = RevokeJoinToken("absent")
 """A command that older versions of Quorate do not know. It is harmless, because the token to revoke does not exist."""
 FEATURE_LEVEL_CHECK = "feature_level"
+TRIAL_LEVEL = 2
 
 
+@contextmanager
+def _trial_level() -> Iterator[None]:
+    """Pretend that a second feature level has introduced `NEW_COMMAND`."""
+    codec = levels.LevelCodec({TRIAL_LEVEL: levels.FeatureLevel((type(NEW_COMMAND),))})
+    with Patch() as patch:
+        patch.setattr(levels, "encode", codec.encode_command)
+        yield
+
+
+@_trial_level()
 def one_voter_runs_previous_version() -> None:
     """Run one voter on the previous version of Quorate.
 
@@ -19,9 +35,10 @@ def one_voter_runs_previous_version() -> None:
     refuse to raise its feature level (the cluster-wide version that enables new features). After the feature level is
     raised, a peer with the previous version must be unable to rejoin.
     """
-    cluster = ScenarioCluster(75, auto_raise_level=False)
+    cluster = ScenarioCluster(75)
     older, other, *_ = cluster.ids
-    _install(cluster, older, NEWEST - 1)
+    for peer in cluster.others(older):
+        _install(cluster, peer, TRIAL_LEVEL)
     for peer in cluster.ids:
         _require_rejection(cluster, peer, "feature_level")
     dependency, _ = cluster.write(older, 2)
@@ -33,17 +50,19 @@ def one_voter_runs_previous_version() -> None:
         f"raising the level before {older} was upgraded returned {reply.outcome}",
     )
 
-    _install(cluster, older, NEWEST)
+    _install(cluster, older, TRIAL_LEVEL)
+    cluster.run(2.0)
+    _require_rejection(cluster, older, "feature_level")  # Upgrading the last peer does not raise the level.
     reply = _raise_level(cluster, other)
     require(reply.done, FEATURE_LEVEL_CHECK, f"raising the level after all upgrades returned {reply.outcome}")
     cluster.run_until(
-        lambda: {cluster.peer(peer).machine.level for peer in cluster.ids} == {NEWEST},
+        lambda: {cluster.peer(peer).machine.level for peer in cluster.ids} == {TRIAL_LEVEL},
         5.0,
         "all peers have the new feature level",
     )
     _require_rejection(cluster, older, "unknown_join_token")
 
-    cluster.world.install(older, NEWEST - 1)
+    cluster.world.install(older, TRIAL_LEVEL - 1)
     cluster.world.start(older)
     cluster.write(other, 3)
     cluster.run(2.0)
@@ -52,16 +71,18 @@ def one_voter_runs_previous_version() -> None:
         FEATURE_LEVEL_CHECK,
         f"{older} joined although it does not support the feature level",
     )
-    _install(cluster, older, NEWEST)
+    _install(cluster, older, TRIAL_LEVEL)
     cluster.finish()
 
 
+@_trial_level()
 def new_command_reaches_starting_peers() -> None:
     """Send a command of the newest feature level to peers that do not know the cluster's level yet.
 
     This is the case while a new cluster bootstraps, and while a restarted peer replays its log.
     """
     world = World(76, 3)
+    world.settings_of = lambda peer: PeerSettings(me=peer, voters=world.ids, cluster="sim", levels=(1, TRIAL_LEVEL))
     for phase in ("a new cluster", "a restarted cluster"):
         replies = [ReplyRecorder() for _ in world.ids]
         for peer_id, reply in zip(world.ids, replies, strict=True):
@@ -116,7 +137,7 @@ def _call(cluster: ScenarioCluster, peer: PeerId, command: Command) -> ReplyReco
 
 def _raise_level(cluster: ScenarioCluster, peer: PeerId) -> ReplyRecorder:
     reply = ReplyRecorder()
-    cluster.peer(peer).upgrades.raise_level(NEWEST, cluster.peer(peer).now() + 5.0, reply)
+    cluster.peer(peer).upgrades.raise_level(TRIAL_LEVEL, cluster.peer(peer).now() + 5.0, reply)
     cluster.world.wake(peer)
     cluster.run_until(reply.answered, 10.0, "raising the level is answered")
     return reply

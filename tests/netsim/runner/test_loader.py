@@ -121,7 +121,7 @@ def test_yaml_words_on_and_no_are_parsed_as_strings_not_booleans() -> None:
         ),
         ("conditions:\n  resources: {z: {gpu: 1}}", 2, "conditions.resources.z", "got 'z'. Use one of a, b, c"),
         ("conditions:\n  leader_regions: [north]", 2, "conditions.leader_regions", "'north'"),
-        ("conditions:\n  initial_level: 99", 2, "conditions.initial_level", "got 99"),
+        ("conditions:\n  peers: 99", 2, "conditions.peers", "got 99"),
         ("faults:\n  - {at: 1, do: kill, on: [a], to: [b]}", 2, "faults[0].to", "does not use `to`"),
         ("faults:\n  - {at: 1, do: kill_all, on: [a]}", 2, "faults[0].on", "does not use `on`"),
         ("faults:\n  - {at: 1, do: drop, on: [a], for_s: 1}", 2, "faults[0].for_s", "has no duration"),
