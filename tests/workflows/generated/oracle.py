@@ -228,7 +228,7 @@ class Function:
         return replace(self, delay_hours=delay // HOUR)
 
     def find(self, key: str) -> Any:
-        return _call_external(lambda: SimpleNamespace(signal=functools.partial(_signal_root, f"key={key}")))
+        return _call_external("find", lambda: SimpleNamespace(signal=functools.partial(_signal_root, f"key={key}")))
 
     afind = find
 
@@ -337,7 +337,11 @@ class Call:
 
     def end(self, state: str, value: Any) -> None:
         self.outcome = state, value
-        self.delivered.set_result(None)
+        if self.label == "signal" and self.parent is self.world.calls[0].run:
+            # A workflow that signals itself sees two events: first the signal, and then the end of its call.
+            self.world.loop.after(0, functools.partial(self.delivered.set_result, None))
+        else:
+            self.delivered.set_result(None)
         if self.parent is None and state == "failed":
             self.world.consider_retry(self, value)
 
@@ -489,6 +493,7 @@ class Run:
             try:
                 self._replies.put((await request, None))
             except asyncio.CancelledError:
+                self._main.uncancel()  # In Python 3.11.2, a later `asyncio.timeout` would not raise `TimeoutError`.
                 self._replies.put((None, Cancelled()))
             except Exception as error:  # noqa: BLE001 - it is raised in the thread
                 self._replies.put((None, error))
@@ -598,16 +603,16 @@ def _signal_root(_address: str, signal: Signal, value: int) -> Any:
         if root.outcome is None:  # Programs ignore the rejection, whose timing is not defined.
             root.mailboxes[signal.name].put(value)
 
-    return _call_external(deliver)
+    return _call_external("signal", deliver)
 
 
-def _call_external(action: Callable[[], Any]) -> Any:
+def _call_external(label: str, action: Callable[[], Any]) -> Any:
     """Make a lookup or send a signal. It behaves like a step that runs exactly once."""
 
     async def perform(_label: str) -> Any:
         return action()
 
-    return Function("step", perform)("external")
+    return Function("step", perform)(label)
 
 
 # --- Published state ---

@@ -236,7 +236,10 @@ class System:
         is_retried = any("retry" in each.kind for each in self._prediction.interventions)
         try:
             if request.kind == "number" and request.hour % 3 and not is_retried:
-                self._updates.send(self._root, request.hour)
+                # A faulty release rightly rejects a new submission with the arguments of the first release.
+                deploy = self._program.deploy
+                is_faulty = isinstance(deploy, BadDeploy) and deploy.hour == request.hour
+                self._updates.send(self._root, request.hour, may_start=not is_faulty)
             else:
                 self.cluster.signal(self._root, request.kind, value)
         except quorate.ConflictError:

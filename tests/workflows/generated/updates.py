@@ -16,10 +16,10 @@ class Updates:
         self._sent: list[int] = []
         self._with_start: list[int] = []
 
-    def send(self, root: str, value: int) -> None:
+    def send(self, root: str, value: int, *, may_start: bool) -> None:
         """Send a value of the signal `number`. Raise `ConflictError` if the workflow has ended."""
         info, key = self._cluster.info(root), f"update-{value}"
-        if value % 2 and not info.has_ended:
+        if may_start and value % 2 and not info.has_ended:
             request = {"handler": info.handler, "args": info.args, "unique_key": info.unique_key, "held": True}
             self._cluster.submit(request | {"key": key, "update": {"name": "number", "value": value}})
             self._with_start.append(value)
