@@ -51,7 +51,7 @@ class BenchCluster:
         module: Sequence[str] = PLAIN,
         modules: Sequence[str] = (),
         network: LoopbackNetwork | None = None,
-        limits: Mapping[str, int] | None = None,
+        limits: Mapping[str, float] | None = None,
         *,
         peers: Sequence[str] = IDS,
         shards: Mapping[str, str] | None = None,
