@@ -422,12 +422,12 @@ def _prepare_find(keys: FindOptions) -> "Body | None":
     if context is None:
         return None
     keys.setdefault("namespace", context.namespace)
-    return context.workflow
+    return find_workflow()
 
 
 def find_workflow() -> "Body | None":
     """Return the workflow whose body is running the calling code."""
-    return None if (context := _find_context()) is None else context.workflow
+    return None if (context := _find_context()) is None else cast("Body | None", context.workflow)
 
 
 class TaskDecorator(Protocol):

@@ -326,6 +326,13 @@ def test_each_top_level_source_directory_is_symlinked_into_quorate_package(layer
     assert link.resolve() == ROOT / layer
 
 
+@pytest.mark.parametrize(("lower", "higher"), [("node/handlers", "node.workers"), ("quorate/client", "contrib")])
+def test_type_only_and_dynamic_imports_do_not_close_a_cycle(lower: str, higher: str) -> None:
+    """import-linter sees neither kind of import."""
+    mentions = [relative(path) for path in code_files(lower) if f"quorate.{higher}" in path.read_text("utf-8")]
+    assert not mentions
+
+
 def test_client_import_does_not_load_server() -> None:
     program = "import quorate, quorate.client.sync, quorate.client.aio, sys; print(*sorted(sys.modules))"
     ran = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False, cwd=ROOT)

@@ -59,8 +59,7 @@ from quorate.scheduling.model.types import TRACEPARENT_PATTERN, trace_log_fields
 if TYPE_CHECKING:
     import structlog
 
-    from quorate.node.workers.runner import AttemptChannel
-    from quorate.node.workers.workflows.body import Body
+    from quorate.node.handlers.ports import AttemptRecorder, WorkflowBody
     from quorate.workflows import Signal
 
 
@@ -144,7 +143,7 @@ class Context:
     """Internal RPC channel to the peer, set by the worker pool."""
     blob_files: ValueFiles = NO_FILES
     """Internal access to the peer's blobs, set by the worker pool."""
-    recorder: "AttemptChannel | None" = None
+    recorder: "AttemptRecorder | None" = None
     """Internal destination of log lines and progress, set by the worker pool."""
     definition: Handler | None = None
     """The handler's `@quorate.task` definition, set just before the handler is called."""
@@ -152,7 +151,7 @@ class Context:
     """Looks up a handler of this worker by name and version. It is set before the handler is called."""
     hooks = Hooks()
     """The worker's hooks, set before the handler is called."""
-    workflow: "Body | None" = None
+    workflow: "WorkflowBody | None" = None
     """Internal runtime of the workflow whose body has this context."""
     origin: "Context | None" = None
     """Internal link from the context of an inline step to that of its workflow."""
@@ -355,8 +354,8 @@ class Context:
         amounts = _to_amount("done", done), None if total is None else _to_amount("total", total)
         text = str(message) if self.recorder is None or self.recorder.is_attributable() else ""
         text = text[:MAX_PROGRESS_MESSAGE_CHARS].encode(errors="replace").decode()
-        if self.workflow is not None and self.workflow.is_active:
-            self.workflow.execution.report.progress = (*amounts, text)
+        if self.workflow is not None:
+            self.workflow.report_progress(*amounts, text)
         if self.recorder is not None and not self.is_replaying:
             self.recorder.record_progress(Progress(*amounts, text, self.cluster_time_ms()))
 

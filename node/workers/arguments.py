@@ -251,7 +251,7 @@ def _convert_result(value: object, handler: Handler, context: Context) -> Any:
 
 def _list_validated(handler: Handler, context: Context) -> set[bytes]:
     if handler.is_workflow and context.workflow is not None:
-        return context.workflow.values.validated
+        return context.workflow.validated
     with restoring() as restoration:
         for argument in handler.converter.locate_arguments(join_arguments(*split_arguments(context.args))):
             with contextlib.suppress(ConversionError):

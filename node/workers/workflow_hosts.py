@@ -21,6 +21,7 @@ from quorate.consensus.protocol.handler_rpc import RpcRequest, RpcResponse
 from quorate.node.workers.body_threads import MAX_IDLE_THREADS, BodyThreads
 from quorate.node.workers.interruption import Interruption, find_threads, format_stack
 from quorate.node.workers.ipc import AttemptFinished, WorkflowReport
+from quorate.node.workers.workflows.body import Body
 from quorate.node.workers.workflows.run import create_execution
 from quorate.node.workers.workflows.step_runs import StepRun
 from quorate.scheduling.model.handler import Handler
@@ -185,7 +186,7 @@ class WorkflowHost:
     def find_busy_task(self) -> "asyncio.Task[Any] | None":
         """Return the task that keeps the attempt from ending: a branch that never waits, or else the oldest step."""
         body, thread = self.execution.context.workflow, self.execution.thread
-        assert body is not None
+        assert isinstance(body, Body)
         if body.loop is not None and thread is not None and thread not in self._hosts.blocked_threads:
             for branch in body.loop.branches.unfinished.copy():
                 if getattr(branch, "_fut_waiter", None) is None:
@@ -307,7 +308,7 @@ class WorkflowHost:
     def _has_thread(self) -> bool:
         """Whether the function would keep its thread if it were parked now."""
         body = self.execution.context.workflow
-        return body is not None and body.is_blocking
+        return isinstance(body, Body) and body.is_blocking
 
     @property
     def may_cache(self) -> bool:

@@ -35,6 +35,7 @@ from quorate.scheduling.model.hooks import Hook
 
 R = TypeVar("R")
 T = TypeVar("T")
+ClientFinder = Callable[[], tuple[Client, Mapping[str, str]] | None]
 
 
 class ClientOptions(TypedDict, total=False):
@@ -53,6 +54,7 @@ class ClientOptions(TypedDict, total=False):
 
 simulated_clusters: list[Client] = []
 _configured: Client | None = None
+_django_finder: ClientFinder | None = None
 
 
 def configure(endpoints: str | Sequence[str] | None = None, **options: Unpack[ClientOptions]) -> Client:
@@ -95,16 +97,25 @@ def _create_client(endpoints: str | tuple[str, ...] | None, ca: str | None) -> C
     return Client(endpoints, ca=ca)
 
 
+def register_django_finder(finder: ClientFinder) -> None:
+    """Set the function that finds the client in Django's settings. The backend calls this when it is imported."""
+    global _django_finder  # noqa: PLW0603 - one default for the process
+    _django_finder = finder
+
+
 def _find_django_client() -> tuple[Client, Mapping[str, str]] | None:
     settings = getattr(sys.modules.get("django.conf"), "settings", None)
     if settings is None or not (settings.configured or os.environ.get("DJANGO_SETTINGS_MODULE")):
         return None
     # Django 6 sets `TASKS` by default, and an older project may use the name for something else.
-    if "BACKEND" not in str(getattr(settings, "TASKS", "")):
+    backends = getattr(settings, "TASKS", None)
+    if not isinstance(backends, Mapping) or "BACKEND" not in str(backends):
         return None
-    with LAZY_IMPORT_LOCK:
-        backend = importlib.import_module("quorate.contrib.django.backend")  # Nothing else here depends on it.
-    return cast("tuple[Client, Mapping[str, str]] | None", backend.find_default_client())
+    for backend in backends.values():
+        if _django_finder is None:  # Django imports a backend only when it is first used.
+            with LAZY_IMPORT_LOCK:
+                importlib.import_module(backend["BACKEND"].rpartition(".")[0])
+    return None if _django_finder is None else _django_finder()
 
 
 def find_blocking_client() -> tuple[Client, Mapping[str, str]]:

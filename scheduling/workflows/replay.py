@@ -490,6 +490,33 @@ class Replay:
             heapq.heappop(self._timers)
         return self._timers[0][0] if self._timers else None
 
+    def take_step(self, call: Call) -> None:
+        """Remove a step from `steps`, because the driver starts or ends it."""
+        del self.steps[call.id]
+
+    def return_step(self, call: Call) -> None:
+        """Request a step again that was withdrawn before it started."""
+        self.steps[call.id] = call
+
+    def record_outcome(self, ended: Ended) -> None:
+        """Queue the outcome of a step. The function sees it only after it is committed."""
+        self.outbox.append(ended)
+
+    def on_records_written(self, count: int) -> None:
+        for _ in range(count):
+            self.outbox.popleft()
+
+    def on_children_written(self, count: int) -> None:
+        for _ in range(count):
+            self.children.popleft()
+
+    def on_external_call_written(self) -> None:
+        self.external_calls.popleft()
+
+    def drop_attached_children(self) -> None:
+        """Keep only the detached tasks in `children`, because the function has failed or restarted."""
+        self.children = deque(call for call in self.children if call.record.kind == "detached")
+
     def drop_unwritten_calls(self) -> None:
         """Remove the steps and timers from the outbox, because the code has ended and the journal has no room."""
         kept = [record for record in self.outbox if not isinstance(record, Called)]

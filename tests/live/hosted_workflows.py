@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import quorate
+from quorate.node.workers.workflows.body import Body
 from quorate.node.workers.workflows.execution import Execution
 
 resume = quorate.Signal("resume", bool)
@@ -102,7 +103,7 @@ async def call_step(gate: str) -> None:
 
 def _record_start() -> str:
     context = quorate.current()
-    assert context.workflow is not None
+    assert isinstance(context.workflow, Body)
     _executions.add(context.workflow.execution)
     _starts.append(context.task)
     return context.task

@@ -55,7 +55,7 @@ from quorate.scheduling.model.journal import (
     Replied,
 )
 from quorate.scheduling.model.outcomes import Cancelled, RestartRequested
-from quorate.scheduling.model.task import NO_ROOM, Failed
+from quorate.scheduling.model.task import NO_ROOM, AttemptOutcome, Failed
 from quorate.scheduling.model.types import TaskError, TaskId
 from quorate.scheduling.workflows.arguments import CallArguments
 from quorate.scheduling.workflows.replay import Call, DivergenceError, Trigger, describe_call
@@ -276,6 +276,18 @@ class Body:
     def branch(self) -> Branch | None:
         """The asyncio task that is running, in an async body."""
         return None if self.loop is None else self.loop.branches.current
+
+    @property
+    def validated(self) -> set[bytes]:
+        return self.values.validated
+
+    @property
+    def attempt_outcome(self) -> AttemptOutcome | None:
+        return self.execution.attempt_outcome
+
+    def report_progress(self, done: float, total: float | None, message: str) -> None:
+        if self.is_active:
+            self.execution.report.progress = done, total, message
 
     def create_loop(self) -> None:
         """Make the body async. Under a regular decorator, only calling the function shows that it is."""

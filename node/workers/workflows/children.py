@@ -62,8 +62,7 @@ class ChildSubmitter:
         replay = self._replay
         if rejection is None:
             self._batch_size = min(2 * self._batch_size, BATCH_RECORDS)
-            for _ in range(staged.count):
-                replay.children.popleft()
+            replay.on_children_written(staged.count)
         elif rejection.reason == "journal_full" or not staged.tasks:
             self._journal.give_up(rejection)
         elif staged.count > 1:

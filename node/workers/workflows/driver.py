@@ -8,7 +8,6 @@ Invariants:
   The exception is a step that has changed a variable of the body, because only a replay restores the variable.
 """
 
-from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
@@ -129,7 +128,7 @@ class Driver:
         self._final_records, self._has_result = records, has_result
         self.steps.abandon()
         if records:
-            self._replay.children = deque(call for call in self._replay.children if call.record.kind == "detached")
+            self._replay.drop_attached_children()
 
     # --- Actions ---
 

@@ -78,7 +78,7 @@ class ExternalCaller:
     def _on_answer(self, staged: ExternalStaged, rejection: Refused | None) -> None:
         signal = staged.signal
         if rejection is None:
-            self._replay.external_calls.popleft()
+            self._replay.on_external_call_written()
         elif (signal is None and not staged.tasks) or rejection.reason == "journal_full":
             self._journal.give_up(rejection)
         elif rejection.reason in DELAYING_REJECTIONS:

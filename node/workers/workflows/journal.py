@@ -186,8 +186,7 @@ class JournalClient:
     def _on_committed(self, request: Request, page: JournalPage) -> None:
         if not isinstance(message := request.message, AppendJournal):
             return
-        for _ in range(request.outbox_length):
-            self._replay.outbox.popleft()
+        self._replay.on_records_written(request.outbox_length)
         self.must_flush &= bool(self._replay.outbox)
         self._replay.publications.on_committed({name: each.moment for name, each in message.status.published.items()})
         self.reported, self.written_at_ms = message.status, self._context.elapsed_ms

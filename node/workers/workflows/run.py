@@ -42,7 +42,7 @@ def create_execution(handler: Handler, context: Context, host: Host, variables: 
 
 def run_function(execution: Execution) -> Main:
     context, body = execution.context, execution.context.workflow
-    assert body is not None
+    assert isinstance(body, Body)
     if context.phase == "failure" or not context.fence:
         problem = f"the workflow {body.handler.name} cannot run as a failure handler or without a quorum"
         return Failed(TaskError("BadArguments", problem), retry_override="fail")

@@ -73,7 +73,7 @@ class StepScheduler:
         calls = list(itertools.islice(requested.values(), MAX_RUNNING_STEPS - len(self.running)))
         for call in calls:
             if (outcome := call.payload.delayed_outcome) is not None:
-                del requested[call.id]
+                self._replay.take_step(call)
                 call.payload = call.payload._replace(delayed_outcome=None)
                 self._outcomes.append((call, outcome))
                 return self.record()
@@ -83,7 +83,7 @@ class StepScheduler:
         else:
             self._first_calls = self._first_calls or calls
         for call in calls:
-            del requested[call.id]
+            self._replay.take_step(call)
         self.running.update(calls)
         return StartSteps(calls) if calls else None
 
@@ -91,7 +91,7 @@ class StepScheduler:
         """End the steps that the function has cancelled, and those that were running when an attempt timed out."""
         requested = self._replay.steps
         for call in [call for call in requested.values() if call.is_cancelled or call.has_timed_out]:
-            del requested[call.id]
+            self._replay.take_step(call)
             if call not in self.running:
                 self._queue_outcome(call, self._describe_stop(call))
         calls = [call for call in self.running if call.is_cancelled and call not in self._cancelled]
@@ -136,7 +136,8 @@ class StepScheduler:
         if call is self._synchronous:
             self._synchronous = None
         if outcome is None:
-            self._replay.steps[call.id], self.has_withdrawn = call, True
+            self._replay.return_step(call)
+            self.has_withdrawn = True
         else:
             self._outcomes.append((call, outcome))
 
@@ -185,7 +186,7 @@ class StepScheduler:
             ended = Ended(call.id, error=outcome.error, retry_ms=_retry_delay_ms(call, outcome))
         else:
             return False
-        self._replay.outbox.append(ended)
+        self._replay.record_outcome(ended)
         return True
 
 

@@ -21,8 +21,10 @@ from django.db import connections
 from django.utils import timezone
 
 from quorate.api.types import Identifier
+from quorate.client import default
 from quorate.client.blobs import load_value
 from quorate.client.protocol.tasks import RequestFactory, build_task_request
+from quorate.client.sync import Client
 from quorate.contrib.django import catalog, payload
 from quorate.contrib.django.api import (
     BaseTaskBackend,
@@ -46,7 +48,6 @@ from quorate.scheduling.policy.graph import map_references
 
 if TYPE_CHECKING:
     from quorate.api.tasks import TaskInfo
-    from quorate.client.sync import Client
 
 P = ParamSpec("P")
 
@@ -77,7 +78,7 @@ class BackendOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True, re
         return "<BackendOptions>"  # Django's error pages show local variables, and the token is a secret.
 
 
-_clients: dict[BackendOptions, "Client"] = {}
+_clients: dict[BackendOptions, Client] = {}
 """One client per configuration. Django creates a backend for every thread, but a client is thread-safe."""
 
 
@@ -188,7 +189,7 @@ class QuorateBackend(BaseTaskBackend):
             ) from None
 
 
-def get_client(alias: str | None = None) -> "Client":
+def get_client(alias: str | None = None) -> Client:
     """Get the client that this process shares between its threads. Do not close it.
 
     Args:
@@ -204,10 +205,13 @@ def get_client(alias: str | None = None) -> "Client":
     return _shared_client(_options_of(alias) or BackendOptions())
 
 
-def find_default_client() -> "tuple[Client, dict[str, str]] | None":
+def find_default_client() -> tuple[Client, dict[str, str]] | None:
     """Return the client and the namespace of the first Quorate backend, if any, for `quorate.client.default`."""
     options = _options_of(None)
     return None if options is None else (_shared_client(options), {"namespace": options.namespace})
+
+
+default.register_django_finder(find_default_client)
 
 
 def submit_on_commit(handler: RequestFactory[P], /, *args: P.args, **kwargs: P.kwargs) -> None:
@@ -224,8 +228,6 @@ def submit_on_commit(handler: RequestFactory[P], /, *args: P.args, **kwargs: P.k
     Raises:
         TypeError: The arguments do not match the handler's signature. This is raised before the commit.
     """
-    from quorate.client import default
-
     request = build_task_request(handler, args, kwargs, {})
     request["args"] = copy.deepcopy(request["args"])  # The caller may modify its objects before the commit.
     _call_on_commit(partial(default.submit, request))
@@ -240,9 +242,7 @@ def _options_of(alias: str | None) -> BackendOptions | None:
     return None
 
 
-def _shared_client(options: BackendOptions) -> "Client":
-    from quorate.client.sync import Client
-
+def _shared_client(options: BackendOptions) -> Client:
     if options not in _clients:
         arguments = msgspec.structs.asdict(options)
         del arguments["namespace"], arguments["enqueue_on_commit"]
@@ -287,7 +287,7 @@ def _check_arguments(task: Task, args: Sequence[Any], kwargs: Mapping[str, Any])
         raise TypeError(f"{task.module_path}: {error}") from None
 
 
-def _find_task(client: "Client", namespace: str, result_id: str) -> "TaskInfo | None":
+def _find_task(client: Client, namespace: str, result_id: str) -> "TaskInfo | None":
     if _DEFERRED_ID.fullmatch(result_id):
         return next(iter(client.tasks(namespace=namespace, labels={payload.ID_LABEL: result_id})), None)
     if not is_task_id(result_id):
@@ -299,7 +299,7 @@ def _find_task(client: "Client", namespace: str, result_id: str) -> "TaskInfo | 
     return info if info.namespace == namespace else None
 
 
-def _attempts(client: "Client", info: "TaskInfo") -> tuple[list[str], datetime | None]:
+def _attempts(client: Client, info: "TaskInfo") -> tuple[list[str], datetime | None]:
     """Return the peer of each attempt, or "" if the timeline no longer has it, and the start of the first attempt."""
     peers, started_at = {info.attempt: info.peer}, info.started_at
     if info.attempt > 1:

@@ -146,7 +146,7 @@ def trace_attempt(context: Context) -> Iterator[None]:
         if context.workflow is None:
             _record_outcome(span, context.stop_reason, error)
         else:
-            _record_workflow_outcome(span, context.workflow.execution.attempt_outcome)
+            _record_workflow_outcome(span, context.workflow.attempt_outcome)
         span.end()
 
 

@@ -13,11 +13,11 @@ from typing import Any
 import msgspec
 import pytest
 
-import quorate
 from quorate.node.handlers.context import Context
 from quorate.node.workers.workflows.body import ChildHandle
 from quorate.scheduling.model.journal import Restart
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed
+from quorate.tasks import find_workflow
 from quorate.testing.workers import LockstepWorkers, _WorkflowRun
 from quorate.workflows import Saga
 from tests.workflows.generated import statements
@@ -50,8 +50,18 @@ def test_programs_match_the_oracle(start: int) -> None:
         pytest.fail("\n\n".join(reports), pytrace=False)
 
 
-def test_oracle_allows_a_retry_to_repeat_an_error_that_no_call_has_followed() -> None:
-    assert check_seeds(range(100348, 100349), shrinks=False) == []
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(100348, id="a retry repeats an error that no call has followed"),
+        pytest.param(400819, id="an update during an incompatible deploy"),
+        pytest.param(401649, id="a timeout after a cancellation"),
+        pytest.param(401728, id="a workflow signals itself"),
+    ],
+)
+def test_programs_that_were_once_predicted_wrongly(seed: int) -> None:
+    assert check_seeds(range(seed, seed + 1), shrinks=False) == []
 
 
 def test_oracle_does_not_import_quorate() -> None:
@@ -151,7 +161,7 @@ def compensate_on_eviction(monkeypatch: pytest.MonkeyPatch) -> None:
             latest[saga] = functools.partial(plain, *args, **kwargs)
 
     def compensate_and_leave(saga: Saga, error: BaseException | None) -> Any:
-        body = quorate.current().workflow
+        body = find_workflow()
         if body is not None and body.execution._is_evicted and saga in latest:
             with body.outside_body():
                 latest[saga]()
