@@ -28,6 +28,8 @@ from quorate.errors import (
     TaskCancelledError as TaskCancelledError,
     TaskFailedError as TaskFailedError,
     ThrottleDeadlockError as ThrottleDeadlockError,
+    ReplyExpiredError as ReplyExpiredError,
+    UpdateUnreadError as UpdateUnreadError,
     UpdateRejectedError as UpdateRejectedError,
     UpdateUnansweredError as UpdateUnansweredError,
 )

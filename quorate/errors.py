@@ -184,18 +184,34 @@ class UpdateRejectedError(QuorateError):
         super().__init__(f"workflow {task} rejected the update {name}: {message}")
 
 
-class UpdateUnansweredError(QuorateError):
-    """The workflow ended or restarted without replying to an update, or its reply is no longer retained.
+class _NoReplyError(QuorateError):
+    def __init__(self, task: str, message: str) -> None:
+        self.task = task
+        super().__init__(message)
+
+
+class UpdateUnreadError(_NoReplyError):
+    """The workflow ended without reading an update, which has had no effect and never will.
 
     Attributes:
         task: Task ID of the workflow.
-        was_read: Whether the workflow had read the update. If not, the update has had no effect and never will.
     """
 
-    def __init__(self, task: str, message: str, *, was_read: bool) -> None:
-        self.task = task
-        self.was_read = was_read
-        super().__init__(message)
+
+class UpdateUnansweredError(_NoReplyError):
+    """The workflow read an update, and ended or restarted without answering it. It may have acted on the update.
+
+    Attributes:
+        task: Task ID of the workflow.
+    """
+
+
+class ReplyExpiredError(_NoReplyError):
+    """The workflow processed an update and replied, but the cluster no longer retains the reply.
+
+    Attributes:
+        task: Task ID of the workflow.
+    """
 
 
 class IncompleteListWarning(PicklableError, UserWarning):

@@ -42,6 +42,7 @@ class UpdateInfo(msgspec.Struct):
         key: Idempotency key of the update.
         state: `pending`, and then `replied` or `rejected`. It is `unread` if the workflow ended without reading the
             update, and `unanswered` if it ended or restarted after reading it. An `expired` reply has been evicted.
+            It is `unknown` if a repeated request is recognized, but its outcome has been deleted.
         value: The reply.
         message: Why the workflow rejected the update, or why there is no reply.
         warnings: Why the workflow may never read a pending update that was just sent, such as an unknown name.
@@ -50,7 +51,7 @@ class UpdateInfo(msgspec.Struct):
     task: str
     name: str
     key: str
-    state: UpdateState
+    state: Literal[UpdateState, "unknown"]
     value: Any = None
     message: str = ""
     warnings: tuple[str, ...] = ()

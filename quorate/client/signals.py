@@ -25,9 +25,11 @@ from quorate.conversion.uploads import PendingBlobs
 from quorate.errors import (
     ConnectError,
     OutcomeUnknownError,
+    ReplyExpiredError,
     RequestRejectedError,
     UpdateRejectedError,
     UpdateUnansweredError,
+    UpdateUnreadError,
 )
 from quorate.scheduling.model.ulid import is_task_id
 
@@ -37,6 +39,7 @@ FIRST_POLL_S = 3.0
 """The first response can warn of a misspelled name, so it must not take long."""
 RESPONSE_GRACE_S = 2.0
 """How long after the caller's timeout the response to the last poll may arrive."""
+NO_REPLY_ERRORS = {"unread": UpdateUnreadError, "unanswered": UpdateUnansweredError, "expired": ReplyExpiredError}
 
 
 async def send_signal(
@@ -101,8 +104,10 @@ class UpdateCall:
             raise OutcomeUnknownError(f"{problem}; {advice}") from error
         if info.state == "rejected":
             raise UpdateRejectedError(info.task, info.name, info.message)
+        if info.state in NO_REPLY_ERRORS:
+            raise NO_REPLY_ERRORS[info.state](info.task, info.message)
         if info.state != "replied":
-            raise UpdateUnansweredError(info.task, info.message, was_read=info.state != "unread")
+            raise OutcomeUnknownError(info.message)
         return decode_untyped(data) if isinstance(self._update, str) else self._update.decode_reply(data)
 
     @property

@@ -104,7 +104,7 @@ def test_published_state_is_read_by_address_also_after_the_end(cluster: Cluster)
     assert cart.find(unique_key="ada").read(size, after=0).value == 3
     cluster.cancel(ADDRESS)
     cluster.run(HISTORY_ONLY_S)
-    info = cluster.published(ADDRESS)
+    info = cluster.read_all(ADDRESS)
     assert (info.state, info.values["size"].value) == ("cancelled", 3)
 
 

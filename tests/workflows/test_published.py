@@ -244,7 +244,7 @@ def test_divergent_replay_publishes_nothing(cluster: Cluster) -> None:
     cluster.deploy(changed)
     send(cluster, handle, "approved")
     assert handle.info().reason == "diverged"
-    assert list(cluster.published(handle.id).values) == ["stage"]
+    assert list(cluster.read_all(handle.id).values) == ["stage"]
 
 
 def test_retry_keeps_the_latest_value_until_the_body_sets_a_newer_one(cluster: Cluster) -> None:
@@ -345,7 +345,7 @@ def test_wait_returns_as_soon_as_its_own_value_changes(cluster: Cluster) -> None
     started = cluster.now
     assert handle.read(count) == PublishedValue(None, 0, State.SCHEDULED)
     follower = next(peer for peer in cluster.peers if peer != cluster.leader)
-    assert cluster.via(follower).published(handle.id, after=1).version == 2
+    assert cluster.via(follower).read_all(handle.id, after=1).version == 2
     assert cluster.now - started < 1.5
     assert handle.read(stage, timeout=0).value == "early"
     with pytest.raises(TimeoutError, match="did not publish stage after version 1"):
@@ -421,7 +421,7 @@ def test_limit_on_names_spans_restarts_and_is_the_same_in_a_replay(cluster: Clus
 
     handle = start(cluster, flow, 0)
     assert handle.result() == MAX_PUBLISHED_NAMES - 10
-    assert len(cluster.published(handle.id).values) == MAX_PUBLISHED_NAMES
+    assert len(cluster.read_all(handle.id).values) == MAX_PUBLISHED_NAMES
 
 
 def test_plain_task_has_no_published_state(cluster: Cluster) -> None:

@@ -101,15 +101,13 @@ def test_caller_learns_that_no_reply_will_come(cluster: Cluster, cart: Any, then
         with pytest.raises(TimeoutError, match=key):
             handle.update(add, item, key=key, timeout=0.2)
     cluster.ready(handle.id)
-    with pytest.raises(quorate.UpdateUnansweredError, match=f"{word} without replying") as caught:
+    with pytest.raises(quorate.UpdateUnansweredError, match=f"{word} without replying"):
         handle.update(add, last, key="last")
-    assert caught.value.was_read
     if then == "restart":
         assert handle.update(add, TEA, key="late") == 2 + TEA.price
         return
-    with pytest.raises(quorate.UpdateUnansweredError, match=f"{word} without reading") as caught:
+    with pytest.raises(quorate.UpdateUnreadError, match=f"{word} without reading"):
         handle.update(add, TEA, key="late")
-    assert not caught.value.was_read
 
 
 def test_update_with_start_follows_its_signal_to_the_next_run(cluster: Cluster, cart: Any) -> None:
@@ -124,7 +122,7 @@ def test_update_with_start_follows_its_signal_to_the_next_run(cluster: Cluster, 
 
 def test_update_with_start_that_no_run_reads_is_reported(cluster: Cluster) -> None:
     cluster.register(sync_cart)
-    with pytest.raises(quorate.UpdateUnansweredError, match="without reading"):
+    with pytest.raises(quorate.UpdateUnreadError, match="without reading"):
         sync_cart.options(unique_key="ada").update_with_start(add, TEA, None)
     assert len(list(cluster.tasks())) == 2
 
@@ -249,7 +247,7 @@ def test_retry_does_not_contradict_what_callers_were_told(cluster: Cluster, reje
     handle = booking.submit()
     with pytest.raises(TimeoutError):
         handle.update(ask, 1, timeout=0)
-    with pytest.raises(quorate.UpdateUnansweredError, match="without reading"):
+    with pytest.raises(quorate.UpdateUnreadError, match="without reading"):
         handle.update(ask, 2)
     if rejects:
         with pytest.raises(quorate.ConflictError, match="answered an update after the error"):
@@ -271,7 +269,7 @@ def test_limits_evict_the_replies_and_then_the_keys_of_the_largest_tenant(
     for key in "0123":
         large.update(add, TEA, key=key)
     assert small.update(add, TEA, key="0") == TEA.price
-    with pytest.raises(quorate.UpdateUnansweredError, match="no longer retained"):
+    with pytest.raises(quorate.ReplyExpiredError, match="no longer retained"):
         large.update(add, TEA, key="1")
     assert large.update(add, TEA, key="0") == 5 * TEA.price
 

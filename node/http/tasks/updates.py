@@ -42,7 +42,7 @@ async def send_update(service: HttpService, request: HttpRequest) -> UpdateInfo:
     await propose_change(service, request, SendSignal(task, signal.name, signal.stored, key), key_scope)
     update = find_update()
     if update is None:
-        return UpdateInfo(task, signal.name, key, "expired", message="the outcome of the update is no longer retained")
+        return UpdateInfo(task, signal.name, key, "unknown", message="the outcome of the update is no longer retained")
     info = await _await_reply(service, request, update, wait_s)
     info.warnings = warnings if info.state == "pending" else ()
     return info

@@ -12,11 +12,13 @@ from quorate.errors import (
     NotFoundError,
     OutcomeUnknownError,
     QuorateError,
+    ReplyExpiredError,
     RequestRejectedError,
     TaskCancelledError,
     TaskFailedError,
     UpdateRejectedError,
     UpdateUnansweredError,
+    UpdateUnreadError,
     find_origin,
 )
 
@@ -74,7 +76,7 @@ def _advise(error: QuorateError) -> tuple[str, ExitCode]:
             return f"Run `quorate task show {origin.task}` for details.", ExitCode.FAILED
         case TaskCancelledError():
             return f"`quorate events {error.task}` shows its timeline.", ExitCode.FAILED
-        case UpdateRejectedError() | UpdateUnansweredError():
+        case UpdateRejectedError() | UpdateUnreadError() | UpdateUnansweredError() | ReplyExpiredError():
             return f"Run `quorate task show {error.task}` for details.", ExitCode.FAILED
         case ConnectError():
             return (

@@ -20,6 +20,7 @@ from quorate.cli.tasks.replay import replay
 from quorate.cli.tasks.replies import JsonSignal, print_reply
 from quorate.cli.tasks.wait import WAIT_TIMEOUT, to_task_row, wait
 from quorate.client.protocol.tasks import new_key
+from quorate.client.published import read_values
 from quorate.scheduling.model.lifecycle import WAITING
 from quorate.scheduling.model.task import State
 
@@ -280,8 +281,9 @@ def read(
     With NAME, show only that value, and exit with code 3 if the workflow has not set it. A wait also ends when the
     workflow does.
     """
+    handle = connection.client().task(task_id)
     try:
-        info = connection.client().published(task_id, name, after=after, timeout=wait_timeout)
+        info = handle._call(lambda core, selector: read_values(core, selector, name, after, wait_timeout))
     except TimeoutError:
         problem = f"The workflow has published nothing new within {wait_timeout:g} s."
         raise CommandError(problem, "Try again, or increase --wait-timeout.", ExitCode.FAILED) from None

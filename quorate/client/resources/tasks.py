@@ -23,9 +23,10 @@ from quorate.client.protocol.filters import Consistency, StreamFilters, TaskFilt
 from quorate.client.protocol.messages import ClientRequest, Query, build_request
 from quorate.client.protocol.sse import Event
 from quorate.client.protocol.tasks import TypedSignal, TypedUpdate, V_contra
-from quorate.client.published import read_values
+from quorate.client.published import TypedPublished, read_value, read_values
 from quorate.client.transport.http import REOPEN_PAUSE_S
 from quorate.conversion.durations import Duration, to_seconds
+from quorate.scheduling.model.published import PublishedValue
 
 T = TypeVar("T")
 
@@ -259,19 +260,44 @@ class AsyncTaskMethods(AsyncResource):
         """
         return await self._core.signal(task, signal, value, key)
 
-    async def published(
+    async def read(
         self,
         task: str,
-        name: str | None = None,
+        published: TypedPublished[T] | str,
+        *,
+        after: int | None = None,
+        timeout: Duration | None = None,  # noqa: ASYNC109
+    ) -> PublishedValue[T]:
+        """Read a value that a workflow has published, or wait until it changes or the workflow ends.
+
+        Args:
+            task: Task ID of the workflow.
+            published: A `quorate.Published`, or its name to get the JSON form of the value.
+            after: Wait until the version is higher than this one. 0 waits for the first value.
+            timeout: Seconds to wait, or None to wait indefinitely. A timeout without `after` implies `after=0`.
+
+        Returns:
+            The latest value with its version and the workflow's state. If there is none, the version is 0.
+
+        Raises:
+            TimeoutError: The value did not change in time.
+            NotFoundError: The task does not exist or has expired from history.
+            ConflictError: The task is not a workflow.
+            ConversionError: The workflow has published a value of another type.
+        """
+        return await read_value(self._core, task, published, after, to_seconds(timeout))
+
+    async def read_all(
+        self,
+        task: str,
         *,
         after: int | None = None,
         timeout: Duration | None = None,  # noqa: ASYNC109
     ) -> PublishedInfo:
-        """Read all values that a workflow has published, or wait until one changes. `Handle.read` converts a value.
+        """Read all values that a workflow has published at the same moment, or wait until one changes.
 
         Args:
             task: Task ID of the workflow.
-            name: Read and wait for only the value of this name.
             after: Wait until a version is higher than this one, or the workflow has ended.
             timeout: Seconds to wait, or None to wait indefinitely. A timeout without `after` implies `after=0`.
 
@@ -283,7 +309,7 @@ class AsyncTaskMethods(AsyncResource):
             NotFoundError: The task does not exist or has expired from history.
             ConflictError: The task is not a workflow.
         """
-        return await read_values(self._core, task, name, after, to_seconds(timeout))
+        return await read_values(self._core, task, None, after, to_seconds(timeout))
 
     async def update(
         self,
@@ -309,7 +335,9 @@ class AsyncTaskMethods(AsyncResource):
         Raises:
             TypeError: The value does not have the update's type, or cannot be sent as JSON.
             UpdateRejectedError: The workflow rejected the update.
-            UpdateUnansweredError: The workflow ended or restarted without replying.
+            UpdateUnreadError: The workflow ended without reading the update.
+            UpdateUnansweredError: The workflow read the update, and ended or restarted without answering it.
+            ReplyExpiredError: The workflow has replied, but the reply is no longer retained.
             TimeoutError: The workflow has not replied in time. It keeps the update.
             ConflictError: The task had already ended, or is not a workflow.
             RequestRejectedError: As for `signal`, or the key belongs to another update.

@@ -288,7 +288,8 @@ def workflow_messages(cluster: Cluster) -> None:
     assert handle.update(add, 2) == 13
     assert cluster.update(handle.id, add, 3) == 16
     handle.result()
-    assert handle.read(balance).value == cluster.published(handle.id).values["balance"].value == 16
+    assert cluster.read(handle.id, balance) == handle.read(balance)
+    assert handle.read(balance).value == cluster.read_all(handle.id).values["balance"].value == 16
 
 
 @scenario

@@ -126,7 +126,7 @@ class System:
         return actions
 
     def _read_published(self, hour: int | None) -> None:
-        self._published[hour] = {name: each.value for name, each in self.cluster.published(self._root).values.items()}
+        self._published[hour] = {name: each.value for name, each in self.cluster.read_all(self._root).values.items()}
 
     def _read_outcome(self) -> tuple[str, Any]:
         info = self.cluster.info(self._root)

@@ -47,6 +47,8 @@ class Updates:
             self._cluster.update(root, "number", value, key=f"update-{value}", timeout=0)
         except TimeoutError:
             return "pending"
-        except quorate.UpdateUnansweredError as error:
-            return "unanswered" if error.was_read else "unread"
+        except quorate.UpdateUnansweredError:
+            return "unanswered"
+        except quorate.UpdateUnreadError:
+            return "unread"
         return "replied"
