@@ -211,6 +211,8 @@ class Signal(SignalDefinition, Generic[T]):
         ValueError: The name is invalid.
     """
 
+    _is_update = False
+
     @overload
     def __init__(self, name: str, kind: type[T]) -> None: ...
     @overload
@@ -329,6 +331,8 @@ class Update(Signal[UpdateRequest[V, R]]):
         TypeError: A type is not supported.
         ValueError: The name is invalid.
     """
+
+    _is_update = True
 
     @overload
     def __init__(self, name: str, kind: type[V], reply: type[R]) -> None: ...

@@ -23,6 +23,7 @@ from quorate.consensus.protocol.handler_rpc import (
     DefaultsReply,
     FetchBlob,
     FindTask,
+    ForwardRequest,
     GetDefaults,
     GetValue,
     ReadJournal,
@@ -55,6 +56,8 @@ class HandlerRpcService:
         self._journals = journals
         self._polls: deque[PendingPoll] = deque()
         """Pending long polls, ordered by expiry time."""
+        self.forward: Callable[[ForwardRequest, Callable[[RpcResponse], None]], None] = _delay_forwarding
+        """Sends a request to another shard. The host sets it once it can do so."""
 
     def handle(self, request: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
         """Handle a request. `reply` is called exactly once."""
@@ -66,6 +69,8 @@ class HandlerRpcService:
             reply(self._find_task(request))  # The state machine rejects the signal if the task has ended since.
         elif isinstance(request, FindTask):
             replica.read(deadline, lambda index: reply(_NO_QUORUM if index is None else self._find_task(request)))
+        elif isinstance(request, ForwardRequest):
+            self.forward(request, reply)
         elif isinstance(request, AwaitGrant):
             self._await_grant(request.request, reply)
         elif isinstance(request, FetchBlob):
@@ -116,20 +121,16 @@ class HandlerRpcService:
     def _find_task(self, request: FindTask) -> TaskReply | Refused:
         replica, target = self._replica, request.target
         if self._is_in_other_shard(target):
-            advice = "use a client in a step, and pass `quorate.current().call_id` as the key of the signal"
-            return Refused("cross_shard", f"a workflow cannot reach {target}, which is in another shard; {advice}")
+            return Refused("cross_shard", f"{target} is in another shard")
         if isinstance(target, str):
-            task, absence = replica.find(TaskId(target)), f"task {target[:64]!r} does not exist"
+            task = replica.find(TaskId(target))
         else:
             task = replica.find(TaskId(target.id)) if target.id else find_addressed(replica, target)
-            absence = target.describe_absence()
         if not replica.history_complete and (task is None or task.id not in replica.machine.tasks):
             return HISTORY_INCOMPLETE
-        if task is None or (request.namespaces is not None and task.namespace not in request.namespaces):
-            return Refused("not_found", absence)
-        if request.handler not in ("", task.handler):
-            return Refused("not_found", f"{target} is not a task of the handler {request.handler}")
-        return TaskReply(task.id, task.namespace, task.state)
+        if task is None:
+            return request.reject_absent()
+        return request.check_match(task.namespace, task.handler) or TaskReply(task.id, task.namespace, task.state)
 
     def _is_in_other_shard(self, target: Address | str) -> bool:
         if isinstance(target, Address):
@@ -143,6 +144,10 @@ class HandlerRpcService:
             return rejection
         record = self._replica.machine.kv.value(request.namespace, request.key)
         return ValueReply(None, 0) if record is None else ValueReply(record.value, record.version)
+
+
+def _delay_forwarding(_request: ForwardRequest, reply: Callable[[RpcResponse], None]) -> None:
+    reply(Refused("delayed", "this peer has no connection to the other shards"))
 
 
 _retry = msgspec.msgpack.Decoder(Retry).decode

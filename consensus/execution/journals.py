@@ -19,7 +19,7 @@ from quorate.consensus.protocol.handler_rpc import PUSHED_PAGE_BYTES, RPC_TIMEOU
 from quorate.consensus.protocol.levels import pack
 from quorate.consensus.replica.lookup import HISTORY_INCOMPLETE, SubmissionLookup, look_up_current
 from quorate.consensus.replica.replica import Replica
-from quorate.scheduling.model.journal import Called, Ended, JournalPage
+from quorate.scheduling.model.journal import Called, Ended, JournalPage, name_receivers
 from quorate.scheduling.model.task import NewTask, State, Task, TaskId
 
 DELAYING_REASONS = re.compile("too_many_.*|quota|quota_rate|namespace_closed|wrong_shard")
@@ -142,7 +142,8 @@ class JournalService:
         has_tasks = lookup.new_tasks or lookup.duplicates
         stage = StageTasks(lookup.new_tasks, replica.machine.index, lookup.found) if has_tasks else None
         history = {old.id: pack(old) for old in map(replica.find, repeated) if old is not None}
-        command = replace(request, tasks=stage, history=history)
+        records = name_receivers(request.records, lookup.duplicates)
+        command = replace(request, records=records, tasks=stage, history=history)
         replica.propose_reserved(command, replica.now() + RPC_TIMEOUT_S, on_outcome)
         if request.signal is not None and request.signal.task != request.task:
             self._attempts.claim_with_signal(request.signal.task)

@@ -14,7 +14,7 @@ import msgspec
 from quorate.consensus.fsm.codec import read_entry, read_recovery_entry
 from quorate.consensus.fsm.dispatch import apply_op
 from quorate.consensus.fsm.housekeeping import Housekeeper
-from quorate.consensus.fsm.idempotency import find_duplicate
+from quorate.consensus.fsm.idempotency import KeyUse, find_duplicate, find_key_use
 from quorate.consensus.fsm.proposal_dedup import ACKNOWLEDGED, ProposalDedup
 from quorate.consensus.fsm.queries import kv, reservations, tasks
 from quorate.consensus.fsm.queries.coordination import CoordinationQueries
@@ -267,6 +267,9 @@ class StateMachine:
     def has_applied(self, idempotency_key: str) -> bool:
         """Return whether the result of an `IdempotentCommand` with this key is retained."""
         return idempotency_key in self._store.idempotency.records
+
+    def find_key_use(self, namespace: str, key: str) -> KeyUse | None:
+        return find_key_use(self._store, namespace, key)
 
     def by_key(self, namespace: str, key: str) -> TaskId | None:
         """Return the ID of the unfinished or recently ended task that has this idempotency key, or None."""

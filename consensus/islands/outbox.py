@@ -63,6 +63,7 @@ TRANSIENT_REJECTIONS = frozenset(
         "stopping",
         "superseded",
         "too_many_bytes",
+        "too_many_proposers",
         "too_many_tasks",
         "window",
         "wrong_shard",
@@ -70,8 +71,8 @@ TRANSIENT_REJECTIONS = frozenset(
 )
 """Rejection codes for temporary conditions, which are common after a long partition. Delivery is retried."""
 
-QUOTA_REJECTIONS = frozenset({"quota", "quota_rate", "too_many_signals"})
-"""Rejection codes for a temporary limit within one namespace. Submissions to other namespaces are still delivered."""
+QUOTA_REJECTIONS = frozenset({"quota", "quota_rate", "too_many_signals", "too_many_throttles"})
+"""Rejection codes for a temporary limit that concerns only some submissions. Other namespaces are still served."""
 
 _fingerprint = attrgetter("namespace", "key", "digest")
 

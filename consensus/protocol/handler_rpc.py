@@ -68,6 +68,49 @@ class FindTask(msgspec.Struct, frozen=True, array_like=True, tag="find_task"):
     handler: str
     namespaces: tuple[str, ...] | None
 
+    def reject_absent(self) -> Refused:
+        if isinstance(self.target, Address):
+            return Refused("not_found", self.target.describe_absence())
+        return Refused("not_found", f"task {self.target[:64]!r} does not exist")
+
+    def check_match(self, namespace: str, handler: str) -> Refused | None:
+        """Return why the task that the target names is not found, or None."""
+        if self.namespaces is not None and namespace not in self.namespaces:
+            return self.reject_absent()
+        if self.handler not in ("", handler):
+            return Refused("not_found", f"{self.target} is not a task of the handler {self.handler}")
+        return None
+
+
+class ForwardLookup(msgspec.Struct, frozen=True, array_like=True, tag="forward_lookup"):
+    """Look up a task in another shard."""
+
+    lookup: FindTask
+
+
+class ForwardSignal(msgspec.Struct, frozen=True, array_like=True, tag="forward_signal"):
+    """Signal a workflow in another shard. The reply has its ID, and takes longer for a large body."""
+
+    target: Address | str
+    name: str
+    body: bytes
+    """The body of the HTTP request, which is a submission if `is_start`."""
+    key: str
+    """The idempotency key, or "" if the submission has its own."""
+    is_start: bool = False
+    principal: str = ""
+    """The peer fills in this field and the next from the attempt."""
+    trace: str = ""
+
+
+class ProblemReply(msgspec.Struct, frozen=True, array_like=True, tag="problem"):
+    """The HTTP problem with which another shard has permanently rejected a request."""
+
+    status: int
+    kind: str
+    detail: str
+    field: str
+
 
 class TaskReply(msgspec.Struct, frozen=True, array_like=True, tag="task"):
     task: TaskId
@@ -97,8 +140,9 @@ class DefaultsReply(msgspec.Struct, frozen=True, array_like=True, tag="defaults"
     configured: TaskConfigRecord | None
 
 
+ForwardRequest = ForwardLookup | ForwardSignal
 RpcRequest = (
     GetValue | SaveCheckpoint | RejectCheckpoint | GetDefaults | Acquire | AwaitGrant | Release | Withdraw
-    | ReadJournal | AppendJournal | FetchBlob | FindTask
+    | ReadJournal | AppendJournal | FetchBlob | FindTask | ForwardRequest
 )  # fmt: skip
-RpcResponse = ValueReply | DefaultsReply | TaskReply | JournalPage | Done | Refused | Unknown
+RpcResponse = ValueReply | DefaultsReply | TaskReply | ProblemReply | JournalPage | Done | Refused | Unknown

@@ -179,9 +179,12 @@ def find_addressed(replica: Replica, address: Address) -> Task | None:
         found = machine.by_unique_key(unique_key) or history.find_unique_key(unique_key)
     else:
         found = machine.by_key(address.namespace, address.key) or history.find_key(address.namespace, address.key)
-    if found is None:
-        return None
-    return replica.find(found.id if isinstance(found, Task) else found)  # This hides a row that has expired.
+    # `find` hides a row that has expired.
+    task = None if found is None else replica.find(found.id if isinstance(found, Task) else found)
+    if task is not None or address.handler:
+        return task
+    duplicate = machine.find_key_use(address.namespace, address.key)
+    return None if duplicate is None else replica.find(duplicate.id)
 
 
 def _find_by_keys(replica: Replica, tasks: Sequence[NewTask]) -> dict[TaskId, Task | None]:

@@ -5,7 +5,8 @@ Invariants:
   running tasks. In a log entry that changes a quota, the larger value applies. If started workflows and throttled
   tasks fill the first quota, each such workflow may have one child beyond it.
 - Tasks that share a throttle respect its concurrency limit and its start rate, measured in cluster monotonic time.
-  A workflow starts once, and counts until it ends.
+  A workflow starts once, and counts until it ends. While all holders are blocked, one more task may start if its root
+  task is older than the deploy that declared the throttle.
   A throttle is no longer checked once its tasks disagree on the limits, because each submission replaces them.
 
 A task may start in the same log entry that begins or ends a pause, because a checker cannot see the order of
@@ -17,7 +18,7 @@ from collections import Counter, defaultdict, deque
 from msgspec import field
 
 from quorate.consensus.fsm.store.throttles import key_of
-from quorate.consensus.protocol.commands import Pause, Resume, SetNamespace
+from quorate.consensus.protocol.commands import OpenSession, Pause, Resume, SetNamespace
 from quorate.consensus.protocol.events import BreakerEvent, TaskEvent
 from quorate.netsim.checkers.core.checker import LedgerChecker
 from quorate.netsim.checkers.core.invariant import CheckTrigger
@@ -103,9 +104,31 @@ class ThrottlesEnforced(LedgerChecker):
     _limits: dict[tuple[str, str], set[Throttle]] = {}
     _workflows: dict[TaskId, tuple[str, str] | None] = {}
     """The throttle of each workflow that has started and not ended."""
+    _declared: dict[str, Throttle | None] = {}
+    """The throttle of each handler."""
+    _declared_at: dict[str, int] = {}
+    """The log index of the latest deploy that declared each key."""
+    _submitted_at: dict[TaskId, int] = {}
+    _blocked: set[TaskId] = set()
+    _stalled: set[tuple[str, str]] = set()
+    """The throttles whose holders have all been blocked at some time since the latest start."""
+
+    def read(self, entry: LedgerEntry) -> None:
+        for command in entry.commands:
+            for declared in command.info.declared if isinstance(command, OpenSession) else ():
+                throttle = None if declared.options is None else declared.options.throttle
+                if throttle is not None and throttle != self._declared.get(declared.name):
+                    self._declared_at[throttle.key] = entry.at
+                self._declared[declared.name] = throttle
+        super().read(entry)
+
+    def _predates_throttle(self, event: TaskEvent, throttle: Throttle) -> bool:
+        root = event.task if event.record.lineage is None else event.record.lineage.root
+        return self._submitted_at.get(root, NO_LIMIT) <= self._declared_at.get(throttle.key, 0)
 
     def _track_workflow(self, event: TaskEvent) -> None:
         runtime = event.record.runtime
+        (self._blocked.add if event.state is State.BLOCKED else self._blocked.discard)(event.task)
         if event.state in TERMINAL_STATES or event.kind == "debounced":
             key = self._workflows.pop(event.task, None)
             if key is not None:
@@ -114,6 +137,7 @@ class ThrottlesEnforced(LedgerChecker):
             self._workflows[event.task] = key_of(event.record)
 
     def on_task_event(self, entry: LedgerEntry, event: TaskEvent) -> None:
+        self._submitted_at.setdefault(event.task, entry.at)
         has_started = event.task in self._workflows
         self._track_workflow(event)
         if (throttle := event.record.throttle) is None:
@@ -124,15 +148,21 @@ class ThrottlesEnforced(LedgerChecker):
         if len(limits) > 1:
             return
         running = self._running.setdefault(key, set())
-        if has_started and self._workflows.get(event.task) == key:
+        is_holder = has_started and self._workflows.get(event.task) == key
+        if is_holder:
             running.add(event.task)
-            return
-        if event.state is not State.RUNNING:
+        elif event.state is not State.RUNNING:
             running.discard(event.task)
-        if event.kind != "running":
+        if running and running <= self._blocked:
+            self._stalled.add(key)
+        if is_holder or event.kind != "running":
             return
         running.add(event.task)
+        was_stalled = key in self._stalled
+        self._stalled.discard(key)
         if throttle.running and len(running) > throttle.running:
+            if was_stalled and self._predates_throttle(event, throttle):
+                return
             raise self.bad_entry(
                 f"starts task {event.task}, so {len(running)} tasks with throttle {throttle.key} are running; the "
                 f"limit is {throttle.running}"

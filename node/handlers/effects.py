@@ -24,7 +24,14 @@ import msgspec
 from quorate.api.endpoint import Permission
 from quorate.consensus.protocol.commands import Acquire, AppendJournal
 from quorate.consensus.protocol.config import LimitsConfig
-from quorate.consensus.protocol.handler_rpc import DefaultsReply, FindTask, GetDefaults, GetValue, RpcRequest
+from quorate.consensus.protocol.handler_rpc import (
+    DefaultsReply,
+    FindTask,
+    ForwardLookup,
+    GetDefaults,
+    GetValue,
+    RpcRequest,
+)
 from quorate.conversion.blobs import INLINE_BYTES, PART_MIN_BYTES, pack
 from quorate.conversion.converter import join_arguments
 from quorate.conversion.durations import convert_durations
@@ -363,6 +370,8 @@ def verify_child_effects(
 
 def verify_child_request(attempt: Attempt, settings: StagingSettings, request: RpcRequest) -> str:
     """Check that a worker's request to its peer is permitted. Return an error message, or ""."""
+    if isinstance(request, ForwardLookup):  # The other shard authorizes a `ForwardSignal` itself.
+        request = request.lookup
     caller = identify_task(settings.principals, attempt.principal, attempt.namespace)
     try:
         if isinstance(request, GetValue | Acquire):

@@ -28,6 +28,8 @@ from quorate.consensus.protocol.handler_rpc import (
     AwaitGrant,
     FetchBlob,
     FindTask,
+    ForwardLookup,
+    ForwardSignal,
     GetDefaults,
     GetValue,
     ReadJournal,
@@ -714,8 +716,10 @@ def _has_waited_too_long(job: WorkerJob, now: float) -> bool:
 
 def _bind_to_attempt(attempt: Attempt, request: RpcRequest) -> RpcRequest:
     """Overwrite the attempt identity in a request, so that a handler cannot act for an attempt of another worker."""
-    if isinstance(request, GetValue | GetDefaults | AwaitGrant | FetchBlob | FindTask):
+    if isinstance(request, GetValue | GetDefaults | AwaitGrant | FetchBlob | FindTask | ForwardLookup):
         return request
+    if isinstance(request, ForwardSignal):
+        return msgspec.structs.replace(request, principal=attempt.principal, trace=attempt.trace)
     if isinstance(request, ReadJournal):
         return msgspec.structs.replace(request, task=attempt.task)
     if isinstance(request, Acquire | Release | Withdraw):

@@ -161,13 +161,18 @@ class BulkTrailerInfo(msgspec.Struct):
 
 
 class TaskSummaryInfo(msgspec.Struct):
-    """A task in the sample that a dry run returns."""
+    """A task in the sample that a dry run returns.
+
+    Attributes:
+        is_waiting: Whether it is a workflow that waits for a timer, a signal or a child.
+    """
 
     id: str
     state: State
     handler: str
     namespace: str
     queue: str
+    is_waiting: bool = False
 
 
 class BulkPreviewInfo(msgspec.Struct):

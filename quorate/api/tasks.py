@@ -648,7 +648,7 @@ class TaskCountsInfo(msgspec.Struct):
     Attributes:
         tasks: The number of tasks in each state, without zeros. `retrying` counts the scheduled tasks that wait for a
             retry, and `skipped` counts the failed tasks that never ran because a dependency did not succeed.
-            With the filter `workflows`, `waiting` counts the scheduled and blocked ones that are waiting.
+            `waiting` counts the scheduled and blocked workflows that are waiting.
         truncated: The counts that are lower bounds, because the peer examines only a limited number of tasks.
     """
 

@@ -81,7 +81,8 @@ class JournalEntryInfo(msgspec.Struct, omit_defaults=True):
         round: How often the call was made before an operator retried it.
         fingerprint: What a replay compares with the arguments of its call.
         outcome: How a child task, or one try of an inline step, ended.
-        value: The result of a call that succeeded, the value of a signal, or what an `observed` entry records.
+        value: The result of a call that succeeded, the value of a signal, what an `observed` entry records, or
+            the reply to an update while it is retained.
         has_value: Whether an `observed` entry has a `value`. Otherwise the workflow saw the original data.
         has_typed_result: Whether the result of a call needed the return annotation of its handler.
         is_verifiable: False if the type of an observed value cannot convert it back to JSON.

@@ -3,7 +3,7 @@
 Invariant: entries are only appended. A restart begins a new journal.
 """
 
-from collections.abc import Container, Iterable
+from collections.abc import Container, Iterable, Mapping
 from typing import Annotated, Literal
 
 import msgspec
@@ -19,6 +19,8 @@ TEXT_MAX = 200
 FINGERPRINT_MAX = 4_096
 REJECTION_MAX = 1_000
 REPLY_MAX_BYTES = 2 * 1024 * 1024
+WORKFLOW_CALL_RETENTION_MS = 31 * 24 * 3_600_000
+"""How long a shard recognizes the repetition of a signal from a workflow in another shard."""
 CLOCK_RESET_MS = 10_000
 """If the cluster's time is set back by this much, a workflow's clock and its pending timers move back with it."""
 SIGNAL_NAME_PATTERN = r"[A-Za-z0-9_][A-Za-z0-9_.:-]{0,127}"
@@ -47,7 +49,8 @@ class Started(_Event, frozen=True, tag="started"):
 class Called(_Event, frozen=True, tag="called"):
     """The workflow submitted a child task, called an inline step, started a timer or stopped to wait for a signal.
 
-    The kinds `find` and `send` look up another workflow and signal one. They end in the write that records them.
+    The kinds `find` and `send` look up another workflow and signal one. They end in the write that records them,
+    except for a signal to another shard.
     """
 
     call: TaskId
@@ -270,6 +273,18 @@ class AcceptCancel(_Event, frozen=True, tag="accept_cancel"):
 
 
 WorkflowOutcome = Suspend | Restart | AcceptCancel
+
+
+def name_receivers(records: tuple[Record, ...], originals: Mapping[TaskId, TaskId]) -> tuple[Record, ...]:
+    """Correct the result of each signal with start that has reached an existing run instead of starting its own."""
+    if not originals:
+        return records
+    return tuple(
+        msgspec.structs.replace(record, result=msgspec.json.encode(originals[record.call]))
+        if isinstance(record, Ended) and record.call in originals
+        else record
+        for record in records
+    )
 
 
 def encode_subset(subset: Container[TaskId], children: Iterable[TaskId]) -> bytes:

@@ -126,6 +126,8 @@ class Replay:
         """The tasks to submit. Their `Called` records are not in `outbox`, because they may have to wait."""
         self.external_calls: deque[Call] = deque()
         """The lookups of other workflows and the signals to them. Their records are not in `outbox` either."""
+        self.unfinished_sends: dict[TaskId, int] = {}
+        """The signals to other shards whose delivery has begun, each with the Unix time of its record."""
         self.steps: dict[TaskId, Call] = {}
         """The steps to run. The caller removes a step when it starts it."""
         self.unfinished_children: set[TaskId] = set()
@@ -136,6 +138,8 @@ class Replay:
         self.signals_read: Counter[str] = Counter()
         self.arrivals: defaultdict[str, Trigger] = defaultdict(Trigger)
         """Fires with the next signal of each name."""
+        self.update_names: set[str] = set()
+        """The signals that the code has used as updates."""
         self.release = Trigger()
         """Fires with the next `Released` entry."""
         self.cancellation = Trigger()
@@ -185,15 +189,9 @@ class Replay:
             self.observations.load(entry.event)
             match event := entry.event:
                 case Called():
-                    self._last_rounds[event.call], self._calls_end = event.round, len(self.entries)
-                    if event.call in self.calls:
-                        self.calls[event.call].arguments = NO_ARGUMENTS
-                    else:
-                        self._unmatched[event.kind, event.name].setdefault(event.call, event)
-                        self._indexes.pop((event.kind, event.name), None)
-                    if event.kind == "task":
-                        self.unfinished_children.add(event.call)
+                    self._load_call(event, entry.at_ms)
                 case Ended():
+                    self.unfinished_sends.pop(event.call, None)
                     self.unfinished_children.discard(event.call)
                     if event.result is not None:
                         self._succeeded.add(event.call)
@@ -207,6 +205,18 @@ class Replay:
                     self.replies[event.position], self._calls_end = event, len(self.entries)
                 case Retried():
                     self._void_failure(entry.at_ms)
+
+    def _load_call(self, event: Called, at_ms: int) -> None:
+        self._last_rounds[event.call], self._calls_end = event.round, len(self.entries)
+        if event.call in self.calls:
+            self.calls[event.call].arguments = NO_ARGUMENTS
+        else:
+            self._unmatched[event.kind, event.name].setdefault(event.call, event)
+            self._indexes.pop((event.kind, event.name), None)
+        if event.kind == "task":
+            self.unfinished_children.add(event.call)
+        elif event.kind == "send":
+            self.unfinished_sends[event.call] = at_ms
 
     def _void_failure(self, retried_ms: int) -> None:
         """Forget the calls that a retry repeats, and pause its timers from the failure until the retry."""
@@ -454,7 +464,7 @@ class Replay:
             heapq.heappush(self._timers, (record.due_ms, next(self._timer_numbers), call))
         elif record.kind == "step":
             self.steps[call.id] = call
-        if self.is_recorded(call):
+        if self.is_recorded(call) and call.id not in self.unfinished_sends:
             return call
         if record.kind in ("task", "detached"):
             self.children.append(call)

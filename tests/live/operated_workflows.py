@@ -86,3 +86,25 @@ def book(allowed: str) -> None:
 def nap(seconds: float) -> bool:
     quorate.sleep(seconds)
     return approval.get()
+
+
+parcel = quorate.Signal("parcel", bytes)
+
+
+@quorate.workflow("operated.collect")
+def collect(start: Decimal) -> list[int]:
+    sizes = [int(start)]
+    while content := parcel.get():
+        sizes.append(len(content))
+    return sizes
+
+
+@quorate.workflow("operated.ship")
+def ship(namespace: str) -> list[str]:
+    depot = collect.options(namespace=namespace, unique_key="depot")
+    started = depot.signal_with_start(parcel, b"a", Decimal(7))
+    joined = depot.options(key="second").signal_with_start(parcel, bytes(200_000), Decimal(8))
+    found = collect.find(namespace=namespace, unique_key="depot")
+    found.signal(parcel, bytes(5_000_000))
+    quorate.current().signal(trust_selector(f"namespace={namespace},key=second"), parcel, b"")
+    return [started.id, joined.id, found.id]

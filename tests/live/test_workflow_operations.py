@@ -268,19 +268,60 @@ def test_addresses_and_signals_from_a_body_respect_tenants_and_shards(tmp_path: 
                 root.options(namespace=namespace, key="k", unique_key="a/é %").submit(flows.approve, "o-1")
                 for namespace in ("default", "private", "north")
             )
+            ended = root.options(namespace="north", held=True).submit(flows.approve, "o-2")
+            ended.cancel()
             expected = {
                 "key=k": "sent",
                 private.id: "not_found",
                 f"id={private.id},key=k": "not_found",
                 "namespace=private,key=k": "forbidden",
                 "namespace=private,key=unknown": "forbidden",
-                remote.id: "cross_shard",
-                "namespace=north,key=k": "cross_shard",
+                remote.id: "sent",
+                ended.id: "already_ended",
+                "namespace=north,key=unknown": "not_found",
             }
             assert tenant.run(flows.relay, list(expected)) == list(expected.values())
-            assert own.result() is True
+            assert (own.result(), remote.result()) == (True, True)
+            hidden = {target: kind for target, kind in expected.items() if "private" in target or target == private.id}
+            hidden[f"id={private.id},namespace=default,key=k"] = "not_found"
+            assert tenant.options(namespace="north").run(flows.relay, list(hidden)) == list(hidden.values())
+            root.options(namespace="north", unique_key="a/é %").submit(flows.approve, "o-3")
             assert "signalled" not in [entry.event for entry in root.journal(private.id)]
         assert asyncio.run(approve_in_other_shard()) is False
+
+
+LOSE_FIRST_RESPONSES = """
+from quorate.node.admission.errors import ProblemError
+from quorate.node.http.shards.workflow_calls import WorkflowCallForwarder
+
+send, seen = WorkflowCallForwarder._signal, set()
+
+async def lose_first_response(self, shard, signal):
+    response = await send(self, shard, signal)
+    if signal.key not in seen:
+        seen.add(signal.key)
+        raise ProblemError(504, "unknown", "the response was lost")
+    return response
+
+WorkflowCallForwarder._signal = lose_first_response
+"""
+
+
+def test_body_signals_another_shard_once_despite_an_outage_and_lost_responses(tmp_path: Path) -> None:
+    cluster = ShardedCluster(tmp_path, {"office": "a", "north": "b"}, MODULES)
+    with cluster.running(), quorate.Client(cluster.url("a")) as client:
+        eventually(lambda: not any(map(cluster.problems, cluster.ids)), 30.0, "all shards know the owners")
+        cluster.kill("b")
+        sender = client.submit(flows.ship, "north")
+        eventually(lambda: "cannot reach shard" in client.why(sender.id).explanation, 60.0, "the sender waits")
+        cluster.kill("a")
+        cluster.start("b")
+        cluster.start_patched("a", LOSE_FIRST_RESPONSES)
+        cluster.wait_until_ready()
+        (run,) = set(sender.result(120))
+        assert client.task(run).result(60) == [7, 1, 200_000, 5_000_000]
+        assert [task.id for task in client.tasks(namespace="north")] == [run]
+        assert [entry.event for entry in client.journal(run)].count("signalled") == 4
 
 
 def test_any_shard_forwards_signals_and_journal_reads(tmp_path: Path) -> None:

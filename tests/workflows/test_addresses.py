@@ -169,7 +169,8 @@ def test_visitor_cannot_pass_an_address_as_a_task_id(cluster: Cluster) -> None:
 
     operations: list[Callable[[str], object]] = [
         cluster.cancel,
-        cluster.published,
+        cluster.read_all,
+        lambda task: cluster.read(task, size),
         cluster.why,
         lambda task: cluster.task(task).info(),
         lambda task: cluster.signal(task, item, "1"),
@@ -197,3 +198,12 @@ def test_unique_key_names_the_started_run_and_not_its_debounced_successor(cluste
     for handle in (first, second):
         assert cluster.signal(ADDRESS, item, "1").id == handle.id
         assert handle.result() == [1]
+
+
+def test_key_of_a_deduplicated_submission_names_the_task_that_it_returned(cluster: Cluster) -> None:
+    first, _ = (cart.options(unique_key="ada", key=key).submit() for key in ("first", "second"))
+    cart.find(key="second").signal(item, "1")
+    cluster.run(HISTORY_ONLY_S)
+    assert (cart.find(key="second").id, first.result()) == (first.id, [Decimal(1)])
+    with pytest.raises(quorate.NotFoundError):
+        cart.find(key="second", namespace="other")

@@ -8,7 +8,7 @@ import pytest
 
 import quorate
 from quorate.consensus.protocol.commands import SetNamespace
-from quorate.scheduling.model.options import TaskOptions
+from quorate.scheduling.model.options import TaskOptions, Throttle
 from quorate.scheduling.model.task import NewTask, StartSignal
 from quorate.testing import Cluster
 from tests.workflows.test_scenarios import DAY, set_journal_limit
@@ -364,16 +364,56 @@ def test_delayed_step_writes_its_large_signal_again(cluster: Cluster) -> None:
     assert len(tries) > 1
 
 
-@pytest.mark.parametrize("ending", ["raise", "on_failure", "cancel", "force"])
+@pytest.mark.parametrize("ending", ["raise", "on_failure", "force"])
 def test_run_with_inherited_signals_passes_on_a_later_one(cluster: Cluster, ending: str) -> None:
     options: Any = {"on_failure": report.request()} if ending == "on_failure" else {}
     read_events(ada.options(**options).signal_with_start(event, 1), 0)
     second = ada.signal_with_start(event, 2)
     cluster.run(1)
-    if ending in ("cancel", "force"):
-        second.cancel(force=ending == "force")
+    if ending == "force":
+        second.cancel(force=True)
     else:
         second.signal(order, "raise")
     assert second.exception()
     assert read_events(find_next_run(second), 1) == ("", [2])
     assert [run.workflow.dropped_signals for run in list_runs(cluster)] == [0, 1, 0]
+
+
+@pytest.mark.parametrize("is_held", [False, True])
+def test_cancelled_run_passes_on_the_signals_that_caused_it(cluster: Cluster, is_held: bool) -> None:
+    run = ada.options(held=is_held).signal_with_start(event, 1)
+    for _ in range(3):
+        cluster.run(1)
+        run.cancel()
+        assert run.exception()
+        run = find_next_run(run)
+    if is_held:
+        cluster.ready(run.id)
+    assert read_events(run, 1) == ("", [1])
+
+
+def test_handle_in_a_body_has_the_id_of_the_run_that_received_the_signal(cluster: Cluster) -> None:
+    @quorate.workflow("start.sender")
+    def sender() -> list[str]:
+        handles = [ada.options(key=f"k{n}").signal_with_start(event, n) for n in (1, 2, 1, 2)]
+        handles[-1].signal(event, 3)
+        return [handle.id for handle in handles]
+
+    cluster.register(sender)
+    (run,) = set(cluster.run(sender))
+    assert read_events(obey.handle(run), 3) == ("", [1, 2, 3])
+
+
+def test_outbox_keeps_a_submission_until_there_is_room_for_its_throttle(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("quorate.consensus.fsm.store.throttles.THROTTLES_MAX", 1)
+    first = obey.options(throttle={"running": 1}).submit()
+    peer = cluster._world.hosts[cluster.leader].live_peer
+    task = NewTask(peer.new_id(), "start.obey", b"{}", options=TaskOptions(throttle=Throttle("other", 1)))
+    peer.outbox.accept([task], lambda _outcome, _index: None)
+    cluster.run(2)
+    assert [entry.state for entry in peer.outbox.entries.values()] == ["waiting"]
+    read_events(first, 0)
+    cluster.run(2)
+    assert read_events(obey.handle(task.id), 0) == ("", [])

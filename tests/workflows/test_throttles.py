@@ -309,3 +309,32 @@ def test_cleanup_that_needs_the_key_of_its_ended_parent_gets_the_error(cluster: 
         run_holder(cluster, holder)
     queue_next().result()
     assert events == ["cleaned up", "next"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("before", [None, limit(running=9)], ids=["added", "lowered"])
+def test_deployed_throttle_fails_only_the_recursive_workflows_submitted_later(cluster: Cluster, before: Any) -> None:
+    def define(throttle: Any) -> Any:
+        @quorate.workflow("throttles.recursive", throttle=throttle)
+        def recursive(depth: int) -> int:
+            quorate.sleep(60)
+            return 1 + recursive(depth - 1) if depth else 0
+
+        return recursive
+
+    cluster.register(define(before))
+    earlier = [cluster.submit("throttles.recursive", 3) for _ in range(2)]
+    cluster.run(90)
+    cluster.deploy(define(limit()))
+    later = cluster.submit("throttles.recursive", 1)
+    assert quorate.gather(earlier) == [3, 3]
+    assert isinstance(later.exception(), quorate.ThrottleDeadlockError)
+    assert queue_next().result() == "next"
+
+
+def test_throttle_deployed_on_a_child_task_does_not_fail_the_holder_of_its_key(cluster: Cluster) -> None:
+    holder = deploy.options(throttle=limit()).submit("a")
+    cluster.run(1)
+    cluster.deploy(quorate.task("throttles.note", throttle=limit())(note.handler.function))
+    assert holder.result() == "end a"
+    assert queue_next().result() == "next"

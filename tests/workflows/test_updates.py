@@ -337,3 +337,14 @@ def test_timeout_is_kept_while_the_fixture_skips_idle_time(cluster: Cluster, tim
             add, TEA, timeout=timeout_s
         )
     assert timeout_s <= cluster.now - started < timeout_s + 1
+
+
+def test_operators_see_the_awaited_update_and_the_replies(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("quorate.node.http.tasks.workflows.PAGE_BYTES", 1)
+    cluster.register(sync_cart)
+    handle = sync_cart.submit()
+    for _ in range(2):
+        handle.update(add, TEA)
+    cluster.run(1)
+    assert "update add" in cluster.why(handle.id).explanation
+    assert [entry.value for entry in cluster.journal(handle.id) if entry.event == "replied"] == ["1.50", "3.00"]

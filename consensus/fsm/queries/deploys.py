@@ -7,6 +7,7 @@ Invariant: arguments are decoded only if a deploy has changed the handler's type
 entry is applied.
 """
 
+from quorate.consensus.fsm.store.journals import find_outermost_workflow
 from quorate.consensus.fsm.store.store import Store
 from quorate.scheduling.model.declaration import Declaration, accepts_arguments
 from quorate.scheduling.model.task import Task
@@ -17,21 +18,10 @@ def find_expected_types(store: Store, task: Task) -> bytes:
     handler = store.handlers.records.get(task.handler)
     if not task.types_digest or handler is None or handler.declared is None or not handler.replaced_types:
         return task.types_digest
-    submitted_seq = _find_outermost_workflow(store, task).seq
+    submitted_seq = find_outermost_workflow(store, task).seq
     earlier = [types for types in handler.replaced_types if types.last_seq >= submitted_seq]
     for types in earlier:
         if accepts_arguments(Declaration(task.handler, types.signature), task.args):
             return types.digest
     was_always_invalid = any(types.digest == task.types_digest for types in earlier)
     return handler.declared.types_digest if was_always_invalid else task.types_digest
-
-
-def _find_outermost_workflow(store: Store, task: Task) -> Task:
-    """Return the first unfinished workflow in the chain of calls that ends with a task, or else the task itself."""
-    while task.lineage is not None:
-        parent = store.tasks.records.get(task.lineage.parent)
-        record = store.workflows.records.get(task.lineage.parent)
-        if parent is None or record is None or task.id not in record.children:
-            break
-        task = parent
-    return task

@@ -294,6 +294,12 @@ class WorkflowQueries:
     def is_waiting(self, task: Task) -> bool:
         return is_waiting(task, self.get(task.id))
 
+    def find_reply(self, task: TaskId, position: int) -> bytes:
+        """Return the reply to the update at a position of a journal, or `b""` if none is retained."""
+        record = self.get(task)
+        update = None if record is None else self.updates.get(updates.find_at(self._store, record, position))
+        return b"" if update is None else update.result
+
     def has_written(self, task: TaskId) -> bool:
         """Return whether the latest attempt of a workflow has appended to its journal."""
         return (record := self.get(task)) is not None and record.next_number > 0

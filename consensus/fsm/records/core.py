@@ -14,6 +14,7 @@ from quorate.consensus.protocol.commands.cluster import ShardGroup
 from quorate.consensus.protocol.commands.entry import NO_ADJUSTMENTS, ClockAdjustments
 from quorate.scheduling.model.declaration import Declaration, Signature
 from quorate.scheduling.model.journal import Ended
+from quorate.scheduling.model.options import Throttle
 from quorate.scheduling.model.task import Count, HlcTimestamp, Instant, Ms, State, Task, TaskId, UniqueKey
 from quorate.scheduling.model.types import FencingToken, KvVersion
 
@@ -205,6 +206,13 @@ class HandlerRecord(msgspec.Struct, array_like=True, gc=False):
     """The declaration of each live peer that differs from `declared`, as during a rolling deploy."""
     replaced_types: tuple[ReplacedTypes, ...] = ()
     """The most recent ones, oldest first."""
+    throttle_changed_seq: Count = 0
+    """The sequence number of the last task that was submitted before a deploy last changed the declared throttle."""
+
+    @property
+    def throttle(self) -> Throttle | None:
+        """The throttle that the handler declares."""
+        return None if self.declared is None or self.declared.options is None else self.declared.options.throttle
 
     def declaration_on(self, peer: str) -> Declaration | None:
         """Return the declaration of a live peer that provides the handler."""

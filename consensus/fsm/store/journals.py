@@ -200,3 +200,14 @@ def next_eviction(store: Store, timer: tuple[int, TaskId]) -> int:
     """Return the cluster monotonic time at which a closed journal is deleted."""
     is_over_budget = store.retained_journals.size_bytes > store.bounds.live_bytes // RETAINED_DIVISOR
     return 0 if is_over_budget else timer[0]
+
+
+def find_outermost_workflow(store: Store, task: Task) -> Task:
+    """Return the first unfinished workflow in the chain of calls that ends with a task, or else the task itself."""
+    while task.lineage is not None:
+        parent = store.tasks.records.get(task.lineage.parent)
+        record = store.workflows.records.get(task.lineage.parent)
+        if parent is None or record is None or task.id not in record.children:
+            break
+        task = parent
+    return task

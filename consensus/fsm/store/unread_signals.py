@@ -4,6 +4,7 @@ Invariants:
 - The unread signals that were sent with start go to the next run, in order and in the log entry that ends the workflow.
 - The exception is a run that was started for such signals and has read no signal with start. It passes on only those
   that arrived later. Each further run thus uses up at least one signal, so the runs end when the senders stop.
+- A run that a client cancels without force has not had its chance to read, and passes on all of them.
 - A manual retry reads no signal that was passed on, and no update whose caller was told that it is unread.
 """
 
@@ -67,6 +68,14 @@ def find_receiver(store: Store, task: Task | NewTask, ending: TaskId) -> TaskId 
         if holder.id != ending and not (holder.runtime is not None and holder.runtime.failing):
             return holder.id
     return None
+
+
+def keep_inherited_signals(store: Store, task: Task) -> None:
+    """Let a run pass on the signals that caused it, even if it reads none."""
+    record = journals.find_open(store, task.id)
+    if record is not None and record.signals_inherited:
+        store.workflows.touch(task.id)
+        record.signals_inherited = 0
 
 
 def hand_over(store: Store, task: Task, record: WorkflowRecord, ending: str) -> Handover:

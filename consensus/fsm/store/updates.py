@@ -10,10 +10,11 @@ from collections.abc import Container
 from hashlib import blake2b
 
 from quorate.consensus.fsm.records.updates import UpdateRecord
-from quorate.consensus.fsm.store.journals import expiry_after
+from quorate.consensus.fsm.records.workflows import WorkflowRecord
+from quorate.consensus.fsm.store.journals import expiry_after, read
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.commands import Rejection
-from quorate.scheduling.model.journal import UpdateState
+from quorate.scheduling.model.journal import Signalled, UpdateState
 from quorate.scheduling.model.task import Task, TaskId
 
 MAX_SETTLED = 100_000
@@ -24,6 +25,14 @@ MIN_RETENTION_MS = 3_600_000
 def find(store: Store, task: TaskId, key: str) -> UpdateRecord | None:
     numbers = store.update_index.by_key.get((task, key))
     return store.updates.records[numbers[0]] if numbers else None
+
+
+def find_at(store: Store, record: WorkflowRecord, position: int) -> int:
+    """Return the number of the update at a position of a journal, or 0."""
+    entries = read(store, record, position, 1)
+    signal = entries[0].event if entries else None
+    update = store.updates.records.get(signal.update) if isinstance(signal, Signalled) else None
+    return update.number if update is not None and update.run == record.task else 0
 
 
 def is_repeated(store: Store, task: TaskId, key: str, name: str, value: bytes) -> bool:

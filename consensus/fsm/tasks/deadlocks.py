@@ -8,6 +8,8 @@ Invariants:
 - No knot with a throttle outlasts the log entry that forms it. A new knot contains a node whose edges have changed, so
   code that changes a wait calls `ThrottleIndex.suspect`.
 - One task of a knot fails. A task that only waits behind the knot is not affected.
+- A deploy fails nothing. If that task's workflow is older than a declaration of one of the knot's throttles, a queued
+  task starts beyond the limit instead.
 - The outcome does not depend on the order in which the edges are visited.
 """
 
@@ -18,8 +20,8 @@ from quorate.consensus.fsm.store import journals
 from quorate.consensus.fsm.store.indexes import EMPTY_RUNTIME, runtime_of
 from quorate.consensus.fsm.store.quotes import quoted
 from quorate.consensus.fsm.store.store import BLOCKED, READY, Store
-from quorate.consensus.fsm.store.throttles import WaitNode, queue_key_of
-from quorate.consensus.fsm.tasks import transitions
+from quorate.consensus.fsm.store.throttles import WaitNode, held_key_of, queue_key_of
+from quorate.consensus.fsm.tasks import transitions, workflows
 from quorate.consensus.fsm.tasks.failures import is_in_failure_handler
 from quorate.scheduling.model.journal import decode_subset
 from quorate.scheduling.model.task import Task, TaskError
@@ -28,7 +30,7 @@ ERROR_TYPE = "ThrottleDeadlockError"
 
 
 def resolve(store: Store) -> None:
-    """Fail one task of each deadlock that the current log entry has formed."""
+    """End each deadlock that the current log entry has formed."""
     suspects = store.throttle_index.suspects
     while suspects:
         nodes = sorted(suspects, key=ascii)
@@ -38,7 +40,7 @@ def resolve(store: Store) -> None:
             knot = _find_knot(store, node, cleared)
             cleared.add(node)
             if any(isinstance(member, tuple) for member in knot):
-                _fail_victim(store, knot)
+                _end_deadlock(store, knot)
 
 
 def _find_knot(store: Store, start: WaitNode, cleared: Collection[WaitNode]) -> Collection[WaitNode]:
@@ -107,11 +109,40 @@ def _is_child(store: Store, task: Task) -> bool:
     return parent is not None and task.id in parent.children
 
 
-def _fail_victim(store: Store, knot: Collection[WaitNode]) -> None:
-    """Fail the newest task that waits to start. Prefer a child, because its workflow can handle the error."""
+def _end_deadlock(store: Store, knot: Collection[WaitNode]) -> None:
+    """Fail or admit the newest task that waits to start. Prefer a child, because its workflow can handle the error."""
     tasks = [store.tasks.records.get(node) for node in knot if not isinstance(node, tuple)]
     queued = [task for task in tasks if task is not None and (task.state is READY or task.pending_dependencies)]
     victim = max(queued, key=lambda task: (_is_child(store, task), task.state is READY, task.seq))
+    # A task can hold only one throttle, which rules out the failure handler of a workflow that has another.
+    admissible = [task for task in queued if task.state is READY and held_key_of(task) is None]
+    if admissible and journals.find_outermost_workflow(store, victim).seq <= _find_last_change(store, knot):
+        _admit(store, max(admissible, key=lambda task: (task is victim, task.seq)))
+    else:
+        _fail(store, victim)
+
+
+def _find_last_change(store: Store, knot: Collection[WaitNode]) -> int:
+    """Return the latest `throttle_changed_seq` of the handlers in a knot, and of those that declare one of its keys."""
+    keys = {node[1] for node in knot if isinstance(node, tuple)}
+    tasks = [store.tasks.records.get(node) for node in knot if not isinstance(node, tuple)]
+    names = {task.current_handler for task in tasks if task is not None}
+    changes = [
+        handler.throttle_changed_seq
+        for handler in store.handlers.records.values()
+        if handler.name in names or (handler.throttle is not None and handler.throttle.key in keys)
+    ]
+    return max(changes, default=0)
+
+
+def _admit(store: Store, task: Task) -> None:
+    """Make a queued task a holder of its throttle, beyond the limit."""
+    store.leave(task)
+    workflows.hold_throttle(store, task)
+    store.enter(task)
+
+
+def _fail(store: Store, victim: Task) -> None:
     key = queue_key_of(victim) if victim.state is READY else None
     throttle = "the throttle of a dependency" if key is None else f"the throttle {quoted(key[1])}"
     message = (

@@ -33,6 +33,7 @@ from quorate.scheduling.model.journal import (
     Ended,
     Raised,
     Tick,
+    name_receivers,
 )
 from quorate.scheduling.model.task import NewTask, State, Task, TaskId, unique_key_of
 
@@ -65,6 +66,7 @@ def append(store: Store, command: AppendJournal) -> Done:
     if stage.tasks:
         is_only_child = len(children) == len(stage.tasks) == 1 and not record.children
         staged.tasks = _plan_tasks(store, stage, repeated, is_only_child)
+        command = replace(command, records=name_receivers(command.records, staged.tasks.aliases))
     if command.signal is not None:
         _send_signal(store, task, command.signal)  # This is both the last check and the first change.
     record = workflows.start(store, task)

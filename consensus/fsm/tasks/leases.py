@@ -213,7 +213,10 @@ def _extract_declarations(store: Store, peer: str, info: PeerDescriptor) -> Peer
                 and (current := handler.declaration_on(other)) is not None
                 and current != declared
             }
-            previous, handler.declared = handler.declared, declared
+            previous, previous_throttle = handler.declared, handler.throttle
+            handler.declared = declared
+            if handler.throttle != previous_throttle:
+                handler.throttle_changed_seq = store.now.seq
             if previous is not None and previous.types_digest != declared.types_digest:
                 replaced = ReplacedTypes(store.now.seq, previous.types_digest, previous.signature)
                 handler.replaced_types = (*handler.replaced_types, replaced)[-MAX_REPLACED_TYPES:]

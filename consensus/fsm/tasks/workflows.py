@@ -11,6 +11,7 @@ from hashlib import blake2b
 
 from msgspec.structs import replace
 
+from quorate.consensus.fsm.idempotency import record_duplicate
 from quorate.consensus.fsm.records.updates import UPDATE_BYTES
 from quorate.consensus.fsm.records.workflows import AbandonedChildren, WorkflowRecord
 from quorate.consensus.fsm.store import journals, unread_signals, updates
@@ -141,23 +142,15 @@ def _find_awaited(store: Store, record: WorkflowRecord, status: WorkflowStatus) 
 def append_record(store: Store, record: WorkflowRecord, event: Record) -> None:
     """Append what a workflow has written, and settle the update that this answers, if any."""
     if isinstance(event, SignalSkipped):
-        updates.settle(store, _find_update(store, record, event.position), "rejected", event.problem)
+        updates.settle(store, updates.find_at(store, record, event.position), "rejected", event.problem)
     elif isinstance(event, Replied):
-        update = _find_update(store, record, event.position)
+        update = updates.find_at(store, record, event.position)
         if event.rejection is None:
             updates.settle(store, update, "replied", result=event.result or b"null")
         else:
             updates.settle(store, update, "rejected", event.rejection)
         event = replace(event, result=None)
     journals.append(store, record, event)
-
-
-def _find_update(store: Store, record: WorkflowRecord, position: int) -> int:
-    """Return the number of the update at a position of a journal, or 0."""
-    entries = journals.read(store, record, position, 1)
-    signal = entries[0].event if entries else None
-    update = store.updates.records.get(signal.update) if isinstance(signal, Signalled) else None
-    return update.number if update is not None and update.run == record.task else 0
 
 
 def record_final_write(store: Store, task: Task, write: FinalWrite) -> None:
@@ -352,6 +345,8 @@ def send_start_signal(store: Store, request: NewTask, task: Task) -> None:
         if updates.find(store, task.id, request.key) is not None:
             return
         update = updates.create(store, task, request.key, signal.name, signal.value, submission=request.digest)
+    if signal.is_workflow_call and request.key:
+        record_duplicate(store, request, task.id)  # The key of a new run lasts only as long as the history.
     # A fixed deadline or expiry time may have ended this run, and would then end the next one at once.
     options = replace(request.options, expires_at_ms=0)
     start = replace(request, key="", digest=b"", signal=None, waited_ms=0, deadline_ms=0, options=options)

@@ -120,6 +120,8 @@ class IdempotentCommand(LogStruct, frozen=True, tag="idempotent"):
     command: bytes
     recipient: tuple[Annotated[str, msgspec.Meta(min_length=1, max_length=512)], TaskId] | None = None
     """If the request named its task by an address, a second key, and the task to record under it for a repetition."""
+    is_workflow_call: bool = False
+    """Whether a workflow in another shard sends it, so that its key must last for `WORKFLOW_CALL_RETENTION_MS`."""
 
 
 def scope_key(principal: str, key: str) -> str:

@@ -168,10 +168,14 @@ class _BulkAction:
         limit, matched, sample = self.body.limit, 0, list[TaskSummaryInfo]()
         while matched <= limit and (found := await self._fetch_page(min(1_000, limit + 1 - matched))):
             matched += len(found)
-            sample += [copy_fields(TaskSummaryInfo, task) for task in found[: SAMPLE_SIZE - len(sample)]]
+            sample += [self._summarize(task) for task in found[: SAMPLE_SIZE - len(sample)]]
             self.window = self.window.after(found[-1].seq)
             await self.service.admission.background.yield_to_others()
         return BulkPreviewInfo(self.body.action, min(matched, limit), matched > limit, sample)
+
+    def _summarize(self, task: Task) -> TaskSummaryInfo:
+        is_waiting = self.service.peer.machine.workflows.is_waiting(task)
+        return TaskSummaryInfo(task.id, task.state, task.handler, task.namespace, task.queue, is_waiting)
 
     async def run(self, request: HttpRequest, response: web.StreamResponse) -> web.StreamResponse:
         stream = await request.start_response(response)

@@ -183,21 +183,18 @@ async def count_tasks(service: HttpService, task_filter: TaskFilter) -> api.Task
 
 
 async def _count_live_tasks(service: HttpService, task_filter: TaskFilter) -> tuple[Counter[str], list[str]]:
-    # The state machine has exact totals for each queue. They leave only the retries to be found by a scan.
+    # The state machine has exact totals for each queue. They leave only retries and waits to be found by a scan.
     has_totals = replace(task_filter, namespace=None, queue=None, lineage_scope=None) == TaskFilter()
     counts = service.peer.machine.queues.totals(task_filter.namespace, task_filter.queue) if has_totals else Counter()
-    below = None if has_totals and not counts[State.SCHEDULED] else LAST_SEQ
+    below = None if has_totals and not (counts[State.SCHEDULED] or counts[State.BLOCKED]) else LAST_SEQ
     for _ in range(MAX_COUNTED // COUNTED_PER_STEP):
         if below is None:
             break
         selection = service.peer.machine.select_newest(task_filter, below, COUNTED_PER_STEP, COUNTED_PER_STEP)
         counts.update(RETRYING for task in selection.tasks if task.reason == RETRYING)
         counts.update(task.state for task in selection.tasks if not has_totals)
-        if task_filter.workflows:
-            counts[WAITING] += sum(map(service.peer.machine.workflows.is_waiting, selection.tasks))
+        counts[WAITING] += sum(map(service.peer.machine.workflows.is_waiting, selection.tasks))
         below = selection.stopped_at
         await service.admission.background.yield_to_others()
     inexact = [RETRYING] if has_totals else [RETRYING, *(state for state in State if state not in TERMINAL_STATES)]
-    if task_filter.workflows:
-        inexact.append(WAITING)
-    return counts, [] if below is None else inexact
+    return counts, [] if below is None else [*inexact, WAITING]

@@ -8,6 +8,7 @@ from quorate.api import workflows as api
 from quorate.api.parameters import PageQuery
 from quorate.api.tasks import TaskInfo
 from quorate.api.workflows import JournalEntryInfo, JournalInfo, PublishedInfo, PublishedQuery
+from quorate.consensus.fsm.queries.tasks import PAGE_BYTES
 from quorate.consensus.protocol.commands import SendSignal
 from quorate.consensus.protocol.commands.outcomes import reject
 from quorate.node.admission.errors import problem_from_outcome
@@ -20,12 +21,17 @@ from quorate.node.http.task_info import render_error, render_published
 from quorate.node.http.tasks.actions import propose_change
 from quorate.node.http.tasks.signal_admission import admit_signal, read_signal
 from quorate.scheduling.model.journal import Called, Ended, JournalEntry, Observed, Replied, Signalled
+from quorate.scheduling.model.task import State, TaskId
 
 
 @route(api.SIGNAL)
 async def send_signal(service: HttpService, request: HttpRequest) -> TaskInfo:
-    signal = await read_signal(service, request)
     is_repeated = partial(service.peer.machine.has_applied, scoped_idempotency_key(request) + request.task_id)
+    if request.is_workflow_call():
+        await service.gateway.read_index(request.timeout_s())
+        if is_repeated():  # The recipient may have left the history since, and a deploy may have changed the value.
+            return TaskInfo(id=request.task_id, state=State.READY)
+    signal = await read_signal(service, request)
     warnings = await admit_signal(service, request, signal, is_repeated)
     command = SendSignal(request.task_id, signal.name, signal.stored)
     # The key is scoped to the task, so that the ID of one event can be the key of its signals to many workflows.
@@ -65,6 +71,7 @@ async def get_journal(service: HttpService, request: HttpRequest, query: PageQue
     limit, cursor = query.limit, decode_number_cursor(query.cursor) or 0
     page = service.peer.machine.workflows.read(service.require_task(request).id, cursor)
     entries = [render_entry(number, entry) for number, entry in enumerate(page.entries[:limit], cursor)]
+    entries = _add_replies(service, request.task_id, entries)
     for entry in entries:
         is_task = entry.kind in ("task", "detached")
         entry.is_workflow = is_task and service.peer.machine.workflows.is_declared(entry.name)
@@ -72,6 +79,20 @@ async def get_journal(service: HttpService, request: HttpRequest, query: PageQue
             entry.value, entry.error, entry.peer = None, None, ""
     end = cursor + len(entries)
     return JournalInfo(request.task_id, entries, str(end) if end < page.length else None)
+
+
+def _add_replies(service: HttpService, task: TaskId, entries: list[JournalEntryInfo]) -> list[JournalEntryInfo]:
+    """Add the replies, which are stored outside the journal. Shorten the page if they are large."""
+    size_bytes = 0
+    for count, entry in enumerate(entries, 1):
+        if entry.event != "replied" or entry.position is None:
+            continue
+        reply = service.peer.machine.workflows.find_reply(task, entry.position)
+        entry.value = render_value(reply) if reply else None
+        size_bytes += len(reply)
+        if size_bytes >= PAGE_BYTES:
+            return entries[:count]
+    return entries
 
 
 def render_entry(number: int, entry: JournalEntry) -> JournalEntryInfo:

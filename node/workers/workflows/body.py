@@ -603,15 +603,13 @@ class Body:
     def signal_with_start(self, request: Mapping[str, Any], signal: "Signal[Any] | str", value: Any) -> ExternalHandle:
         self.require_sync("`f.signal_with_start(...)`", "`await f.asignal_with_start(...)`")
         recipient = self._describe_start(request)
-        self.send_signal(recipient, signal, value, "")
-        return self.open_handle(AddressText(recipient.target))
+        return self.open_handle(self.send_signal(recipient, signal, value, ""))
 
     async def signal_with_start_async(
         self, request: Mapping[str, Any], signal: "Signal[Any] | str", value: Any
     ) -> ExternalHandle:
         recipient = self._describe_start(request)
-        await self.send_signal(recipient, signal, value, "")
-        return self.open_handle(AddressText(recipient.target))
+        return self.open_handle(await self.send_signal(recipient, signal, value, ""))
 
     def _describe_start(self, request: Mapping[str, Any]) -> ExternalPayload:
         address = _find_address({"namespace": self.execution.context.namespace, **request})
@@ -636,6 +634,8 @@ class Body:
     def _find_signal(self, signal: "Signal[Any]") -> list[Any]:
         """Return a list with the next value of a signal, or an empty one. Skip the values that do not convert."""
         self.check_active()
+        if signal._is_update:
+            self.replay.update_names.add(signal.name)
         if signal not in self.handler.declared_signals:
             self.execution.report.undeclared_signals[signal.name] = None
         if not self.replay.signals[signal.name]:

@@ -20,6 +20,7 @@ from quorate.node.workers.workflows.actions import (
     Event,
     ExternalStaged,
     Proceed,
+    RemoteStaged,
     StepEnded,
     StepRejected,
     Wait,
@@ -117,6 +118,8 @@ class Driver:
                 self.children.on_staged(event)
             case ExternalStaged():
                 self.external.on_staged(event)
+            case RemoteStaged():
+                self.external.on_remote_staged(event)
             case StepEnded(call, outcome):
                 self.steps.on_ended(call, outcome)
             case StepRejected(call, error):
@@ -257,15 +260,17 @@ class Driver:
 
     def _describe_wait(self) -> str:
         replay = self._replay
-        parts = [f"signal {name}" for name in replay.list_awaited_signals()]
+        awaited = replay.list_awaited_signals()
+        parts = [f"update {name}" if name in replay.update_names else f"signal {name}" for name in awaited]
         children = sorted([replay.calls[each] for each in replay.unfinished_children], key=lambda call: call.number)
         tasks = [f"task {call.record.name} ({call.id})" for call in children[:2]]
         tasks += [f"{len(children) - 2} more tasks"] * (len(children) > 2)
         parts += [", ".join(tasks)] if tasks else []  # The body may need all of them.
         parts += [f"a retry of step {call.record.name}" for call in replay.list_retried_steps()[:2]]
-        for queue in (self.children, self.external):
-            if queue.delayed_until_ms is not None:
-                parts.append(f"capacity ({queue.delay_reason})")
+        if self.children.delayed_until_ms is not None:
+            parts.append(f"capacity ({self.children.delay_reason})")
+        if self.external.delayed_until_ms is not None:
+            parts.append(self.external.delay_reason)
         if (due_ms := replay.next_due_ms) is not None:
             parts.append(f"a timer at {to_datetime(due_ms):%Y-%m-%d %H:%M:%S} UTC")
         return " or ".join(parts) or "nothing that the journal can deliver"

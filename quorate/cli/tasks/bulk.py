@@ -9,7 +9,9 @@ from quorate.cli.common.connection import CliConnection, ClientGroup
 from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import FILTERS, REASON, with_options
+from quorate.cli.common.output import to_dict
 from quorate.client.protocol.bulk import DEFAULT_LIMIT, BulkReport
+from quorate.scheduling.model.lifecycle import WAITING
 
 _SELECTION = (
     *FILTERS,
@@ -50,7 +52,8 @@ def _execute(
     else:
         click.echo(f"{matches.matched}{' and more' if matches.more else ''} tasks match")
         if matches.sample:
-            output.rows(SAMPLE_COLUMNS, matches.sample)
+            rows = [to_dict(task) | {"state": WAITING if task.is_waiting else task.state} for task in matches.sample]
+            output.rows(SAMPLE_COLUMNS, rows)
 
 
 def _confirm(action: BulkAction, count: int, yes: int | None) -> None:

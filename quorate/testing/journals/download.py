@@ -136,6 +136,9 @@ def _read_entries(client: Client, task: str) -> list[JournalEntryInfo]:
     entries: list[JournalEntryInfo] = []
     while True:
         page = _fetch(client, workflows_api.JOURNAL, task, cursor=len(entries), limit=MAX_PAGE_SIZE)
+        for entry in page.entries:
+            if entry.event == "replied":
+                entry.value = None  # No replay needs it.
         entries += page.entries
         if page.cursor is None:
             return entries

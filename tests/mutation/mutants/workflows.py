@@ -337,7 +337,7 @@ def release_throttle_before_cleanup(patch: Patcher) -> None:
 
 def ignore_throttle_deadlocks(patch: Patcher) -> None:
     """Let a workflow wait forever for a child that needs its throttle."""
-    patch.setattr(deadlocks, "_fail_victim", lambda _store, _knot: None)
+    patch.setattr(deadlocks, "_end_deadlock", lambda _store, _knot: None)
 
 
 def keep_cancellation_on_retry(patch: Patcher) -> None:

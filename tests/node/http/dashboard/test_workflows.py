@@ -226,7 +226,7 @@ async def test_timeline_shows_how_each_update_was_answered(site: Site) -> None:
     site.peer._apply(AppendJournal(task, site.peer.start(task), 1, WorkflowStatus(4, {"add": 2}), answers))
     await site.post(f"/v1/tasks/{task}/cancel", {"force": True})
     found = [row.partition(" +")[0] for row in rows(await Visitor(site).get(f"task?id={task}"))]
-    assert found == ['add update "a" replied', 'add update "b" sold out rejected', 'add update "c" unread']
+    assert found == ['add update "a" → 1 replied', 'add update "b" sold out rejected', 'add update "c" unread']
 
 
 async def test_timeline_shows_the_current_wait_but_not_one_that_its_signal_has_overtaken(site: Site) -> None:
@@ -244,3 +244,10 @@ async def test_timeline_shows_the_current_wait_but_not_one_that_its_signal_has_o
         "Wait for go, up to 1 h signal wait ended early",
         "Wait for go signal wait waiting",
     ]
+
+
+async def test_task_tabs_and_bulk_preview_call_a_suspended_workflow_waiting(site: Site) -> None:
+    task, visitor = suspend(site, "signal go"), Visitor(site)
+    assert "Waiting 1" in (await visitor.get("tasks")).text
+    preview = await visitor.post("confirm-tasks?queue=default", [("action", "cancel:matching")])
+    assert f"{task} waiting" in preview.text
