@@ -27,7 +27,7 @@ from quorate.consensus.execution.journals import JournalService
 from quorate.consensus.execution.placement import LoadMeter
 from quorate.consensus.execution.plugins import TaskAnnotator
 from quorate.consensus.execution.proctor import Proctor
-from quorate.consensus.fsm import StateMachine
+from quorate.consensus.fsm import ApplyResult, StateMachine
 from quorate.consensus.intake.keepalive import KeepaliveBatcher
 from quorate.consensus.intake.tasks import Intake
 from quorate.consensus.islands.island_mode import Island
@@ -143,8 +143,10 @@ class Peer:
                 self.membership,
                 self.upgrades,
                 self.supersession,
+                replica.divergence,
             ),
         )
+        replica.divergence.open()
         self.supersession.open()
         if self.raft.forks.contradiction:
             self._on_contradicted()
@@ -162,6 +164,7 @@ class Peer:
         self.attempts.island = self.outbox.island = self.island
         self.blobs.offline_blobs = self.island.list_blobs
         self.raft.follower.is_waiting = self._sample_waiting
+        self.replica.divergence.quarantine.on_begun = self._stop_work
         self.raft.forks.on_contradicted = self._on_contradicted
         self.raft.rollback.on_reverted = self.proctor.restart
 
@@ -209,7 +212,7 @@ class Peer:
             messages.TransferLeaderReply: transfers.on_reply,
             messages.ConfChangeRequest: membership.on_request,
             messages.ConfChangeReply: membership.on_reply,
-            messages.HashVerdict: replica.divergence.on_verdict,
+            messages.StateHashReport: replica.divergence.on_report,
             messages.ClusterSuperseded: lambda sender, message: self.on_lineage(sender, message.lineage),
             messages.Ping: self.clones.on_ping,
             messages.IslandHeartbeat: self.island.on_heartbeat,
@@ -253,20 +256,22 @@ class Peer:
             self._stop_work()
 
     def on_connected(self, peer: PeerId) -> None:
-        if self.replica.retirement:
+        if self.replica.has_left:
             return
         self.clones.on_connected(peer)
         self.raft.connected(peer)
+        self.replica.divergence.on_connected(peer)
         self.leader.on_connection_change()
 
     def on_disconnected(self, peer: PeerId) -> None:
         self.raft.disconnected(peer)
+        self.replica.divergence.on_disconnected(peer)
         if peer == self.raft.leader:
             self.replica.proposer.resend_all()
         self.leader.on_connection_change()
 
     def on_frame(self, peer: PeerId, frame: bytes) -> None:
-        if self.replica.retirement:
+        if self.replica.has_left:
             return
         try:
             message = codec.decode_message(frame)
@@ -276,7 +281,8 @@ class Peer:
         except codec.MalformedMessageError as error:
             self.replica.reject_frame(peer, str(error))
             return
-        self.replica.handlers[type(message)](peer, message)
+        if not self.replica.retirement or self.replica.exchanges(message):
+            self.replica.handlers[type(message)](peer, message)
 
     def on_work_done(self, task: TaskId, fence: int, outcome: AttemptOutcome | Stopping) -> None:
         if isinstance(outcome, Stopping):
@@ -357,6 +363,8 @@ class Peer:
             reads.request_index(self.now())  # The following Raft step sends the request.
         raft.step()
         now, leader_id, term = self.now(), raft.leader, raft.term
+        if replica.divergence.needs_every_step:
+            replica.divergence.step(now)
         if leader_id != leader.leader_id or term != leader.term:
             leader.on_leader_change(leader_id, term)
             ticker.request_tick()
@@ -411,8 +419,10 @@ class Peer:
         """Apply a committed entry, then update the history, start attempts, answer proposals and publish events."""
         replica = self.replica
         machine = replica.machine
-        before, level = machine.index, machine.level
+        level = machine.level
         applied = machine.apply(index, term, entry)
+        if not replica.divergence.verify(applied):
+            return
         if machine.level != level:
             replica.ticker.request_tick()
         if applied.ended:
@@ -430,15 +440,11 @@ class Peer:
         if replica.waiters:
             replica.waiters.on_events(applied.events)
             replica.waiters.on_settled(applied.settled_updates)
-        for peer, incarnation, number, outcome in applied.results:
-            if peer == self.id and incarnation == replica.proposer.incarnation:
-                self.ports.failpoints.hit("batch.reply")
-                replica.proposer.on_applied(number, outcome, index)
+        self._answer_proposals(index, applied)
         replica.reactor.publish(index, applied.events)
         if applied.published:
             replica.reactor.wake_readers(applied.published)
         self.ports.history.advance(index)
-        replica.divergence.on_applied(before, index, machine)
         replica.compact_if_state_shrank()
         is_urgent = machine.ready_count or machine.stopping or applied.journal_news or not machine.was_routine
         if is_urgent and self.raft.leading:
@@ -447,18 +453,27 @@ class Peer:
         if machine.pauses:
             self.drain.step(self.now())
 
+    def _answer_proposals(self, index: int, applied: ApplyResult) -> None:
+        proposer = self.replica.proposer
+        for peer, incarnation, number, outcome in applied.results:
+            if peer == self.id and incarnation == proposer.incarnation:
+                self.ports.failpoints.hit("batch.reply")
+                proposer.on_applied(number, outcome, index)
+
     def _sample_waiting(self) -> bool:
         """Return whether anything but an attempt's completion is waiting for a commit here, or did so recently."""
         replica, now, pending = self.replica, self.now(), len(self.replica.proposer.pending)
         has_requests = (pending and pending > self.attempts.finishing) or replica.reads.open
         has_waiters = replica.reactor.waiters or replica.reactor.streams or replica.waiters
-        if has_requests or has_waiters:
+        if has_requests or has_waiters or replica.divergence.other_builds:
             self._waiting_until = now + WAITING_LINGER_S
         return now < self._waiting_until
 
     def can_apply(self) -> bool:
         """Return whether this peer can apply more log entries now.
 
-        It cannot if it does not support the cluster's feature level, or if its writes to the task history lag too far.
+        It cannot if it does not support the cluster's feature level, if its writes to the task history lag too far, or
+        if it is quarantined or waits for the hashes of an older build.
         """
-        return self.upgrades.supports_cluster_level and self.replica.backfill.can_apply()
+        replica = self.replica
+        return self.upgrades.supports_cluster_level and replica.backfill.can_apply() and replica.divergence.can_apply()

@@ -125,7 +125,7 @@ def status_of(
         "applied": ReadinessCheck(lag < LAG_READY, f"{lag} committed log entries are not applied yet"),
         "session": ReadinessCheck(session_ok, "trusted" if session_ok else "this peer has no valid session"),
         "version": ReadinessCheck(upgrades.supports_cluster_level, upgrades.describe()),
-        "state": ReadinessCheck(not quarantined, quarantined or "this peer's state matches the majority's"),
+        "state": ReadinessCheck(not quarantined, quarantined or "this peer's state matches that of the others"),
         "flush": ReadinessCheck(
             not raft.is_disk_hung, hung if raft.is_disk_hung else "the data disk is completing writes"
         ),

@@ -400,13 +400,13 @@ class Node:
             self._inbox_cleared_at = now
             running = [task.id for task in self.peer.machine.running_on(self.me.id)]
             self.blobs.run(partial(self.blobs.files.clear_inbox, blobs.ABANDONED_S, running), lambda _result: None)
-        if now - self._pruned_at >= MAINTENANCE_INTERVAL_S:
+        if now - self._pruned_at >= MAINTENANCE_INTERVAL_S and not self.peer.replica.divergence.quarantined:
             self._pruned_at = now
             self.history.shrink(self.peer.machine.deletion_floor(age))
 
     def _log_faults(self) -> None:
         if reason := self.peer.replica.divergence.quarantined:
-            hint = "this peer is quarantined because its state differs from the majority's"
+            hint = "this peer is quarantined and serves no requests"
             self._log_once("state_diverged", hint, reason=reason)
         if witness := self.peer.raft.rollback.witness:
             hint = "this peer has forgotten data that it had flushed, so it will not vote until it has caught up"
@@ -428,6 +428,7 @@ class Node:
             log.error("cluster_superseded", reason=reason, outbox_waiting=self.peer.outbox.waiting, hint=hint)
         elif reason := self.peer.clones.verdict:
             self._log_once("peer_cloned", "it serves no requests", reason=reason)
+        self._log_faults()
         self.http.end_waiting_requests()
 
     # --- Failure and shutdown ---

@@ -60,7 +60,9 @@ def force_new_cluster(disk: Disk, identity: DiskIdentity, nonce: str, wall_ms: i
     lineage = identity.lineage.descendant(wall_ms, me, identity.disk)
     # Change the bootstrap ID first, so that peers of the old cluster are rejected before this peer becomes the only
     # voter and can commit entries alone.
-    yield _write_founder(replace(identity, marks={}, contradiction=""), f"{RECOVERED}-{nonce}", members, lineage)
+    yield _write_founder(
+        replace(identity, marks={}, contradiction="", quarantine=None), f"{RECOVERED}-{nonce}", members, lineage
+    )
     term = _begin_term(log, lineage)
     log.add(encode_config(members, log.config.revocations), log[-1][1] + 1, term)
     yield _with_syncs(log.wal.take())

@@ -147,7 +147,9 @@ class Proctor:
         if shard is not None and not replica.raft.bootstrapped:  # The Raft group has no ID yet.
             self._on_renewal(now, info, is_renewed=False)
             return
-        command = OpenSession(self._settings.me, replica.proposer.incarnation, ttl_ms, info, id_key, shard)
+        command = OpenSession(
+            self._settings.me, replica.proposer.incarnation, ttl_ms, info, id_key, shard, self._settings.build
+        )
 
         def on_outcome(outcome: Outcome, _index: int) -> None:
             self._on_renewal(now, info, is_renewed=isinstance(outcome, Done))

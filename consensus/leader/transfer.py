@@ -100,7 +100,12 @@ class TransferPolicy:
         """Return the connected, undrained voters that are nearly caught up."""
         raft, machine = self._replica.raft, self._replica.machine
         connected = [peer for peer in raft.connected_peers() if raft.is_voter(peer) and not is_drained(machine, peer)]
-        return [peer for peer in connected if raft.last_index - raft.match_index(peer) <= MAX_SUCCESSOR_LAG]
+        sound = self._replica.divergence.sound_voters()
+        return [
+            peer
+            for peer in connected
+            if peer in sound and raft.last_index - raft.match_index(peer) <= MAX_SUCCESSOR_LAG
+        ]
 
     def _transfer_if_better_exists(self, now: float) -> None:
         me, samples = self._replica.settings.me, self._samples

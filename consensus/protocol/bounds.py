@@ -33,6 +33,8 @@ Address = Annotated[str, Meta(max_length=300)]
 Name = Annotated[str, Meta(max_length=512)]
 """The name of a cluster, namespace or handler, a task ID or an idempotency key."""
 Explanation = Annotated[str, Meta(max_length=4_096)]
+Build = Annotated[str, Meta(max_length=128)]
+"""The version of Quorate and a digest of its code."""
 StateHash = Annotated[bytes, Meta(max_length=64)]
 
 MAX_MEMBERS = 64

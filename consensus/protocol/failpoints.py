@@ -110,7 +110,7 @@ FAILPOINTS: Mapping[str, str] = MappingProxyType(
         "backfill.request": "missing history rows are about to be requested",
         "backfill.write": "fetched history rows are not yet written",
         "backfill.rewrite": "history rows are about to be rewritten from tombstones",
-        "divergence.verdict": "state hashes are compared, but the verdict is unsent",
+        "divergence.verdict": "state hashes have arrived, but are not compared yet",
     }
 )
 """Each failpoint, with the state that a crash there leaves behind."""

@@ -26,7 +26,8 @@ Encode = Callable[[Any], bytes]
 class FeatureLevel(msgspec.Struct, frozen=True):
     """The additions of one feature level. A new field must come last and have a default.
 
-    A struct is given as its class or, like the records that this module cannot import, by the name of its class.
+    A struct is given as its class or, like the records that this module cannot import, by the name of its class. An
+    ambiguous name must include the module.
 
     Attributes:
         commands: New commands.
@@ -123,7 +124,7 @@ class LevelCodec:
         """Return the fields that a struct has gained since the first level, in the order of their definition."""
         found = {}
         for number, level in self._levels.items():
-            for key in (kind, kind.__name__):
+            for key in (kind, kind.__name__, f"{kind.__module__}.{kind.__name__}"):
                 found.update(dict.fromkeys(level.fields.get(key, ()), AddedField(number, is_hint=False)))
                 found.update(dict.fromkeys(level.hints.get(key, ()), AddedField(number, is_hint=True)))
         last = kind.__struct_fields__[len(kind.__struct_fields__) - len(found) :]

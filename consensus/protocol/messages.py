@@ -21,6 +21,7 @@ from quorate.consensus.protocol.bounds import (
     MAX_ITEMS,
     MAX_MEMBERS,
     Address,
+    Build,
     Explanation,
     Identifier,
     Index,
@@ -44,6 +45,7 @@ from quorate.scheduling.placement.score import PeerLoad
 
 MAX_CHUNK_BYTES = 4 * 1024 * 1024
 MAX_ANCHORS = 64
+MAX_REPORTED_HASHES = 4_096
 MAX_RENEWALS = 10_000
 """The maximum number of client session renewals in one `StatusReportReply`."""
 
@@ -181,9 +183,6 @@ class AppendEntriesReply(msgspec.Struct, frozen=True, array_like=True, tag="ar")
     epoch: Count
     probe: Count
     applied: Index
-    hash_index: Index
-    """The log index at which `state_hash` was computed, or 0 if there is none yet."""
-    state_hash: StateHash
     is_waiting: bool = True
     """Whether the follower's clients are waiting for commits. If not, the leader may briefly defer its updates."""
     flush_ms: Count = 0
@@ -371,11 +370,14 @@ class ConfChangeReply(msgspec.Struct, frozen=True, array_like=True, tag="cs"):
     """After a revocation or removal, the members that have not stored it yet."""
 
 
-class HashVerdict(msgspec.Struct, frozen=True, array_like=True, tag="hv"):
-    """The majority's state hash at `index`. An empty hash means that no majority agrees and writes must stop."""
+class StateHashReport(msgspec.Struct, frozen=True, array_like=True, tag="sh"):
+    """The sender's state hashes at some log indexes, in ascending order (see `replica/divergence.py`)."""
 
-    index: Index
-    state_hash: StateHash
+    build: Build
+    applied: Index
+    """The index up to which the sender has applied the log and reported its hashes."""
+    hashes: Annotated[list[tuple[Index, StateHash]], Meta(max_length=MAX_REPORTED_HASHES)]
+    is_quarantined: bool
 
 
 # --- islands (minority partitions)
@@ -472,7 +474,7 @@ Message = (
     | StatusReport
     | StatusReportReply
     | ConfirmClaims
-    | HashVerdict
+    | StateHashReport
     | ClusterSuperseded
     | Ping
     | TransferLeader

@@ -35,6 +35,9 @@ SNAPSHOT_BYTES_PER_ENTRY = 1_024
 
 A stream of small entries would otherwise rewrite a large state every `snapshot_entries` entries.
 """
+MAX_POSTPONED_ENTRIES = 500_000
+MAX_POSTPONED_BYTES = 256 * 1024 * 1024
+"""How far the log may grow beyond the point at which a postponed snapshot was due."""
 
 
 class SnapshotSource(Protocol):
@@ -67,6 +70,8 @@ class Compaction(RaftComponent):
         self._begin_snapshot = begin_snapshot
         self._needed = needed
         self.in_progress: _PendingSnapshot | None = None
+        self.should_postpone: Callable[[], bool] = lambda: False
+        """Returns whether a snapshot that is due must wait, because the state may be wrong."""
         self._requested = False
         self._is_written = True
         self._drop_due = True
@@ -112,12 +117,22 @@ class Compaction(RaftComponent):
         if self.in_progress is None:
             applied = self._state.applied_index
             is_due = applied >= self._due_index or self._log.wal.written_bytes >= self._due_bytes
-            if is_due and applied > max(self.newest[0], 1) and self._log.has(applied):
+            if is_due and applied > max(self.newest[0], 1) and self._log.has(applied) and self._may_start():
                 self._start()
         elif self._is_written and self._clock.monotonic() >= self.in_progress.next_at:
             self._write_chunk(self.in_progress)
         if self._drop_due:
             self._drop()
+
+    def _may_start(self) -> bool:
+        return self._requested or not self.should_postpone()
+
+    @property
+    def is_overdue(self) -> bool:
+        """Whether the log has grown so long that no snapshot can be postponed any further."""
+        extra_entries = self._state.last_index - max(self._due_index, self.newest[0])
+        extra_bytes = self._log.wal.written_bytes - self._due_bytes
+        return extra_entries > MAX_POSTPONED_ENTRIES or extra_bytes > MAX_POSTPONED_BYTES
 
     def _plan(self) -> None:
         index, _, size = self.newest
@@ -174,6 +189,12 @@ class Compaction(RaftComponent):
         self._failpoints.hit("snapshot.taken")
         self._state.counters.snapshots_taken += 1
         self.on_durable(header, size)
+
+    def cancel(self) -> None:
+        """Discard the snapshot in progress and any request for one, because the state is wrong."""
+        self._requested = False
+        self._plan()
+        self.abandon()
 
     def abandon(self) -> None:
         """Discard the snapshot in progress, because the leader's snapshot has replaced the state."""

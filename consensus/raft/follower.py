@@ -26,12 +26,11 @@ KEEPALIVE_AFTER_HEARTBEATS = 2
 
 
 class RaftFollower(RaftComponent):
-    def __init__(self, core: RaftCore, elections: ElectionManager, state_hash: Callable[[], tuple[int, bytes]]) -> None:
+    def __init__(self, core: RaftCore, elections: ElectionManager) -> None:
         super().__init__(core)
         self._quiet_s = core.settings.heartbeat_s / 2
         self._keepalive_s = core.settings.heartbeat_s * KEEPALIVE_AFTER_HEARTBEATS
         self._elections = elections
-        self._state_hash = state_hash
         self.is_waiting: Callable[[], bool] = lambda: True
         """A function that returns whether this peer needs to learn of each commit at once."""
         self.is_deferred = False
@@ -158,7 +157,6 @@ class RaftFollower(RaftComponent):
         self._wire.send(leader, reply)
 
     def _reply(self, *, ok: bool, match: int, epoch: int, probe: int) -> AppendEntriesReply:
-        index, state_hash = self._state_hash()
         return AppendEntriesReply(
             term=self._state.term,
             ok=ok,
@@ -167,8 +165,6 @@ class RaftFollower(RaftComponent):
             epoch=epoch,
             probe=probe,
             applied=self._state.applied_index,
-            hash_index=index,
-            state_hash=state_hash,
             is_waiting=self.is_waiting(),
             flush_ms=self._state.flush_ms,
             flushed=self._gate.flushed_position,

@@ -31,7 +31,6 @@ from quorate.consensus.raft.read_index import IndexReply, ReadIndexTracker
 from quorate.consensus.raft.replication import FollowerProgress, Replication
 from quorate.consensus.raft.rollback import RollbackDetector
 from quorate.consensus.raft.snapshot_install import SnapshotReceiver, SnapshotSink
-from quorate.consensus.raft.state_hash import StateHashCollector
 from quorate.consensus.raft.transfer import LeadershipTransfer
 
 PROTOCOL = 1
@@ -49,15 +48,12 @@ class Raft(RaftCore):
     - `apply(index, term, entry)` receives each committed entry once, in order, while `can_apply()` is true.
     - `begin_snapshot()` returns a consistent view of the applied state.
     - `snapshot_sink` replaces the state with the leader's snapshot.
-    - `state_hash()` returns the latest (index, hash), and `on_hashes` receives those of a majority.
     """
 
     apply: Apply
     can_apply: Callable[[], bool]
     begin_snapshot: Callable[[], SnapshotSource]
     snapshot_sink: SnapshotSink[Any, Any]
-    state_hash: Callable[[], tuple[int, bytes]]
-    on_hashes: Callable[[int, Mapping[PeerId, bytes]], None]
     force_bootstrap: bool
 
     def __post_init__(self) -> None:
@@ -67,6 +63,8 @@ class Raft(RaftCore):
         self.can_send_hello = False
         """Whether this peer's new incarnation (its restart counter) is on disk. No message is sent before that."""
         self._bootstrapped = False
+        self.is_log_only = False
+        """Whether this peer has no usable state, so that it must not propose entries as the leader."""
         self._leads = False
         self._commit_seen = 0
         self._save_commit_at = inf
@@ -112,7 +110,7 @@ class Raft(RaftCore):
 
     def _build_components(self) -> None:
         self.elections = ElectionManager(self)
-        self.follower = RaftFollower(self, self.elections, self.state_hash)
+        self.follower = RaftFollower(self, self.elections)
         self.compaction = Compaction(self, self.begin_snapshot, lambda: self.replication.snapshots_in_transfer())  # noqa: PLW0108 - created below
         self.replication: Replication = Replication(self, self.elections, self.compaction)
         self.leader_transfer = LeadershipTransfer(self, self.replication)
@@ -121,7 +119,6 @@ class Raft(RaftCore):
         self.reads = ReadIndexTracker(self, self.replication)
         self.snapshot_receiver = SnapshotReceiver(self, self.follower, self.snapshot_sink, self.compaction)
         self.confchange = ConfChanger(self, self.replication, self.leader_transfer)
-        self.hashes = StateHashCollector(self.roster, self.state_hash, self.on_hashes)
         self.disk_watchdog = DiskWatchdog(self, self.replication)
         self.rollback = RollbackDetector(self)
         self._handlers: Mapping[type, Callable[[PeerId, Any], object]] = {
@@ -220,8 +217,7 @@ class Raft(RaftCore):
 
     def _on_append_reply(self, sender: PeerId, message: messages.AppendEntriesReply) -> None:
         self.rollback.record_position(sender, message.flushed)
-        if self.replication.on_append_reply(sender, message):
-            self.hashes.record(sender, message.hash_index, message.state_hash)
+        self.replication.on_append_reply(sender, message)
 
     def flushed(self, ticket: int) -> None:
         """Record that a disk batch is durable."""
@@ -266,7 +262,9 @@ class Raft(RaftCore):
     @property
     def accepting(self) -> bool:
         """Whether this peer is the leader and accepts proposals."""
-        return self.leading and self.leader_transfer.target is None and not self.elections.withdrawn
+        return (
+            self.leading and self.leader_transfer.target is None and not (self.elections.withdrawn or self.is_log_only)
+        )
 
     def read_index(self, reply: IndexReply) -> None:
         """Request the index that must be applied before a linearizable read. `reply` receives None on failure."""
@@ -506,4 +504,3 @@ class Raft(RaftCore):
             self.follower.commit_heard_at = inf
             self.replication.begin_term()
             self.confchange.begin_term(self.clock.monotonic())
-            self.hashes.clear()

@@ -263,22 +263,22 @@ class Replication(RaftComponent):
 
     # --- replies
 
-    def on_append_reply(self, sender: PeerId, message: AppendEntriesReply) -> bool:
-        """Update a follower's progress. Return False if the reply is stale or invalid."""
+    def on_append_reply(self, sender: PeerId, message: AppendEntriesReply) -> None:
+        """Update a follower's progress, unless the reply is stale or invalid."""
         if not self._is_current(sender, message.term):
-            return False
+            return
         progress = self.progress[sender]
         current = message.epoch == progress.epoch
         if not current and not (message.ok and progress.floor <= message.epoch < progress.epoch):
             self._state.counters.stale_epochs += 1
-            return False
+            return
         last_index = self._state.last_index
         if not message.ok:
             self._state.counters.corrections += 1
             self._deliver(sender, message, max(progress.match, min(message.match, last_index), 1), resume=True)
-            return True
+            return
         if message.match > last_index:
-            return False
+            return
         progress.confirmed = progress.confirmed or current
         progress.applied, progress.flush_ms = message.applied, message.flush_ms
         if message.is_waiting > progress.is_waiting or self._engine.next_index[sender] <= last_index:
@@ -287,7 +287,6 @@ class Replication(RaftComponent):
         if -message.match < progress.rank[0]:
             progress.rank = -message.match, next(self._acknowledgements)
         self._deliver(sender, message, message.match, matched=True)
-        return True
 
     def on_snapshot_reply(self, sender: PeerId, message: SnapshotReply) -> None:
         if not self._is_current(sender, message.term):

@@ -327,7 +327,7 @@ class BlobStore:
             if record is None:
                 if is_local and blob not in self._pins:
                     is_needed = self.backups > 0 or blob in self.transfers.active or blob in offline_blobs()
-                    self._remove_later(blob, is_needed=is_needed)
+                    self._remove_later(blob, is_needed=is_needed or self._replica.divergence.is_unconfirmed())
                 continue
             self._unregistered.discard(blob)
             if record.holders.get(self._me) != (disk if is_local else None) and blob not in self._reporting:

@@ -14,7 +14,15 @@ from quorate.consensus.fsm.records.core import PeerSession
 from quorate.consensus.protocol import codec
 from quorate.consensus.protocol.bounds import TOKEN_CEILING, counter_ceiling, time_ceiling_ms
 from quorate.consensus.protocol.commands import Refused
-from quorate.consensus.protocol.messages import Message
+from quorate.consensus.protocol.messages import (
+    BlobChunk,
+    BlobRequest,
+    Message,
+    Ping,
+    RaftMessage,
+    StateHashReport,
+    StatusReport,
+)
 from quorate.consensus.protocol.ports import MAX_FRAME_BYTES, PeerId, Ports
 from quorate.consensus.raft import Raft, StartupRecovery
 from quorate.consensus.raft.apply import Apply
@@ -39,6 +47,8 @@ from quorate.scheduling.placement.score import PeerLoad
 MAX_REASON_LENGTH = 300
 """The reason for rejecting a frame can quote its contents, so it is shortened."""
 MAX_LEADER_SILENCE_S = 1.0
+STATELESS_MESSAGES = RaftMessage | BlobRequest | BlobChunk | Ping | StateHashReport | StatusReport
+"""The messages that a quarantined peer still exchanges, because a wrong state cannot spread through them."""
 DISK_HUNG = Refused("disk_hung", "this peer's data disk is not completing writes; use another peer")
 
 
@@ -82,7 +92,9 @@ class Replica:
         """Called with the sender and the reason whenever a frame is rejected. The driver sets it to write a log."""
         self.stopping = False
         self.retirement: Refused | None = None
-        """The answer to all requests once this peer's cluster was superseded or its log was contradicted."""
+        """The answer to all requests once this peer's cluster was superseded or it was quarantined."""
+        self.has_left = False
+        """Whether this peer has also stopped taking part in Raft."""
         self._shard_tag = settings.shard_tag
         self._shrunk_bytes = 0
         """The size of the state below which the latest snapshot consists mostly of deleted data."""
@@ -101,8 +113,6 @@ class Replica:
             can_apply=can_apply,
             begin_snapshot=self._begin_snapshot,
             snapshot_sink=SnapshotSink(SnapshotRestore, self._verify_restore, self._install, self.reject_frame),
-            state_hash=partial(getattr, self.divergence, "latest"),
-            on_hashes=self.divergence.compare,
             force_bootstrap=bootstrap,
             failpoints=ports.failpoints,
         )
@@ -123,17 +133,19 @@ class Replica:
             self.reactor.restart(recovery.snapshot_index)
         self.proposer = Proposer(settings.me, recovery.incarnation, settings.pending_ops, lambda: self.machine.level)
         self.propose, self.propose_reserved = self.proposer.propose, self.proposer.propose_reserved
+        self.divergence.quarantine.prepare_replay()
         self.backfill = HistoryBackfill(self)
         self.blobs = BlobStore(self)
         self.proposer.wait_for_blobs = self.blobs.hold
         self.raft.confchange.allows_voters = self.blobs.allows_voters
         self.raft.disk_watchdog.other_write_due_at = self.backfill.write_due_at
+        self.raft.compaction.should_postpone = self.divergence.is_unconfirmed
         self.raft.when_members_change(self.ticker.request_tick)
         return recovery
 
     def send(self, to: PeerId, message: Message) -> bool:
         """Send a message, or handle it at once if it is for this peer. Return False if it was dropped."""
-        if self.retirement:
+        if self.retirement and not self.exchanges(message):
             return False
         if to == self.settings.me:
             self.handlers[type(message)](to, message)
@@ -141,6 +153,10 @@ class Replica:
         frame = codec.encode_message(message)
         # A reply can repeat data from another peer, which must not be able to make the transport raise.
         return len(frame) <= MAX_FRAME_BYTES and self.ports.network.send(to, frame)
+
+    def exchanges(self, message: Message) -> bool:
+        """Return whether this peer sends and handles a message although it serves no requests."""
+        return not self.has_left and isinstance(message, STATELESS_MESSAGES)
 
     def reject_frame(self, sender: PeerId, reason: str) -> None:
         """Count and report a frame that was dropped because it is invalid."""
@@ -168,10 +184,15 @@ class Replica:
 
     def retire(self, refusal: Refused) -> None:
         """Leave the cluster for good, and fail the requests that are waiting for it."""
-        self.retirement = refusal
+        self.retirement, self.has_left = refusal, True
         self.raft.stand_down()
         for peer in self.raft.connected_peers():
             self.raft.disconnected(peer)
+        self.refuse_requests(refusal)
+
+    def refuse_requests(self, refusal: Refused) -> None:
+        """Fail all waiting and future requests."""
+        self.retirement = refusal
         self.proposer.abandon_all()
         self.keepalives.abandon_all()
         self.reads.expire(inf)
@@ -274,7 +295,8 @@ class Replica:
         The log may grow as large as the latest snapshot. If the load stops after a large snapshot, both would otherwise
         be retained indefinitely.
         """
-        if self._shrunk_bytes > 0 and self.machine.approximate_bytes < self._shrunk_bytes:
+        has_shrunk = self._shrunk_bytes > 0 and self.machine.approximate_bytes < self._shrunk_bytes
+        if has_shrunk and not self.divergence.is_unconfirmed():
             self._shrunk_bytes = 0
             self.raft.compaction.request_snapshot()
 
@@ -302,6 +324,7 @@ class Replica:
         self.machine = machine
         self._record_snapshot_size()
         self.on_snapshot_state()
+        self.divergence.on_snapshot_installed()
         self.reactor.restart(index)
         proposer = self.proposer
         for number in list(proposer.pending):

@@ -62,7 +62,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }} has diverged and is quarantined"
-          runbook: restarts.md
+          runbook: restarts.md#repair-a-diverged-peer
       - alert: QuorateClockSkew
         expr: abs(quorate_clock_skew_seconds) > 1
         for: 5m

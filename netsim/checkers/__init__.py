@@ -82,6 +82,7 @@ from quorate.netsim.checkers.placement import ArgumentsAccepted, PlacementEnforc
 from quorate.netsim.checkers.published import PublishedInOrder
 from quorate.netsim.checkers.replication import (
     EqualStates,
+    FaultyReleaseStops,
     FlushedMajority,
     FullStates,
     LeaderCompleteness,
@@ -132,6 +133,7 @@ _LOG_CHECKERS: tuple[type[Checker], ...] = (
     LeaderCompleteness,
     VotersOverlap,
     VotersCaughtUp,
+    FaultyReleaseStops,
     EqualStates,
     FullStates,
 )

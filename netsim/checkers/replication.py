@@ -18,6 +18,7 @@ from quorate.netsim.checkers.core.checker import Checker
 from quorate.netsim.checkers.core.durable_log import FIRST_INDEX, DurableLog
 from quorate.netsim.checkers.core.invariant import CheckTrigger
 from quorate.netsim.world.host import SimHost
+from quorate.netsim.world.releases import FaultyPeer
 
 
 class FlushedMajority(Checker):
@@ -135,6 +136,22 @@ def hash_of_records(dump: bytes) -> bytes:
         seed = xxh3_64_intdigest(name.encode())
         total += sum(xxh3_128_intdigest(record, seed) for record in records)
     return (total % (1 << 8 * HASH_BYTES)).to_bytes(HASH_BYTES, "big")
+
+
+class FaultyReleaseStops(Checker):
+    """Checks that a release with a changed rule is quarantined in the step in which the rule first takes effect.
+
+    The simulator does not pass the steps of such a peer to the checkers once it is quarantined. `NoFalseAlarm` checks
+    that the other peers stay in service.
+    """
+
+    name = "faulty_release_stops"
+    trigger = CheckTrigger.STATE_CHANGE
+
+    def step(self, host: SimHost) -> None:
+        peer = host.peer
+        if isinstance(peer, FaultyPeer) and peer.diverged_at:
+            raise self.violation(f"peer {host.id} is in service after applying log entry {peer.diverged_at} wrongly")
 
 
 class EqualStates(Checker):

@@ -107,6 +107,7 @@ FAULT_TEXT = {
     "restart_alone": "all peers lose power, and only {on} restarts",
     "rolling_restart": "rolling restart of {on}",
     "kill_twice": "{on} is killed, and killed again during recovery",
+    "faulty_release": "a faulty release is installed on {on}",
     "version": "another version is installed on {on}",
     "transfer": "a leadership transfer starts",
     "campaign": "a follower starts an election",
@@ -132,6 +133,7 @@ FAULT_TEXT = {
 """Templates by fault kind. The last two kinds occur only in live chaos tests."""
 AMOUNT_TEXT = {
     "slow_link": " by {:g} s",
+    "faulty_release": " (it diverges after {:g} entries)",
     "version": " (release {:g})",
     "starve": ", which delays each step by {:g} s",
     "stale_frames": " by {:g} s",

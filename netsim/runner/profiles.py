@@ -229,6 +229,12 @@ _RANGES = {
         snapshot_entries=FREQUENT_SNAPSHOTS,
         keep_entries=(5, 30),
     ),
+    "faulty-release": Profile(
+        faults={"faulty_release": 4.0, "drop": 0.5, "transfer": 2.0},
+        always=("faulty_release",),
+        fault_interval_s=(0.2, 0.6),
+        snapshot_entries=FREQUENT_SNAPSHOTS,
+    ),
     "overload": Profile(
         faults={"overload": 2.0, "kill": 0.5, "disk_slow": 0.7, "freeze": 0.4, "slow_link": 0.5},
         always=("overload",),
@@ -472,6 +478,7 @@ def pick_parents(rng: SeededEntropy, count: int) -> list[Profile]:
     so another candidate would change the scenario of every seed that a test relies on.
     """
     candidates = [profile for profile in PROFILES.values() if profile.faults and not profile.conditions.sharded]
+    candidates.remove(PROFILES["faulty-release"])  # It needs a peer with the previous release to stay available.
     return [candidates.pop(rng.below(len(candidates))) for _ in range(count)]
 
 

@@ -1,4 +1,4 @@
-# Peers compare state hashes every 1,000 entries. Neither a restart nor a snapshot install causes a false report of
+# Peers compare state hashes about once a second. Neither a restart nor a snapshot install causes a false report of
 # divergence.
 name: peers compare their state hashes
 seed: 3

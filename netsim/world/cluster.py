@@ -33,6 +33,7 @@ from quorate.netsim.world.clock import SeededEntropy
 from quorate.netsim.world.failpoints import DISK_FAILPOINTS, Killed
 from quorate.netsim.world.host import NEVER, NOT_OBSERVED, PeerObservation, SimHost
 from quorate.netsim.world.network import NetworkPort, SimNetwork
+from quorate.netsim.world.releases import FAULTY_RELEASE, FaultyPeer
 from quorate.netsim.world.timeline import Timeline, periodic
 from quorate.netsim.world.workers import FinishedAttempt, SimWorkers, StartedAttempt
 from quorate.netsim.world.workflows import WORKFLOWS, WorkflowChannel, WorkflowLog, WorkflowWorkers
@@ -182,7 +183,10 @@ class SimCluster(Timeline):
         """Start a process. May raise `Killed` or one of `STARTUP_ERRORS`."""
         process = SimProcess(self, host)
         host.work = process.work
-        peer = Peer(self.settings_of(host.id), process.ports, bootstrap=bootstrap)
+        kind = FaultyPeer if host.release == FAULTY_RELEASE else Peer
+        peer = kind(self.settings_of(host.id), process.ports, bootstrap=bootstrap)
+        if isinstance(peer, FaultyPeer):
+            peer.faulty_from = host.faulty_from
         recovery = peer.open()
         host.peer = peer
         host.observed = NOT_OBSERVED
@@ -392,7 +396,7 @@ class SimCluster(Timeline):
         host.changed = observed != host.observed
         if host.changed:
             self._trace_changes(host, peer, observed)
-        for watcher in self.watchers:
+        for watcher in () if host.release == FAULTY_RELEASE and host.is_contained else self.watchers:
             watcher(host)
         wait_s = max(host.clock.world_time(peer.wake_at()) - now, MIN_STEP_INTERVAL_S)
         at = now + (wait_s + sum(host.step_delays_s))

@@ -129,6 +129,10 @@ class SimHistory:
     def last_end(self) -> int:
         return self._complete_to
 
+    def discard_after(self, end_seq: int, index: int) -> None:
+        self._durable_end, self._durable_index = min(self._durable_end, end_seq), min(self._durable_index, index)
+        self.restart()
+
     def fill(self, rows: Sequence[Task]) -> None:
         for row in rows:
             if row.end_seq in self._purged:

@@ -12,7 +12,7 @@ from quorate.netsim.world.blobs import SimBlobFiles
 from quorate.netsim.world.clock import SeededEntropy, VirtualClock
 from quorate.netsim.world.disk import SimDisk
 from quorate.netsim.world.history import SimHistory
-from quorate.netsim.world.releases import CURRENT_RELEASE
+from quorate.netsim.world.releases import CURRENT_RELEASE, FaultyPeer
 from quorate.netsim.world.timeline import Timeline
 from quorate.scheduling.model.declaration import Declaration
 
@@ -44,6 +44,8 @@ class SimHost:
         """The speed factor from each source of clock drift. The clock's rate is their product."""
         self.release = CURRENT_RELEASE
         """The simulated release of Quorate that is installed on this host."""
+        self.faulty_from = 0
+        """The log index from which the faulty release applies entries wrongly."""
         self.peer: Peer | None = None
         self.work: WorkerPort | None = None
         self.boot_id = 0
@@ -78,6 +80,11 @@ class SimHost:
         """The peer of a host that is known to be running."""
         assert self.peer is not None, f"peer {self.id} is not running"
         return self.peer
+
+    @property
+    def is_contained(self) -> bool:
+        """Whether the faulty release runs here and has quarantined itself, so that its state is of no consequence."""
+        return isinstance(self.peer, FaultyPeer) and self.peer.replica.divergence.quarantine.is_active
 
     @property
     def frozen(self) -> bool:

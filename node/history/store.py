@@ -219,6 +219,12 @@ class SqliteHistory:
     def last_end(self) -> int:
         return self._spans.complete_to()
 
+    def discard_after(self, end_seq: int, index: int) -> None:
+        self._readable_index = min(self._readable_index, index)
+        with translate_errors(self._path):  # The writer thread has not been given a batch yet.
+            self._writer.discard_after(end_seq, self._readable_index)
+        self._spans = Spans(self._writer.spans.ranges)
+
     def fill(self, rows: Sequence[Task]) -> None:
         """Store finished tasks that this peer missed and has fetched from another peer.
 

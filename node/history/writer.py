@@ -13,6 +13,7 @@ import sqlite3
 
 import msgspec
 
+from quorate.consensus.protocol.levels import pack
 from quorate.node.history.buffer import Spans
 from quorate.node.history.database import BUSY_TIMEOUT_S, checksum_of
 from quorate.scheduling.model.task import Task
@@ -53,7 +54,6 @@ DELETE FROM ended WHERE (end_seq <= ? OR ended_age <= ?) AND end_seq IN (
     ) WHERE preceding_bytes < ?
 )
 """
-_encode = msgspec.msgpack.Encoder().encode
 
 
 class HistoryBatch(msgspec.Struct):
@@ -103,6 +103,17 @@ class HistoryWriter:
             self._has_deleted = True
         if batch.is_pruned and self._has_deleted:
             self._truncate_wal()
+
+    def discard_after(self, end_seq: int, readable_index: int) -> None:
+        """Delete the rows after `end_seq`, so that they count as missing."""
+        with self._connection:
+            self._connection.execute("BEGIN IMMEDIATE")
+            self._connection.execute("DELETE FROM ended WHERE end_seq > ?", (end_seq,))
+            self._connection.execute("DELETE FROM span WHERE first > ?", (end_seq,))
+            self._connection.execute("UPDATE span SET last = min(last, ?)", (end_seq,))
+            self._connection.execute(_PROGRESS, (readable_index,))
+            self._connection.execute("COMMIT")
+        self.spans = Spans(self._connection.execute(_SPANS))
 
     def replace_contents(self, source: sqlite3.Connection) -> None:
         """Overwrite the database with another one in one transaction. Open readers then see the new contents."""
@@ -161,7 +172,7 @@ class HistoryWriter:
 
 def _to_columns(row: Task) -> tuple[int | str | bytes, ...]:
     """Return the values of a row, in the order of the table's columns."""
-    record = _encode(row)
+    record = pack(row)
     options, lineage = row.options, row.lineage
     return (
         row.end_seq,

@@ -84,7 +84,7 @@ DASHBOARD_OPERATION: Final = "ui"
 DIAGNOSTIC_OPERATIONS: Final = frozenset(endpoint.name for endpoint in (LIVEZ, READYZ, METRICS, OPENAPI))
 """The only operations that a peer serves while it replays its log, or after its cluster was superseded."""
 QUARANTINE_OPERATIONS: Final = DIAGNOSTIC_OPERATIONS | {HEALTH.name, STATUS.name}
-"""The only operations that a peer serves if it is a clone, or its committed entries were contradicted."""
+"""The only operations that a peer serves if it is a clone or is quarantined."""
 
 _UNAUTHENTICATED: Final = Caller(ANONYMOUS, UNLISTED)
 """The caller of a public endpoint, which has no permissions."""
@@ -314,14 +314,20 @@ class HttpServer:
         status = INTERNAL_ERROR.status
         try:
             await permit.wait_for_turn()
-            if self._service.peer.raft.is_replaying and route.endpoint.name not in DIAGNOSTIC_OPERATIONS:
+            if (
+                self._service.peer.raft.is_replaying
+                and not refusal
+                and route.endpoint.name not in DIAGNOSTIC_OPERATIONS
+            ):
                 await self._service.gateway.wait_for_replay(request.timeout_s())
             if request.query_string:
                 request.query = split_query(request.query_string, route.endpoint.query.__struct_fields__)
             response = await self._route(route, request)
+            self._withhold_if_quarantined(route, is_final=response.prepared)
             status = response.status
             return response
         except ProblemError as problem:
+            self._withhold_if_quarantined(route, is_final=problem.status >= 500)
             status = problem.status
             if status == 404 and STALE_HEADER in request.response_headers:
                 problem.headers = {STALE_HEADER: request.response_headers[STALE_HEADER]}
@@ -339,6 +345,15 @@ class HttpServer:
             _audit(route.endpoint, principal, request.path_param, status)
             for start in request.audited_starts:
                 log_audit_event(start.operation, principal, start.target, status)
+
+    def _withhold_if_quarantined(self, route: Route, *, is_final: bool) -> None:
+        """Fail a request during which this peer was quarantined, because the response may show the wrong state."""
+        retirement = self._service.peer.replica.retirement
+        if is_final or retirement is None or retirement.reason != "quarantined":
+            return
+        if route.endpoint.name not in QUARANTINE_OPERATIONS:
+            is_read = route.endpoint.method == "GET"
+            raise problem_from_outcome(retirement if is_read else Unknown(retirement.detail))
 
     def _route(self, route: Route, request: HttpRequest) -> Awaitable[web.StreamResponse]:
         if self._service.shards.enabled:

@@ -143,7 +143,7 @@ class ClusterInfo(msgspec.Struct, omit_defaults=True):
         skew_ms: This peer's wall clock minus the median of the voters' clocks.
         stale_s: Seconds since this peer last knew that its state was current, or None if it never has.
         unreachable: Members that this peer cannot reach.
-        quarantined: Why this peer stopped serving, if its state diverged from the majority's.
+        quarantined: Why this peer stopped serving, if its state diverged from that of the other peers.
         incarnation: Restart counter of the responding peer.
         disk_id: ID of this peer's data directory.
         state_hash: Hash of the replicated state, used to detect divergence.

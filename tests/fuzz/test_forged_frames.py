@@ -13,9 +13,9 @@ from quorate.consensus.protocol.messages import (
     AppendEntries,
     ConfChangeRequest,
     Forward,
-    HashVerdict,
     HistoryReply,
     SnapshotChunk,
+    StateHashReport,
     StatusReportReply,
     TimeoutNow,
 )
@@ -171,19 +171,9 @@ def test_cluster_keeps_serving_after_its_time_is_moved_to_the_ceiling() -> None:
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
-def test_unfounded_hash_verdict_does_not_quarantine_a_peer(role: str) -> None:
+def test_one_member_cannot_quarantine_a_peer_of_its_own_build(role: str) -> None:
     cluster = ForgedCluster(role)
-    cluster.send(HashVerdict(1_000, b""))
+    index = cluster.victim.machine.index
+    hashes = [(each, bytes(16)) for each in range(1, index + 100)]
+    cluster.send(StateHashReport(cluster.victim.settings.build, index, hashes, False))
     cluster.check_service()
-
-
-def test_hash_verdict_is_accepted_only_from_the_leader() -> None:
-    cluster = ForgedCluster("follower")
-    divergence, leader = cluster.victim.replica.divergence, cluster.sender
-    divergence.latest = (1_000, b"hash")
-    cluster.sender = next(peer for peer in others(cluster.world, cluster.victim_id) if peer != leader)
-    cluster.send(HashVerdict(1_000, b""))
-    assert not divergence.quarantined
-    cluster.sender = leader
-    cluster.send(HashVerdict(1_000, b""))
-    assert "no majority" in divergence.quarantined

@@ -74,11 +74,6 @@ from quorate.consensus.fsm.tasks import tombstones
 tombstones.TOMBSTONE_MS = tombstones.MIN_TOMBSTONE_MS = 0
 """
 
-FREQUENT_COMPARISONS = """
-from quorate.consensus.replica import divergence
-divergence.COMPARE_INTERVAL = 20
-"""
-
 WRONG_HASH = """
 from quorate.consensus.fsm import StateMachine
 StateMachine.state_hash = property(lambda _: bytes(16))
@@ -301,9 +296,9 @@ def test_damaged_history_is_repaired_without_breaking_idempotency(tmp_path: Path
 def test_peer_with_diverged_state_is_quarantined_and_recovers_after_its_data_is_wiped(tmp_path: Path) -> None:
     cluster = LiveCluster(tmp_path)
     try:
-        cluster.start_patched("a", FREQUENT_COMPARISONS)
-        cluster.start_patched("b", FREQUENT_COMPARISONS)
-        cluster.start_patched("c", FREQUENT_COMPARISONS + WRONG_HASH)
+        cluster.start("a")
+        cluster.start("b")
+        cluster.start_patched("c", WRONG_HASH)
         cluster.wait_until_ready("a", "b")
         eventually(
             lambda: try_submit(cluster, "a") and "state_diverged" in cluster.log("c"),
@@ -315,7 +310,7 @@ def test_peer_with_diverged_state_is_quarantined_and_recovers_after_its_data_is_
         assert [cluster.log(peer).count("state_diverged") for peer in "abc"] == [0, 0, 1]
         cluster.kill("c")
         (cluster.directory / "data" / "c").rename(cluster.directory / "data" / "c.old")
-        cluster.start_patched("c", FREQUENT_COMPARISONS)
+        cluster.start("c")
         cluster.wait_until_ready("c")
     finally:
         cluster.stop()

@@ -58,11 +58,6 @@ SAME_KEY = test_guarantees.test_same_idempotency_key_returns_same_task_after_clu
 LEASE_SAFETY = test_guarantees.test_peer_detects_its_lease_expiry_before_its_task_is_reassigned
 
 
-def check_hash_checkpoints() -> None:
-    with pytest.MonkeyPatch.context() as patch:
-        test_regressions.test_restart_from_snapshot_reports_no_false_divergence(patch)
-
-
 MUTANTS = [
     Mutant("1", bugs.skip_fsync_wait, FLUSHED),
     Mutant("1", bugs.acknowledge_unflushed, FLUSHED),
@@ -199,7 +194,11 @@ MUTANTS = [
         bugs.reset_incarnation_after_wipe,
         test_regressions.test_wiped_peer_does_not_get_cached_results_of_proposals_from_before_the_wipe,
     ),
-    Mutant("regression", bugs.report_hash_for_unapplied_index, check_hash_checkpoints),
+    Mutant(
+        "regression",
+        bugs.report_hash_for_unapplied_index,
+        test_regressions.test_restart_from_snapshot_reports_no_false_divergence,
+    ),
     Mutant(
         "regression",
         bugs.skip_snapshot_grants_while_finishing,

@@ -71,6 +71,10 @@ class StateCounters(msgspec.Struct, array_like=True, gc=False):
     """Client sessions opened before this log index belong to a cluster that was recovered or restored since."""
     history: HistoryUsage = msgspec.field(default_factory=HistoryUsage)
     adjustments: ClockAdjustments = NO_ADJUSTMENTS
+    builds: tuple[str, ...] = ()
+    """The recent builds of Quorate, in the order in which the cluster first ran them."""
+    peer_builds: dict[str, str] = {}
+    """The build with which each peer last opened its session."""
 
 
 class PeerSession(msgspec.Struct, array_like=True):

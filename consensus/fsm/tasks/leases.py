@@ -26,6 +26,7 @@ from quorate.consensus.fsm.coordination.sessions import expire as expire_clients
 from quorate.consensus.fsm.coordination.sessions import release_attempt_locks
 from quorate.consensus.fsm.records.core import HandlerRecord, PeerLoss, PeerSession, ReplacedTypes, StoppingAttempt
 from quorate.consensus.fsm.resources import shards
+from quorate.consensus.fsm.resources.builds import record_build
 from quorate.consensus.fsm.resources.rollouts import record_outcome
 from quorate.consensus.fsm.store.retention import is_retained, mark_purged
 from quorate.consensus.fsm.store.store import HELD, READY, Store
@@ -172,6 +173,7 @@ def open_session(store: Store, command: OpenSession) -> None:
     schedules.check_capacity(store, command.info.schedules)
     store.output.changed_peers.append(command.peer)
     store.now.id_key = store.now.id_key or command.id_key
+    record_build(store, command.peer, command.build)
     if command.shard is not None:
         shards.identify(store, command.shard)
     schedules.declare(store, command.peer, command.info.schedules)

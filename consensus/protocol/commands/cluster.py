@@ -7,7 +7,7 @@ from typing import Annotated, Literal
 
 import msgspec
 
-from quorate.consensus.protocol.bounds import Identifier, PeerName
+from quorate.consensus.protocol.bounds import Build, Identifier, PeerName
 from quorate.consensus.protocol.commands.coordination import Text
 from quorate.consensus.protocol.commands.entry import LogStruct, SessionCommand
 from quorate.scheduling.cron.schedule import DeclaredSchedule
@@ -204,6 +204,7 @@ class OpenSession(SessionCommand, frozen=True, omit_defaults=True, tag="open"):
     """The secret from which IDs are derived. It is ignored if the cluster already has one."""
     shard: ShardIdentity | None = None
     """The shard that the peer's cluster file assigns it to. It is ignored if the Raft group already is a shard."""
+    build: Build = ""
 
 
 class UpdateSession(SessionCommand, frozen=True, tag="update"):

@@ -34,6 +34,18 @@ DiskRole = Role | Literal["", "removed"]
 """The Raft role of the peer that uses this data directory, or "" if it has never been a member."""
 
 
+class QuarantineRecord(msgspec.Struct, frozen=True, array_like=True):
+    """The finding that the state of `build` was wrong at `index` (see `replica/quarantine.py`)."""
+
+    build: str
+    index: int
+    expected_hash: bytes
+    """The correct state hash at `index`, or empty if the peers did not agree on one."""
+    end_seq: int
+    """Another build keeps the task history at most up to this completion sequence number."""
+    reason: str
+
+
 class DiskIdentity(msgspec.Struct, frozen=True, array_like=True):
     cluster: str
     peer: PeerId
@@ -58,6 +70,7 @@ class DiskIdentity(msgspec.Struct, frozen=True, array_like=True):
     """The first entries of the most recent terms that compaction has removed from the log."""
     contradiction: str = ""
     """The reason why this peer is out of service after a fork of the log (see `forks.py`), or ""."""
+    quarantine: QuarantineRecord | None = None
 
 
 def next_incarnation(newest: int, entropy: Entropy) -> int:

@@ -7,7 +7,7 @@ from quorate.consensus.protocol.ports import PeerId
 from quorate.netsim.world.cluster import SimCluster
 from quorate.netsim.world.faults.base import ActiveFault, resolve_peers
 from quorate.netsim.world.host import SimHost
-from quorate.netsim.world.releases import NEXT_RELEASE
+from quorate.netsim.world.releases import FAULTY_RELEASE, NEXT_RELEASE
 
 Stop = Callable[[SimCluster, PeerId], None]
 
@@ -50,6 +50,29 @@ def evict(fault: ActiveFault) -> None:
 def change_version(fault: ActiveFault) -> None:
     """Restart a peer with the simulated release `amount` (default: the next release)."""
     outage(fault, lambda world, peer: world.install(peer, int(fault.amount_or(NEXT_RELEASE))))
+
+
+def install_faulty_release(fault: ActiveFault) -> None:
+    """Upgrade the targets to a release that diverges `amount` entries later, and roll them back when the fault ends.
+
+    The first peer is never upgraded, because only a peer with the previous release can reveal the change.
+    """
+    world = fault.world
+    reference = world.running(world.ids[0])
+    if reference is None or not reference.proctor.had_session:
+        return
+    last_index = max([peer.raft.last_index for peer in (reference, *world.live_peers())])
+    for host in fault.hosts:
+        if host.id != reference.id and host.release != FAULTY_RELEASE:
+            host.faulty_from = last_index + int(fault.amount_or(20))
+            fault.on_end(_restart_with, world, host.id, host.release)
+            _restart_with(world, host.id, FAULTY_RELEASE)
+
+
+def _restart_with(world: SimCluster, peer: PeerId, release: int) -> None:
+    world.keep_down(peer)
+    world.install(peer, release)
+    world.allow_restart(peer)
 
 
 def rolling_restart(fault: ActiveFault) -> None:

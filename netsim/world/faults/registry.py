@@ -72,6 +72,7 @@ COMMON_FAILPOINTS = [point for point in FAILPOINT_ORDER if point not in (*ISLAND
 
 _FAILPOINT = Amount(lambda rng: rng.choice(COMMON_FAILPOINTS), choices=ALL_FAILPOINTS, is_required=True)
 _RELEASE = Amount(lambda rng: float(NEXT_RELEASE - rng.with_probability(0.35)), (CURRENT_RELEASE, NEXT_RELEASE))
+_ENTRIES = Amount(lambda rng: rng.rounded(5.0, 60.0, 0), (5, 1_000_000))
 _ROLE = Amount(lambda rng: rng.choice(("voter", *members.ROLES)), choices=members.ROLES, is_required=True)
 _JUMP = Amount(lambda rng: rng.rounded(-3_600.0, 3_600.0, 1), JUMP_BOUNDS_S)
 _SITE_JUMP = Amount(lambda rng: rng.choice(SITE_JUMPS_S), JUMP_BOUNDS_S)
@@ -103,6 +104,7 @@ FAULT_KINDS: dict[str, FaultKind] = {
     "rolling_restart": _on_cluster(processes.rolling_restart, (1.0, 4.0), _seconds(0.05, 0.8)),
     "kill_twice": FaultKind(processes.kill_twice, (0.5, 2.0), _seconds(0.01, 0.4)),
     "version": FaultKind(processes.change_version, (0.05, 1.0), _RELEASE),
+    "faulty_release": FaultKind(processes.install_faulty_release, (1.0, 3.0), _ENTRIES),
     "transfer": _on_cluster(processes.transfer, has_other_side=True),
     "campaign": FaultKind(processes.campaign),
     "overload": FaultKind(processes.overload, None, _count(20, 200)),

@@ -266,7 +266,7 @@ class PeerCollector(Collector):
         yield "quorate_raft_applied_index", status.applied_index, "Last log index applied by this peer"
         yield "quorate_stale_seconds", status.stale_s, "Time since this peer last knew that its state was current"
         yield "quorate_tasks_live", status.live_tasks, "Unfinished tasks"
-        yield "quorate_quarantined", bool(status.quarantined), "Whether this peer's state differs from the majority's"
+        yield "quorate_quarantined", bool(status.quarantined), "Whether this peer is quarantined"
         yield "quorate_client_sessions", len(peer.machine.coordination.sessions), "Open client sessions"
         yield (
             "quorate_outbox_waiting",

@@ -38,9 +38,10 @@ RUNBOOKS: Final = {
     "quarantined": _critical(
         "This peer is quarantined",
         "restarts.md",
-        Step("Stop the peer, because its state differs from the majority's.", "systemctl stop quorate@PEER"),
-        Step("Move its data directory aside. Keep it: it may have the only copy of outbox entries and writes."),
-        Step("Start the peer. It downloads the state from the others.", "systemctl start quorate@PEER"),
+        Step("Stop this peer, and leave the ready peers as they are.", "systemctl stop quorate@PEER"),
+        Step("If you have upgraded this peer, install the previous release again and keep its data directory."),
+        Step("Otherwise, if a majority is ready, move this peer's data directory aside. Do not delete it."),
+        Step("Start the peer. It rebuilds its state.", "systemctl start quorate@PEER"),
     ),
     "peer_rejected": _critical(
         "Other peers reject this peer",

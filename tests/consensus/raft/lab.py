@@ -54,7 +54,6 @@ class LabNode:
         self.failed: BaseException | None = None
         self._step_due = False
         self._wake = float("inf")
-        self.hashes: list[tuple[int, dict[PeerId, bytes]]] = []
         self.found = False
 
     @property
@@ -85,8 +84,6 @@ class LabNode:
             can_apply=lambda: not self.hold_applying,
             begin_snapshot=lambda: ToySnapshot(self.toy.items),
             snapshot_sink=SnapshotSink(ToyMachine, lambda toy, _header: toy, self._install, ignore),
-            state_hash=lambda: (len(self.toy.items) // 10 * 10, self.digest_at_ten()),
-            on_hashes=lambda index, hashes: self.hashes.append((index, dict(hashes))),
             force_bootstrap=self.found,
             address=f"{self.peer}:7101",
         )
@@ -97,11 +94,6 @@ class LabNode:
         self.recovery = recovery
         self._kick_disk()
         self.schedule_step()
-
-    def digest_at_ten(self) -> bytes:
-        part = ToyMachine()
-        part.items = self.toy.items[: len(self.toy.items) // 10 * 10]
-        return part.digest()
 
     # --- Raft callbacks
 

@@ -66,7 +66,7 @@ def reply(solo: SoloRaft, sender: str, **changes: Any) -> None:
     """Accept the latest append to `sender`. `changes` overrides fields of the reply."""
     append = solo.all(AppendEntries, sender)[-1]
     match, voter = append.prev_index + len(append.entries), sender in solo.raft.voters
-    message = AppendEntriesReply(append.term, True, match, voter, append.epoch, append.probe, 0, 0, b"")
+    message = AppendEntriesReply(append.term, True, match, voter, append.epoch, append.probe, 0)
     solo.deliver(sender, replace(message, **changes))
 
 

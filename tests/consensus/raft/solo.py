@@ -39,8 +39,6 @@ class SoloRaft:
         self.sent: list[tuple[str, RaftMessage]] = []
         self.toy = ToyMachine()
         self.installs = 0
-        self.state_hash = (0, b"")
-        self.hashes: list[tuple[int, dict[str, bytes]]] = []
         self.poison = b""
         self.apply_s = 0.0
         self.stalls: list[float] = []
@@ -61,8 +59,6 @@ class SoloRaft:
             can_apply=lambda: True,
             begin_snapshot=lambda: ToySnapshot(self.toy.items),
             snapshot_sink=SnapshotSink(ToyMachine, lambda toy, _header: toy, self._install, ignore),
-            state_hash=lambda: self.state_hash,
-            on_hashes=lambda index, hashes: self.hashes.append((index, dict(hashes))),
             force_bootstrap=False,
         )
         self.recovery: StartupRecovery = self.raft.open()
@@ -163,10 +159,10 @@ class SoloRaft:
             )
         term = self.raft.term if term is None else term
         probe = max((message.probe for _, message in self.sent if isinstance(message, AppendEntries)), default=0)
-        self.deliver(sender, AppendEntriesReply(term, True, match, sender in self.voters, epoch, probe, 0, 0, b""))
+        self.deliver(sender, AppendEntriesReply(term, True, match, sender in self.voters, epoch, probe, 0))
 
     def reject(self, sender: str, resume_after: int, *, epoch: int) -> None:
-        self.deliver(sender, AppendEntriesReply(self.raft.term, False, resume_after, True, epoch, 0, 0, 0, b""))
+        self.deliver(sender, AppendEntriesReply(self.raft.term, False, resume_after, True, epoch, 0, 0))
 
     # --- inspection
 

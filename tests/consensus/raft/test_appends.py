@@ -45,9 +45,9 @@ def test_acknowledgement_reports_the_followers_state_and_echoes_the_counters() -
     solo = follower(entries=3, commit=3)
     heartbeat = replace(HEARTBEAT, prev_index=4, prev_term=1, epoch=7, probe=9)
     flushed = solo.raft.hello().flushed
-    assert replies_to(solo, heartbeat) == [AppendEntriesReply(1, True, 4, True, 7, 9, 3, 0, b"", flushed=flushed)]
+    assert replies_to(solo, heartbeat) == [AppendEntriesReply(1, True, 4, True, 7, 9, 3, flushed=flushed)]
     assert replies_to(solo, replace(heartbeat, prev_index=6, epoch=8, probe=5)) == [
-        AppendEntriesReply(1, False, 4, True, 8, 9, 3, 0, b"", flushed=flushed)
+        AppendEntriesReply(1, False, 4, True, 8, 9, 3, flushed=flushed)
     ]
     replies_to(solo, replace(heartbeat, prev_index=6))
 

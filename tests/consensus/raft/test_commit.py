@@ -138,7 +138,7 @@ def test_new_term_forgets_earlier_acknowledgements() -> None:
 @pytest.mark.parametrize("changes", [{"term": 0}, {"epoch": 99}, {"match": 3}])
 def test_invalid_reply_is_ignored(changes: dict[str, int]) -> None:
     solo = elected()
-    acknowledge(solo, "b", "c", hash_index=1, **changes)
+    acknowledge(solo, "b", "c", **changes)
     assert (solo.raft.commit_index, solo.raft.match_index("b")) == (1, 0)
 
 
@@ -407,32 +407,6 @@ def test_removal_of_the_leader_does_not_count_as_a_response() -> None:
     solo.raft.change(ConfChange("a", None))
     run_leader(solo, 0.5, "b", match=2)
     assert not solo.raft.leading
-
-
-# --- state hashes
-
-
-@pytest.mark.parametrize(
-    ("changes", "reported"),
-    [({}, True), ({"ok": False}, True), ({"term": 0}, False), ({"epoch": 99}, False), ({"match": 9}, False)],
-)
-def test_state_hash_is_reported_only_from_a_valid_reply(changes: dict[str, int], reported: bool) -> None:
-    solo = leader()
-    solo.state_hash = (2, b"own")
-    reply(solo, "b", hash_index=2, state_hash=b"other", **changes)
-    assert solo.hashes == ([(2, {"a": b"own", "b": b"other"})] if reported else [])
-
-
-@pytest.mark.parametrize(("peers", "needed"), CLUSTER_SIZES)
-def test_state_hashes_are_reported_once_a_majority_has_sent_them_in_one_term(peers: int, needed: int) -> None:
-    solo = leader(peers)
-    solo.state_hash = (2, b"hash")
-    for _ in range(2):
-        for peer in solo.voters[1 : needed + 1]:
-            assert solo.hashes == []
-            reply(solo, peer, hash_index=2, state_hash=b"hash")
-        assert solo.hashes.pop() == (2, dict.fromkeys(solo.voters[: needed + 1], b"hash"))
-        reelect(solo)
 
 
 # --- snapshots

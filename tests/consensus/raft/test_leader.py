@@ -258,7 +258,7 @@ def test_read_index_is_confirmed_only_by_heartbeat_sent_after_read_began() -> No
     probes = {message.probe for message in solo.all(AppendEntries)}
     assert len(probes) == 1, "both reads share one probe"
     assert results == []
-    solo.deliver("b", AppendEntriesReply(solo.raft.term, True, 1, True, _epoch(solo), probes.pop() - 1, 0, 0, b""))
+    solo.deliver("b", AppendEntriesReply(solo.raft.term, True, 1, True, _epoch(solo), probes.pop() - 1, 0))
     solo.step()
     assert results == [], "an echo of an older probe confirms nothing"
     solo.acknowledge("b", solo.raft.last_index)
@@ -331,21 +331,6 @@ def test_reads_cause_no_disk_writes() -> None:
 
 
 # --- other behaviour
-
-
-def test_leader_collects_state_hashes_from_majority() -> None:
-    world = LabCluster(10).start()
-    leader = world.wait_for_leader()
-    for number in range(40):
-        assert world.propose(b"%d" % number)
-        world.run(0.02)
-    world.run(0.5)
-    assert leader.hashes
-    assert max(index for index, _ in leader.hashes) == 40
-    for _, hashes in leader.hashes:
-        assert len(hashes) >= 2
-        assert leader.peer in hashes
-        assert len(set(hashes.values())) == 1
 
 
 def test_task_history_is_written_after_wal_entries_in_one_batch_of_disk_writes() -> None:

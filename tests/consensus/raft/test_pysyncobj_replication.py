@@ -232,6 +232,6 @@ def test_quorate_makes_stale_leader_step_down() -> None:
 
     leader = SoloRaft().bootstrapped()
     leader.become_leader()
-    leader.deliver("b", AppendEntriesReply(9, False, 0, True, 0, 0, 0, 0, b""))
+    leader.deliver("b", AppendEntriesReply(9, False, 0, True, 0, 0, 0))
     leader.settle()
     assert (leader.raft.role, leader.raft.term) == ("follower", 9)

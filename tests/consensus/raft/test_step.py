@@ -126,18 +126,6 @@ def test_deposed_leader_is_caught_up_only_if_it_has_committed_an_entry_of_its_te
     assert solo.raft.is_caught_up is has_committed
 
 
-def test_state_hashes_of_an_earlier_term_are_discarded() -> None:
-    solo = leader(5)
-    solo.state_hash = (2, b"hash")
-    acknowledge(solo, "b", hash_index=2, state_hash=b"hash")
-    depose(solo)
-    solo.become_leader()
-    acknowledge(solo, "c", hash_index=2, state_hash=b"hash")
-    assert solo.hashes == []
-    acknowledge(solo, "b", hash_index=2, state_hash=b"hash")
-    assert [sorted(hashes) for _, hashes in solo.hashes] == [["a", "b", "c"]]
-
-
 def test_leadership_transfer_does_not_postpone_the_next_heartbeat() -> None:
     solo = leader()
     assert solo.raft.transfer("b")

@@ -273,7 +273,7 @@ def test_voter_denies_a_candidate_if_neither_configuration_lists_both(kind: type
         RequestVoteReply(5, granted=True),
         RequestVoteReply(5, granted=False),
         RequestVote(5, 1, 0),
-        AppendEntriesReply(5, False, 0, True, 0, 0, 0, 0, b""),
+        AppendEntriesReply(5, False, 0, True, 0, 0, 0),
         SnapshotReply(5, 0, 0, True, 0, 0),
     ],
     ids=lambda message: type(message).__name__,

@@ -6,7 +6,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from quorate.consensus.fsm import StateMachine, codec, dispatch
+from quorate.consensus.fsm import codec, dispatch
 from quorate.consensus.fsm import snapshot as fsm_snapshot
 from quorate.consensus.fsm.proposal_dedup import ProposalDedup
 from quorate.consensus.fsm.snapshot import StoreLoader
@@ -131,12 +131,15 @@ def raise_on_undecodable_entry(patch: Patcher) -> None:
 
 def report_hash_for_unapplied_index(patch: Patcher) -> None:
     """After starting from a snapshot, label the current state hash with an earlier log index."""
-    applied = DivergenceDetector.on_applied
+    open_detector = DivergenceDetector.open
 
-    def mutated(self: DivergenceDetector, before: int, index: int, machine: StateMachine) -> None:
-        applied(self, -1 if not self.latest[0] else before, index, machine)
+    def mutated(self: DivergenceDetector) -> None:
+        open_detector(self)
+        machine = self._replica.machine
+        for index in range(machine.index):
+            self.exchange.own.add(index, machine.state_hash, is_upgrading=False)
 
-    patch.setattr(DivergenceDetector, "on_applied", mutated)
+    patch.setattr(DivergenceDetector, "open", mutated)
 
 
 # --- retries ---

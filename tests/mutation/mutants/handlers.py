@@ -8,7 +8,7 @@ from quorate.consensus.execution import attempts
 from quorate.consensus.execution.attempts import AttemptManager
 from quorate.consensus.execution.plugins import plan_recovery
 from quorate.consensus.execution.proctor import Proctor
-from quorate.consensus.fsm import StateMachine
+from quorate.consensus.fsm import ApplyResult, StateMachine
 from quorate.consensus.fsm.records.core import Tombstone
 from quorate.consensus.fsm.store.indexes import TaskTimers
 from quorate.consensus.fsm.store.store import Store
@@ -105,11 +105,11 @@ def disable_task_retries(patch: Patcher) -> None:
 
 def report_false_divergence(patch: Patcher) -> None:
     """Quarantine a peer although its state matches the other replicas."""
-    applied = DivergenceDetector.on_applied
+    applied = DivergenceDetector.verify
 
-    def mutated(self: DivergenceDetector, before: int, index: int, machine: StateMachine) -> None:
-        applied(self, before, index, machine)
-        if index == 100 and self._replica.settings.me == "b":
-            self._quarantine("injected error")
+    def mutated(self: DivergenceDetector, result: ApplyResult) -> bool:
+        if self._replica.machine.index == 100 and self._replica.settings.me == "b":
+            self.quarantined = "false alarm"
+        return applied(self, result)
 
-    patch.setattr(DivergenceDetector, "on_applied", mutated)
+    patch.setattr(DivergenceDetector, "verify", mutated)

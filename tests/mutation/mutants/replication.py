@@ -206,10 +206,10 @@ def count_a_stale_acknowledgement(patch: Patcher) -> None:
     """Make the leader count an AppendEntries reply from an earlier term as if it belonged to the current term."""
     on_append_reply = Replication.on_append_reply
 
-    def mutated(self: Replication, sender: str, message: Any) -> bool:
+    def mutated(self: Replication, sender: str, message: Any) -> None:
         if message.ok and message.term < self._state.term and self._state.leading:
             message = replace(message, term=self._state.term, epoch=self.progress[sender].epoch)
-        return on_append_reply(self, sender, message)
+        on_append_reply(self, sender, message)
 
     patch.setattr(Replication, "on_append_reply", mutated)
 

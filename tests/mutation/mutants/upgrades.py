@@ -5,7 +5,9 @@ from typing import Any
 from quorate.consensus.admin.upgrade import UpgradeManager
 from quorate.consensus.fsm.tasks import tombstones, transitions
 from quorate.consensus.peer import Peer
+from quorate.consensus.replica.divergence import DivergenceDetector
 from quorate.consensus.replica.proposer import Proposer
+from quorate.consensus.replica.quarantine import Quarantine
 from tests.mutation.patch import Patcher
 from tests.mutation.scenarios.upgrades import TRIAL_LEVEL
 
@@ -44,3 +46,18 @@ def use_new_behaviour_before_level_raise(patch: Patcher) -> None:
         apply(self, *entry)
 
     patch.setattr(Peer, "apply", mutated)
+
+
+def apply_before_older_build(patch: Patcher) -> None:
+    """Let an upgraded peer act on an entry before it can compare its state with that of an older build."""
+    patch.setattr(DivergenceDetector, "can_apply", lambda self: not self.quarantine.is_active)
+
+
+def let_newer_builds_outvote_older(patch: Patcher) -> None:
+    """Trust the majority's state, whichever build it runs."""
+    patch.setattr(DivergenceDetector, "_is_older", lambda _self, _build, _other: False)
+
+
+def forget_quarantine_on_restart(patch: Patcher) -> None:
+    """Keep a quarantine only in memory."""
+    patch.setattr(Quarantine, "_save", lambda _self, _record: None)

@@ -26,6 +26,7 @@ from tests.mutation.scenarios import (
     placement,
     reconciliation,
     recovery,
+    releases,
     replication,
     retention,
     scheduler,
@@ -66,6 +67,7 @@ SCENARIOS: dict[str, Callable[[], None]] = {
         recovery,
         reconciliation,
         upgrades,
+        releases,
         shards,
     )
     for name, function in _public_functions(module).items()

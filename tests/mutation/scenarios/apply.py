@@ -19,8 +19,6 @@ from quorate.consensus.protocol.messages import (
     ReadIndexRequest,
 )
 from quorate.consensus.protocol.ports import PeerId
-from quorate.consensus.replica import divergence
-from tests.mutation.patch import Patch
 from tests.mutation.scenarios.harness import ReplyRecorder, ScenarioCluster, require
 from tests.mutation.scenarios.interceptor import MessageInterceptor, pass_through
 
@@ -362,18 +360,16 @@ def key_reused_with_different_body() -> None:
 
 def hash_comparison_after_snapshot_restart() -> None:
     """Restart peers from different snapshots. They must compare state hashes only at indexes that they applied."""
-    with Patch() as patch:
-        patch.setattr(divergence, "COMPARE_INTERVAL", 40)
-        cluster = ScenarioCluster(70, snapshot_entries=15)
-        for iteration in range(6):
-            cluster.run(4.0)
-            cluster.write(cluster.leader(), 2 if iteration else 45)
-            cluster.world.kill(cluster.ids[iteration % 3])
-            cluster.run(1.5)
-            cluster.world.start(cluster.ids[iteration % 3])
-        cluster.run(10.0)
-        reported = [cluster.peer(peer).replica.divergence.latest[0] for peer in cluster.ids]
-        require(min(reported) >= 40, "directed", f"a peer has not reached a hash comparison index: {reported}")
-        quarantined = [cluster.peer(peer).replica.divergence.quarantined for peer in cluster.ids]
-        require(not any(quarantined), "no_false_divergence", f"peers with equal states were quarantined: {quarantined}")
-        cluster.finish()
+    cluster = ScenarioCluster(70, snapshot_entries=15)
+    for iteration in range(6):
+        cluster.run(4.0)
+        cluster.write(cluster.leader(), 2 if iteration else 45)
+        cluster.world.kill(cluster.ids[iteration % 3])
+        cluster.run(1.5)
+        cluster.world.start(cluster.ids[iteration % 3])
+    cluster.run(10.0)
+    reported = [cluster.peer(peer).replica.divergence.exchange.own.last_index for peer in cluster.ids]
+    require(min(reported) >= 40, "directed", f"a peer has not reached a hash comparison index: {reported}")
+    quarantined = [cluster.peer(peer).replica.divergence.quarantined for peer in cluster.ids]
+    require(not any(quarantined), "no_false_divergence", f"peers with equal states were quarantined: {quarantined}")
+    cluster.finish()

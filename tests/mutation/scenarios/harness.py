@@ -78,6 +78,7 @@ class ScenarioCluster:
             me=peer,
             voters=world.ids,
             cluster="sim",
+            build=f"sim+{world.hosts[peer].release}",
             levels=(OLDEST, world.hosts[peer].release),  # Release 2 supports a trial level.
             **settings,  # type: ignore[arg-type]
         )

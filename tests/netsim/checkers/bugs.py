@@ -13,7 +13,7 @@ import pytest
 from msgspec.structs import replace
 
 from quorate.consensus.execution.planner import Planner
-from quorate.consensus.fsm import StateMachine, dispatch
+from quorate.consensus.fsm import ApplyResult, StateMachine, dispatch
 from quorate.consensus.fsm.store import fair_share, tables
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import attempts, leases, submit, transitions
@@ -142,14 +142,14 @@ def requeue_from_live_session(patch: Patch) -> None:
 
 
 def report_false_divergence(patch: Patch) -> None:
-    applied, instances = DivergenceDetector.on_applied, FirstInstance()
+    applied, instances = DivergenceDetector.verify, FirstInstance()
 
-    def patched(self: DivergenceDetector, before: int, index: int, machine: StateMachine) -> None:
-        applied(self, before, index, machine)
-        if index == 100 and instances.first(self):
-            self._quarantine("false alarm")
+    def patched(self: DivergenceDetector, result: ApplyResult) -> bool:
+        if self._replica.machine.index == 100 and instances.first(self):
+            self.quarantined = "false alarm"
+        return applied(self, result)
 
-    patch.setattr(DivergenceDetector, "on_applied", patched)
+    patch.setattr(DivergenceDetector, "verify", patched)
 
 
 # --- Responses

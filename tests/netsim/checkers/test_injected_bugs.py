@@ -57,6 +57,7 @@ from tests.mutation.mutants import (
     shards,
     submissions,
     updates,
+    upgrades,
     workflows,
 )
 from tests.mutation.scenarios.disks import HUNG_FOLLOWER, HUNG_LEADER, RESTART_AFTER_PAUSE
@@ -159,6 +160,7 @@ CLOCKS_GO_BACK_DURING_CLEANUP = replace(
     ),
     faults=(Fault(at=3.7, do="clock_jump", on=("a", "b", "c"), for_s=2.2, amount=-600.0),),
 )
+FAULTY_RELEASE = replace(QUIET, faults=(Fault(at=2.0, do="faulty_release", on=("b", "c"), for_s=2.5),))
 LEADER_DIES = Scenario(
     name="the leader dies",
     seed=5,
@@ -441,6 +443,7 @@ INJECTED_BUGS = [
     InjectedBug("flushed_majority", replication.commit_without_quorum, QUIET),
     InjectedBug("one_leader", bugs.vote_twice_per_term, LEADER_DIES),
     InjectedBug("leader_completeness", apply.discard_wal_on_startup, ALL_DIE),
+    InjectedBug("faulty_release_stops", upgrades.apply_before_older_build, FAULTY_RELEASE),
     InjectedBug("equal_states", bugs.diverge_on_one_peer, replace(QUIET, seed=1)),
     InjectedBug("full_states", bugs.omit_sessions_from_hash, QUIET),
     InjectedBug("increasing_fences", attempts.reuse_attempt_fencing_token, QUIET),

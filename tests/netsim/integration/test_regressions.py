@@ -4,8 +4,6 @@ from collections.abc import Mapping
 from types import SimpleNamespace
 from typing import cast
 
-import pytest
-
 from quorate.consensus.execution.attempts import AttemptManager
 from quorate.consensus.execution.placement import LoadMeter
 from quorate.consensus.execution.plugins import TaskAnnotator
@@ -16,7 +14,6 @@ from quorate.consensus.protocol.events import Event, TaskEvent
 from quorate.consensus.protocol.levels import NEWEST
 from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.ports import Ports
-from quorate.consensus.replica import divergence
 from quorate.consensus.replica.lookup import find_finished
 from quorate.consensus.replica.proposer import Proposer
 from quorate.consensus.replica.reads import ReadReply
@@ -57,14 +54,11 @@ def test_wiped_peer_does_not_get_cached_results_of_proposals_from_before_the_wip
     assert not {reply.task for reply in before} & {reply.task for reply in after}
 
 
-def test_restart_from_snapshot_reports_no_false_divergence(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """Replicas compare state hashes at fixed log indexes.
+def test_restart_from_snapshot_reports_no_false_divergence() -> None:
+    """Replicas compare state hashes at some log indexes.
 
     A peer that skipped such an index by loading a snapshot must not report a hash for it.
     """
-    monkeypatch.setattr(divergence, "COMPARE_INTERVAL", 40)
     world = World(21)
     world.settings_of = lambda peer: PeerSettings(me=peer, voters=world.ids, cluster="sim", snapshot_entries=15)
     for peer in world.ids:
@@ -77,7 +71,7 @@ def test_restart_from_snapshot_reports_no_false_divergence(
         world.run(1.5)
         world.start(world.ids[n % 3])
     world.run(10.0)
-    assert all(running(world, peer).replica.divergence.latest[0] >= 40 for peer in world.ids), (
+    assert all(running(world, peer).replica.divergence.exchange.own.last_index >= 40 for peer in world.ids), (
         "no state hash was compared"
     )
     assert [running(world, peer).replica.divergence.quarantined for peer in world.ids] == ["", "", ""]

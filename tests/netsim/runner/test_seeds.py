@@ -31,6 +31,7 @@ ESSENTIAL = {
     "failing-disks",
     "slow-disks",
     "versions",
+    "faulty-release",
 }
 """The simulation profiles that run the most seeds, because each targets a distinct failure mode."""
 FAST = {"kill-anywhere", "members", "power", "raft", "workflows"}

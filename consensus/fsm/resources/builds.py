@@ -1,0 +1,33 @@
+"""Record which builds of Quorate the cluster has run, and decide which of two builds is older.
+
+Invariant: two peers never both consider their own build the older one, however far each has applied the log.
+"""
+
+import re
+from collections.abc import Sequence
+
+from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.protocol.bounds import MAX_MEMBERS
+
+MAX_UNUSED_BUILDS = 8
+_RELEASE = re.compile(r"[0-9]+(\.[0-9]+)*")
+
+
+def record_build(store: Store, peer: str, build: str) -> None:
+    """Record the build with which a peer opens its session."""
+    now = store.now
+    if now.peer_builds.get(peer, "") == build:
+        return
+    if len(now.peer_builds) > MAX_MEMBERS:
+        now.peer_builds = {name: known for name, known in now.peer_builds.items() if name in store.sessions.records}
+    now.peer_builds = {**now.peer_builds, peer: build}
+    if build not in now.builds:
+        unused = [known for known in now.builds if known not in now.peer_builds.values()]
+        now.builds = (*[known for known in now.builds if known not in unused[:-MAX_UNUSED_BUILDS]], build)
+
+
+def rank_build(build: str, history: Sequence[str]) -> tuple[list[int], int]:
+    """Return a key that sorts builds from old to new: by release number, then by when the cluster first ran them."""
+    release = _RELEASE.match(build)
+    numbers = [int(part) for part in release[0].split(".")] if release else []
+    return numbers, history.index(build) if build in history else len(history)
