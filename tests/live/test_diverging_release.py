@@ -5,6 +5,7 @@ import sqlite3
 from contextlib import closing
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -35,12 +36,12 @@ def stop(cluster: LiveCluster, peer: str) -> None:
     assert cluster.wait_for_exit(peer) == 0
 
 
-def submit(cluster: LiveCluster, peer: str) -> str | None:
+def submit(cluster: LiveCluster, peer: str) -> Any:
     status, task = cluster.request(peer, "POST", "/v1/tasks", REQUEST)
     return task["id"] if status in (200, 201) else None
 
 
-def read_quarantine(cluster: LiveCluster, peer: str) -> str | None:
+def read_quarantine(cluster: LiveCluster, peer: str) -> Any:
     status, view = cluster.request(peer, "GET", "/v1/cluster")
     return view["quarantined"] if status == 200 else None
 
@@ -64,6 +65,7 @@ def test_upgraded_majority_is_quarantined_until_it_is_rolled_back(tmp_path: Path
             assert ".changed) differs from that of peer a" in reason
             assert "state_diverged" in cluster.log(peer)
 
+        reason = read_quarantine(cluster, "c")
         stop(cluster, "c")
         cluster.start_patched("c", CHANGED_RULE)
         assert eventually(partial(read_quarantine, cluster, "c"), 60.0, "c is still quarantined") == reason
