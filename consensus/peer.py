@@ -18,8 +18,11 @@ from quorate.consensus.admin.backup import BackupService
 from quorate.consensus.admin.clones import CloneGuard
 from quorate.consensus.admin.membership import MembershipManager
 from quorate.consensus.admin.supersession import SupersessionDetector
+from quorate.consensus.admin.undecodable import UndecodableFilter
 from quorate.consensus.admin.upgrade import UpgradeManager
 from quorate.consensus.admin.validation import MessageValidator
+from quorate.consensus.compatibility.schemas import find_schema_difference, fingerprint_schemas
+from quorate.consensus.compatibility.startup import describe_writer
 from quorate.consensus.execution.attempts import AttemptManager
 from quorate.consensus.execution.drain import DrainDeadline
 from quorate.consensus.execution.handler_rpc import HandlerRpcService
@@ -45,6 +48,7 @@ from quorate.consensus.protocol.messages import Hello
 from quorate.consensus.protocol.ports import PeerId, Ports
 from quorate.consensus.protocol.revocations import Certificate, is_certificate_revoked
 from quorate.consensus.raft import StartupRecovery
+from quorate.consensus.raft.core.recovery import DataDirContents
 from quorate.consensus.replica.proposer import Reply
 from quorate.consensus.replica.reactor import EventSink, Subscription, TaskCallback
 from quorate.consensus.replica.replica import Replica
@@ -89,10 +93,13 @@ class Peer:
         self.on_telemetry: Callable[[PeerId, messages.TelemetryMessage], None] = lambda _sender, _message: None
         """Called with each message about task logs or progress, which are kept outside this layer."""
 
-    def open(self) -> StartupRecovery:
-        """Load the data directory and build the remaining components. See `Raft.open` for the exceptions."""
+    def open(self, contents: DataDirContents | None = None) -> StartupRecovery:
+        """Load the data directory and build the remaining components. See `Raft.open` for the exceptions.
+
+        This writes to the directory. Call `verify_data_dir` first, and pass its result as `contents`.
+        """
         replica = self.replica
-        recovery = replica.open()
+        recovery = replica.open(describe_writer(self.settings), contents)
         self.blobs = replica.blobs
         self.annotator = TaskAnnotator(replica)
         self.meter = LoadMeter(replica.now())
@@ -119,6 +126,7 @@ class Peer:
         self.scheduling_ms = self.leader.scheduling_ms
         self.on_flushed = self.raft.flushed
         self._validator = MessageValidator(replica)
+        self._undecodable = UndecodableFilter(replica, self.on_frame)
         self._connect_callbacks()
         replica.handlers = self._message_handlers()
         replica.ticker.register(
@@ -222,7 +230,9 @@ class Peer:
 
     def hello(self) -> Hello:
         """Build this peer's handshake."""
-        return self.upgrades.annotate_hello(self.raft.hello())
+        return self.upgrades.annotate_hello(
+            replace(self.raft.hello(), build=self.settings.build, schemas=fingerprint_schemas())
+        )
 
     def on_hello(self, hello: Hello, certificate: Certificate | None = None) -> str | None:
         """Check another peer's handshake and, with TLS, its certificate. Return the reason to reject it, or None."""
@@ -237,10 +247,18 @@ class Peer:
             self.supersession.check_hello(hello)
             # A restored cluster reuses peer IDs, but its peers are not clones.
             or self.raft.bootstrap.check_hello(hello)
+            or self._check_schemas(hello)
             or self.clones.check_hello(hello)
             or self.upgrades.check_hello(hello)
             or self.raft.on_hello(hello, certificate)
         )
+
+    def _check_schemas(self, hello: Hello) -> str | None:
+        difference = find_schema_difference(hello.schemas)
+        if not difference:
+            return None
+        builds = f"Quorate {hello.build} on {hello.peer} is incompatible with {self.settings.build} on {self.id}"
+        return f"{builds}: {difference}; install the build that the ready peers run"
 
     def on_lineage(self, peer: PeerId, lineage: Lineage, certificate: Certificate | None = None) -> None:
         """Examine the lineage that `peer` sent when it rejected a connection that this peer had dialled."""
@@ -275,11 +293,19 @@ class Peer:
             return
         try:
             message = codec.decode_message(frame)
-            if peer not in self.raft.contacts.trusted and not self.raft.accepts(peer, message):
-                return
+        except codec.MalformedMessageError as error:
+            self.replica.reject_frame(peer, str(error))
+            return
+        if peer not in self.raft.contacts.trusted and not self.raft.accepts(peer, message):
+            return
+        if self._undecodable.refused and self._undecodable.ignores(message):
+            return
+        try:
             self._validator.check(peer, message)
         except codec.MalformedMessageError as error:
             self.replica.reject_frame(peer, str(error))
+            if isinstance(error, codec.UndecodableError):
+                self._undecodable.on_undecodable(peer, message)
             return
         if not self.replica.retirement or self.replica.exchanges(message):
             self.replica.handlers[type(message)](peer, message)
@@ -421,6 +447,7 @@ class Peer:
         machine = replica.machine
         level = machine.level
         applied = machine.apply(index, term, entry)
+        replica.digests.on_applied(machine, applied)
         if not replica.divergence.verify(applied):
             return
         if machine.level != level:

@@ -122,7 +122,10 @@ def status_of(
     checks = {
         "quorum": _check_quorum(raft, silent_s, island.members),
         "member": _check_membership(raft, replica.superseded),
-        "applied": ReadinessCheck(lag < LAG_READY, f"{lag} committed log entries are not applied yet"),
+        "applied": ReadinessCheck(
+            lag < LAG_READY and not replica.undecodable,
+            replica.undecodable or f"{lag} committed log entries are not applied yet",
+        ),
         "session": ReadinessCheck(session_ok, "trusted" if session_ok else "this peer has no valid session"),
         "version": ReadinessCheck(upgrades.supports_cluster_level, upgrades.describe()),
         "state": ReadinessCheck(not quarantined, quarantined or "this peer's state matches that of the others"),

@@ -116,7 +116,8 @@ class Peer:
     async def start(self) -> None:
         """Start the peer on the running event loop. This does not wait for a quorum.
 
-        A corrupt data directory raises an error that names the affected file.
+        A corrupt data directory raises an error that names the affected file. If this build of Quorate cannot continue
+        from the directory, the error names the log index and the build that wrote it, and no file is changed.
 
         Raises:
             OSError: The data directory or a port is unavailable.

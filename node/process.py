@@ -16,6 +16,7 @@ from pathlib import Path
 import structlog
 
 from quorate.connections.tls_errors import UntrustedCertificateError
+from quorate.consensus.compatibility.startup import IncompatibleDataDirError
 from quorate.consensus.fsm.snapshot import CorruptStateError
 from quorate.consensus.raft.core.identity import ForeignDataDirError
 from quorate.consensus.raft.core.pysyncobj_adapter import UnauditedEngineError
@@ -40,6 +41,7 @@ MACOS_OPEN_MAX = 10_240
 """macOS reports no hard limit on open files, but may reject a soft limit above this value."""
 
 DATA_DIRECTORY_ERRORS = (
+    IncompatibleDataDirError,
     CorruptWalError,
     ForeignWalError,
     ForeignDataDirError,

@@ -11,6 +11,7 @@ Invariants:
 """
 
 import asyncio
+import gc
 import os
 import sys
 from collections.abc import Callable, Mapping, Sequence
@@ -24,6 +25,7 @@ import structlog
 from msgspec.structs import replace
 from prometheus_client import CollectorRegistry
 
+from quorate.consensus.compatibility.startup import verify_data_dir
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import MAX_SLOTS
 from quorate.consensus.protocol.handler_rpc import RpcRequest, RpcResponse
@@ -33,6 +35,7 @@ from quorate.consensus.protocol.rejections import expand_message
 from quorate.consensus.protocol.revocations import Certificate
 from quorate.consensus.raft import StartupRecovery
 from quorate.consensus.raft.core.identity import NAME as IDENTITY_FILE
+from quorate.consensus.raft.core.recovery import DataDirContents
 from quorate.consensus.status import ReadinessCheck
 from quorate.node.config import ClusterConfig
 from quorate.node.disk import blobs
@@ -89,6 +92,7 @@ STOP_HOOKS_S = 2.0
 """Minimum time for the workers' stop hooks at shutdown. They also get what the handlers leave of `shutdown_s`."""
 CLOSE_SESSION_S = 3.0
 CLOSE_HTTP_S = 1.0
+SAVE_PROGRESS_S = 0.5
 MIB = 1024 * 1024
 MAX_READY_LAG_MS = 1_000.0
 """If its event loop repeatedly lags by this much, the peer misses heartbeats and reports that it is not ready."""
@@ -169,10 +173,12 @@ class Node:
         """
         self._tls = _load_tls(self.config, self.me.id)
         try:
+            has_data = _has_data(self.me.data)
+            contents = self._open_disk() if has_data else None  # An incompatible build must not run any hook.
             worker_deadline = self._loop.time() + FIRST_WORKER_WAIT_S
             # A peer that has data loads it and catches up while its first worker starts.
-            await self.pool.open(0.0 if _has_data(self.me.data) and not require_worker else None)
-            recovery = self._open_peer()
+            await self.pool.open(0.0 if has_data and not require_worker else None)
+            recovery = self._open_peer(contents if has_data else self._open_disk())
             on_loaded()
             self._connect_components()
             await self._serve(recovery, worker_deadline)
@@ -182,10 +188,17 @@ class Node:
             await self.pool.close(STOP_HOOKS_S)
             raise
 
-    def _open_peer(self) -> StartupRecovery:
-        loop, data, entropy = self._loop, self.me.data, SecureEntropy()
-        self.disk = self._open_storage(data, loop, self._on_flushed, self._on_disk_error)
+    def _open_disk(self) -> DataDirContents | None:
+        """Lock and verify the data directory without changing it."""
+        self.disk = self._open_storage(self.me.data, self._loop, self._on_flushed, self._on_disk_error)
         self._storage.callback(self.disk.close)
+        contents = verify_data_dir(self.disk, self.settings)
+        if contents is not None and contents.snapshot is not None:
+            gc.collect()  # Free the state of the verification, which has cycles, before it is loaded again.
+        return contents
+
+    def _open_peer(self, contents: DataDirContents | None) -> StartupRecovery:
+        loop, data, entropy = self._loop, self.me.data, SecureEntropy()
         self.history = SqliteHistory(data, loop, self._on_disk_error, has_other_copies=len(self.settings.voters) > 1)
         self._storage.callback(self.history.close)
         files = BlobDirectory(data / blobs.DIRECTORY_NAME, self.settings.free_space_floor_bytes)
@@ -207,7 +220,7 @@ class Node:
         )
         self.peer = Peer(self.settings, ports, bootstrap=self._bootstrap)
         self.peer.replica.on_frame_rejected = self.transport.log_rejected_frame
-        recovery = self.peer.open()
+        recovery = self.peer.open(contents)
         self.startup = StartupReporter(recovery.kind, self.peer)
         return recovery
 
@@ -405,7 +418,10 @@ class Node:
             self.history.shrink(self.peer.machine.deletion_floor(age))
 
     def _log_faults(self) -> None:
-        if reason := self.peer.replica.divergence.quarantined:
+        if reason := self.peer.replica.undecodable:
+            hint = "the peers run incompatible builds, so roll back the upgrade"
+            self._log_once("entry_undecodable", hint, guide="upgrades", reason=reason)
+        elif reason := self.peer.replica.divergence.quarantined:
             hint = "this peer is quarantined and serves no requests"
             self._log_once("state_diverged", hint, reason=reason)
         if witness := self.peer.raft.rollback.witness:
@@ -417,10 +433,10 @@ class Node:
             self._logged_faults.remove("disk_hung")
             log.info("disk_recovered")
 
-    def _log_once(self, fault: str, hint: str, **fields: str) -> None:
+    def _log_once(self, fault: str, hint: str, guide: str = "restarts", **fields: str) -> None:
         if fault not in self._logged_faults:
             self._logged_faults.add(fault)
-            log.error(fault, **fields, hint=f"{hint}; see docs/operations/restarts.md")
+            log.error(fault, **fields, hint=f"{hint}; see docs/operations/{guide}.md")
 
     def _on_retired(self) -> None:
         if reason := self.peer.replica.superseded:
@@ -466,8 +482,17 @@ class Node:
             await asyncio.gather(self.pool.close(hooks_s), self._close_session(min(CLOSE_SESSION_S, shutdown_s)))
         await self._services.aclose()
         if not self.peer.raft.is_disk_hung:  # Closing would wait for the writes. The directory stays locked until exit.
+            await self._save_progress()
             self._storage.close()
         log.info("stopped", peer=self.me.id)
+
+    async def _save_progress(self) -> None:
+        """Store a digest of the final state, so that the next start can verify every entry that this one applied."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(SAVE_PROGRESS_S):
+                while not self._failure.done() and not self.peer.raft.save_progress():
+                    self._durable.clear()
+                    await self._durable.wait()
 
     async def _close_session(self, timeout_s: float) -> None:
         if self.peer.raft.removed or self.peer.replica.retirement:

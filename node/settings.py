@@ -25,7 +25,7 @@ from quorate.node.http.settings import UNSHARDED, ShardSettings
 from quorate.node.security.authorization import PERMISSIONS, Permissions
 from quorate.node.security.tokens import ReloadableTokens
 from quorate.node.system import plugins
-from quorate.node.system.build import BUILD
+from quorate.node.system.build import BUILD, RUNTIME
 from quorate.node.system.host import HostResources, default_max_threads, detect_resources
 from quorate.node.system.logs import DEFAULT_LOGGING, LogSettings
 from quorate.node.system.open_files import FileBudget
@@ -77,6 +77,7 @@ def peer_settings(config: ClusterConfig, peer_id: str, installed: plugins.Instal
         capabilities=peer.capabilities,
         version=VERSION,
         build=BUILD,
+        runtime=RUNTIME,
         auto_raise_level=config.feature_level == "automatic",
         leadership=config.leader,
         replace_voter_after_s=config.voters.replace_after_s,

@@ -59,7 +59,8 @@ def verify_backup(file: backup_format.Readable) -> BackupContents:
                 end_seqs += [row.end_seq for row in part]
         snapshot, machine = parser.finish(), restore.finish()
     except InvalidSnapshotError as error:
-        raise InvalidBackupError(f"the snapshot inside the backup is invalid: {error}") from error
+        origin = f" (Quorate {header.quorate_version} wrote it at log index {header.index})" if header else ""
+        raise InvalidBackupError(f"the snapshot inside the backup is invalid: {error}{origin}") from error
     if header is None:
         raise InvalidBackupError("the backup has no header")
     return BackupContents(header, snapshot, machine, sum(end <= machine.end_seq for end in end_seqs))

@@ -5,7 +5,7 @@ fields, look inside encoded data or depend on the receiving peer.
 
 Invariants:
 
-- A rejected message changes nothing.
+- A rejected message changes nothing. After an `UndecodableError`, `undecodable.py` delivers the rest of the message.
 - No term above `term_ceiling` is adopted, voted for or stored, whether it is in a message, an entry or a snapshot.
 - The entries of an append are consecutive, and each can be stored and read back at startup.
 - The checks of terms and indexes do not read the Raft state, so they never reject a message for being out of date.
@@ -16,14 +16,12 @@ Invariants:
 from collections.abc import Callable
 from typing import Any, get_args
 
-import msgspec
-
-from quorate.consensus.fsm.codec import read_command, read_entry
+from quorate.consensus.fsm.codec import DecodedEntry, decode_command, decode_entry
 from quorate.consensus.fsm.records.core import unpack_task
 from quorate.consensus.protocol import codec, messages
 from quorate.consensus.protocol.bounds import counter_ceiling, term_ceiling, time_ceiling_ms
-from quorate.consensus.protocol.codec import DECODE_ERRORS, MalformedMessageError
-from quorate.consensus.protocol.commands import IdempotentCommand, Op, OpenSession, RaiseLevel
+from quorate.consensus.protocol.codec import DECODE_ERRORS, MalformedMessageError, UndecodableError
+from quorate.consensus.protocol.commands import Command, IdempotentCommand, Op, OpenSession, RaiseLevel
 from quorate.consensus.protocol.members import generation_of
 from quorate.consensus.protocol.messages import (
     AppendEntries,
@@ -42,6 +40,7 @@ from quorate.consensus.replica.replica import Replica
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import TERMINAL_STATES
 
+_CHECKED_COMMANDS = frozenset({IdempotentCommand, OpenSession, RaiseLevel})
 _WITHOUT_TERM = (ReadIndexRequest, ReadIndexReply, BootstrapStatus)
 
 
@@ -75,7 +74,7 @@ def _check_entries(message: AppendEntries) -> None:
         if kind == CONFIG:
             _check_config(command, index)
         elif kind not in (REGULAR, NO_OP):
-            raise MalformedMessageError(f"entries: entry {index} has the unknown type {kind.hex()}")
+            raise UndecodableError(f"entries: entry {index} has the unknown type {kind.hex()}")
         previous, previous_term = index, term
 
 
@@ -83,7 +82,7 @@ def _check_config(command: bytes, index: int) -> None:
     try:
         config = decode_config(command, index)
     except DECODE_ERRORS as error:
-        raise MalformedMessageError(f"entries: the configuration in entry {index} is invalid: {error}") from None
+        raise UndecodableError(f"entries: the configuration in entry {index} is invalid: {error}") from None
     if not config.voters:
         raise MalformedMessageError(f"entries: the configuration in entry {index} has no voter")
 
@@ -95,16 +94,6 @@ def _check_chunk(message: SnapshotChunk, wall_ms: int) -> None:
         raise MalformedMessageError(f"index: {message.index} is implausible")
     if message.offset + len(message.data) > message.total:
         raise MalformedMessageError(f"data: the chunk at offset {message.offset} ends after {message.total} bytes")
-
-
-class _Tag(msgspec.Struct, frozen=True, array_like=True):
-    """The first item of an encoded command. Decoding it skips the other items without allocating them."""
-
-    tag: str
-
-
-_decode_tag = msgspec.msgpack.Decoder(_Tag).decode
-_CHECKED_TAGS = frozenset(kind.__struct_config__.tag for kind in (IdempotentCommand, OpenSession, RaiseLevel))
 
 
 class MessageValidator:
@@ -127,7 +116,7 @@ class MessageValidator:
             try:
                 check(sender, message)
             except MalformedMessageError as error:
-                raise MalformedMessageError(f"{type(message).__name__}.{error}") from None
+                raise type(error)(f"{type(message).__name__}.{error}") from None
 
     def _check_time(self, field: str, time_ms: int) -> None:
         if time_ms > time_ceiling_ms(self._wall_ms()):
@@ -155,12 +144,16 @@ class MessageValidator:
 
     def _check_append(self, _sender: PeerId, message: messages.AppendEntries) -> None:
         check_raft_message(message, self._wall_ms())
-        for command, _, _ in message.entries:
-            entry = read_entry(command[1:]) if command[:1] == REGULAR else None
-            if entry is None:
-                continue  # The state machine ignores an entry that it cannot decode.
-            self._check_time("entries", max(entry.elapsed, entry.adjustments.downtime_ms, wall_ms_of(entry.stamp)))
-            self._check_ops("entries", entry.ops)
+        for data, index, _ in message.entries:
+            if data[:1] != REGULAR:
+                continue
+            try:
+                entry, commands = decode_entry(data[1:])
+            except UndecodableError as error:
+                raise UndecodableError(f"entries: cannot decode entry {index}: {error}") from None
+            if isinstance(entry, DecodedEntry):
+                self._check_time("entries", max(entry.elapsed, entry.adjustments.downtime_ms, wall_ms_of(entry.stamp)))
+                self._check_ops("entries", entry.ops, commands)
 
     def _check_status_reply(self, _sender: PeerId, message: messages.StatusReportReply) -> None:
         self._check_time("elapsed", message.elapsed)
@@ -173,24 +166,23 @@ class MessageValidator:
         ops = [codec.decode_op(raw) for raw in message.ops]
         if any(op.peer != sender for op in ops):
             raise MalformedMessageError("ops: an operation names another peer as its origin")
-        self._check_ops("ops", ops)
+        try:
+            commands = [decode_command(op.command) for op in ops]
+        except UndecodableError as error:
+            raise UndecodableError(f"ops: {error}") from None
+        self._check_ops("ops", ops, commands)
 
-    def _check_ops(self, field: str, ops: list[Op]) -> None:
+    def _check_ops(self, field: str, ops: list[Op], commands: list[Command]) -> None:
         """Reject the operations that would permanently stop a peer. The state machine handles all other input."""
         if ops:
             self._check_incarnation(field, max([op.incarnation for op in ops]))
-        for op in ops:
-            try:
-                tag = _decode_tag(op.command).tag
-            except codec.DECODE_ERRORS:
-                continue
-            if tag in _CHECKED_TAGS:
-                self._check_command(field, op.command)
+        for command in commands:
+            if type(command) in _CHECKED_COMMANDS:
+                self._check_command(field, command)
 
-    def _check_command(self, field: str, data: bytes) -> None:
-        command = read_command(data)
+    def _check_command(self, field: str, command: Command) -> None:
         if isinstance(command, IdempotentCommand):
-            command = read_command(command.command)
+            command = decode_command(command.command)
         if isinstance(command, OpenSession):
             self._check_incarnation(field, command.incarnation)
         elif isinstance(command, RaiseLevel):

@@ -1,22 +1,32 @@
 """Decoding of log entries and commands.
 
-Invariant: decoding never raises. Invalid entries and operations are skipped, and invalid commands are rejected.
+Invariants:
+
+- Data is decoded completely or not at all. This includes the commands and records that are nested in it as bytes.
+- The proposer, the leader, the followers and the state machine all use these functions, so a build can apply whatever
+  it lets into the log.
+- No type here is recursive or skips unknown fields, so the result does not depend on the interpreter's stack.
 """
 
-from collections.abc import Callable
-from typing import Annotated, TypeVar
+from collections.abc import Callable, Iterable
+from typing import Annotated, Any
 
 import msgspec
 
-from quorate.consensus.fsm.store.msgpack_depth import is_shallow
-from quorate.consensus.fsm.store.tables import record_from
+from quorate.consensus.fsm.records.core import unpack_task
 from quorate.consensus.protocol.bounds import MAX_ITEMS, Level
-from quorate.consensus.protocol.commands import Command, LogEntry, Op
+from quorate.consensus.protocol.codec import DECODE_ERRORS, UndecodableError
+from quorate.consensus.protocol.commands import (
+    AppendJournal,
+    Command,
+    IdempotentCommand,
+    Op,
+    Reconcile,
+    RetryTask,
+    SetNamespace,
+)
 from quorate.consensus.protocol.commands.entry import NO_ADJUSTMENTS, ClockAdjustments, Expiry, RecoveryEntry
-from quorate.scheduling.model.task import HlcTimestamp, Ms, Task
-
-MAX_SALVAGED_BYTES = 256 * 1024
-"""A larger entry with an invalid operation is ignored entirely, because searching it would block the peer."""
+from quorate.scheduling.model.task import HlcTimestamp, Ms, Retry
 
 
 class DecodedEntry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -31,42 +41,78 @@ class DecodedEntry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
     initial_level: Level = 0
 
 
-_DECODE_ERRORS = (msgspec.MsgspecError, ValueError)
-"""Exceptions raised for invalid input. Invalid UTF-8 raises ValueError."""
+_decode_command: Callable[[bytes], Command] = msgspec.msgpack.Decoder(Command).decode
+_decode_batch = msgspec.msgpack.Decoder(DecodedEntry).decode
+_decode_recovery = msgspec.msgpack.Decoder(RecoveryEntry).decode
+decode_retry = msgspec.msgpack.Decoder(Retry).decode
 
 
-T = TypeVar("T")
+def decode_entry(data: bytes) -> tuple[DecodedEntry | RecoveryEntry, list[Command]]:
+    """Return a log entry and the command of each of its operations, or raise `UndecodableError`."""
+    entry = decode_envelope(data)
+    if isinstance(entry, RecoveryEntry):
+        return entry, []
+    return entry, [decode_command(op.command) for op in entry.ops]
 
 
-def reader_of(decoder: "msgspec.msgpack.Decoder[T]") -> Callable[[bytes], T | None]:
-    """Return a function that decodes its input, or returns None if the input is invalid."""
-
-    def read(data: bytes) -> T | None:
-        try:
-            return decoder.decode(data)
-        except _DECODE_ERRORS:
-            return None
-
-    return read
-
-
-read_command: Callable[[bytes], Command | None] = reader_of(msgspec.msgpack.Decoder(Command))
-_read_batch = reader_of(msgspec.msgpack.Decoder(DecodedEntry))
-_read_envelope = reader_of(msgspec.msgpack.Decoder(LogEntry))
-_read_op = reader_of(msgspec.msgpack.Decoder(Op))
-read_recovery_entry = reader_of(msgspec.msgpack.Decoder(RecoveryEntry))
-_read_task = reader_of(msgspec.msgpack.Decoder(Task))
+def decode_envelope(data: bytes) -> DecodedEntry | RecoveryEntry:
+    """Decode a log entry without its commands, or raise `UndecodableError`."""
+    try:
+        return _decode_batch(data)
+    except DECODE_ERRORS as error:
+        reason = f"invalid entry: {error}"
+    try:
+        return _decode_recovery(data)
+    except DECODE_ERRORS:
+        raise UndecodableError(reason) from None
 
 
-def read_entry(entry: bytes) -> DecodedEntry | None:
-    """Decode an entry, skipping invalid operations. Return None if the entry itself is invalid."""
-    batch = _read_batch(entry)
-    if batch is None and len(entry) <= MAX_SALVAGED_BYTES and is_shallow(entry) and (envelope := _read_envelope(entry)):
-        ops = [op for raw in envelope.ops if (op := _read_op(bytes(raw))) is not None]
-        return record_from(envelope, DecodedEntry, ops=ops)
-    return batch
+def decode_command(data: bytes) -> Command:
+    """Decode a command and check everything that is nested in it, or raise `UndecodableError`."""
+    try:
+        command = _decode_command(data)
+        if type(command) in _NESTED_CHECKS:
+            _NESTED_CHECKS[type(command)](command)
+    except DECODE_ERRORS as error:
+        raise UndecodableError(f"invalid command: {error}") from None
+    return command
 
 
-def unpack_untrusted(record: bytes) -> Task | None:
-    """Decode a task record supplied in a command, or return None if it is invalid."""
-    return _read_task(record) if is_shallow(record) else None
+def _check_wrapped(wrapper: IdempotentCommand) -> None:
+    command = _decode_command(wrapper.command)
+    if isinstance(command, IdempotentCommand):
+        raise UndecodableError("an idempotent command contains another one")
+    if type(command) in _NESTED_CHECKS:
+        _NESTED_CHECKS[type(command)](command)
+
+
+def _check_tasks(records: Iterable[bytes]) -> None:
+    for record in records:
+        if record:
+            unpack_task(record)
+
+
+_NESTED_CHECKS: dict[type, Callable[[Any], object]] = {
+    IdempotentCommand: _check_wrapped,
+    RetryTask: lambda command: _check_tasks([command.record]),
+    AppendJournal: lambda command: _check_tasks(command.history.values()),
+    Reconcile: lambda command: _check_tasks(result.record for result in command.results),
+    SetNamespace: lambda command: command.retry and decode_retry(command.retry),
+}
+"""The commands with bytes that the state machine decodes, each with a function that raises if it could not."""
+
+
+def read_entry(data: bytes) -> DecodedEntry | None:
+    """Inspect a log entry outside the state machine. Return None if it is not a valid batch of operations."""
+    try:
+        return _decode_batch(data)
+    except DECODE_ERRORS:
+        return None
+
+
+def read_command(data: bytes) -> Command | None:
+    """Inspect a command without applying it. Return None if it is invalid."""
+    try:
+        return decode_command(data)
+    except UndecodableError:
+        return None

@@ -7,7 +7,6 @@ raises `Rejection` only before its first change. It returns None if the command 
 from collections.abc import Callable
 from typing import Any
 
-from quorate.consensus.fsm.codec import read_command
 from quorate.consensus.fsm.coordination import barriers, locks, sessions, votes
 from quorate.consensus.fsm.idempotency import apply_once
 from quorate.consensus.fsm.reconciliation.conflict_policies import resolve
@@ -48,7 +47,6 @@ from quorate.consensus.protocol.commands import (
     SetLimits,
     SetSchedule,
     Submit,
-    reject,
 )
 from quorate.consensus.protocol.commands.resources import Pause, SetNamespace
 from quorate.conversion.blobs import REFERENCE_MARKER
@@ -61,14 +59,10 @@ def set_limits(store: Store, command: SetLimits) -> None:
     store.timers.expect(0)  # A lower `tombstone_bytes` makes tombstones expire earlier.
 
 
-def apply_op(store: Store, op: Op) -> Applied:
-    """Decode and apply the command of an operation."""
+def apply_op(store: Store, op: Op, command: Command) -> Applied:
+    """Apply the decoded command of an operation."""
     if store.peer_losses.records:
         leases.record_peer_activity(store, op.peer, op.incarnation)
-    command = read_command(op.command)
-    if command is None:
-        # Rejections are replicated, so they cannot quote the decoder, whose messages differ between versions.
-        return reject("malformed")
     try:
         if REFERENCE_MARKER not in op.command:
             return _apply(store, command)

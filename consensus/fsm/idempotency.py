@@ -12,7 +12,7 @@ from collections.abc import Callable
 from hashlib import blake2b
 from typing import NamedTuple
 
-from quorate.consensus.fsm.codec import read_command
+from quorate.consensus.fsm.codec import decode_command
 from quorate.consensus.fsm.records.core import IdempotencyRecord
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.commands import Command, Done, Rejection, RetryTask
@@ -28,7 +28,7 @@ DIGEST_BYTES = 16
 
 def apply_once(store: Store, wrapper: IdempotentCommand, apply_command: Callable[[Store, Command], Done]) -> Done:
     """Apply a command, or return the recorded result if its idempotency key was already used."""
-    command = read_command(wrapper.command)
+    command = decode_command(wrapper.command)
     # What the proposing peer adds from its task history can differ between the retries of one request.
     request = pack(RetryTask(command.task)) if isinstance(command, RetryTask) else wrapper.command
     digest = blake2b(request, digest_size=DIGEST_BYTES).digest()
@@ -36,8 +36,6 @@ def apply_once(store: Store, wrapper: IdempotentCommand, apply_command: Callable
         if known.digest != digest:
             raise Rejection("key_reused", field="Idempotency-Key")
         return known.result
-    if command is None or isinstance(command, IdempotentCommand):
-        raise Rejection("malformed")
     result = apply_command(store, command)
     _store_result(store, wrapper.key, digest, result, principal_of(wrapper.key), wrapper.is_workflow_call)
     if wrapper.recipient is not None:

@@ -1,8 +1,11 @@
 """The replicated state machine, which turns log entries into state changes, events and results.
 
-Invariant: `apply` is total and deterministic. No log data can make it raise, and the same entries always produce the
-same state, events and results on every peer. It reads no clock and uses no randomness. Each log entry carries the
-cluster's monotonic time (`elapsed`) and a hybrid logical clock timestamp (`stamp`).
+Invariants:
+
+- `apply` is total and deterministic. No entry that it can decode makes it raise, and the same entries always produce
+  the same state, events and results on every peer. It reads no clock and uses no randomness. Each log entry carries the
+  cluster's monotonic time (`elapsed`) and a hybrid logical clock timestamp (`stamp`).
+- `apply` skips nothing. It decodes the whole entry before its first change, and raises if that fails.
 """
 
 from collections import Counter
@@ -11,7 +14,7 @@ from functools import partial
 
 import msgspec
 
-from quorate.consensus.fsm.codec import read_entry, read_recovery_entry
+from quorate.consensus.fsm.codec import DecodedEntry, decode_entry
 from quorate.consensus.fsm.dispatch import apply_op
 from quorate.consensus.fsm.housekeeping import Housekeeper
 from quorate.consensus.fsm.idempotency import KeyUse, find_duplicate, find_key_use
@@ -39,7 +42,7 @@ from quorate.consensus.fsm.tasks import deadlocks, leases
 from quorate.consensus.fsm.tasks.eligibility import class_blocking_reason, count_by_blocking_reason
 from quorate.consensus.fsm.tasks.schedules import ScheduleQueries, reset_next_occurrences
 from quorate.consensus.fsm.tasks.submit import start_next_runs
-from quorate.consensus.protocol.commands import Op, Refused
+from quorate.consensus.protocol.commands import Command, Op, Refused
 from quorate.consensus.protocol.commands.entry import ClockAdjustments
 from quorate.consensus.protocol.commands.outcomes import rejection_of
 from quorate.scheduling.model.hlc import wall_ms_of
@@ -106,17 +109,22 @@ class StateMachine:
         self._publish()
 
     def apply(self, index: int, term: int, entry: bytes) -> ApplyResult:
-        """Apply the log entry at `index`. Raise ValueError if the caller passes an index that does not increase."""
+        """Apply the log entry at `index`.
+
+        Raises:
+            UndecodableError: This build cannot decode the entry. No part of it was applied.
+            ValueError: The index does not increase.
+        """
         store = self._store
         now = store.now
         if index <= now.index:
             raise ValueError(f"cannot apply entry {index} after {now.index}: entries must be applied in order")
+        batch, commands = decode_entry(entry)
         store.begin_entry()
         self._next_due = None
         now.index, now.term = index, term
         steps = 0
-        batch = read_entry(entry)
-        if batch is not None:
+        if isinstance(batch, DecodedEntry):
             if batch.adjustments != now.adjustments:
                 self._adjust_clocks(batch.adjustments, batch.stamp)
             now.elapsed, now.stamp = max(now.elapsed, batch.elapsed), max(now.stamp, batch.stamp)
@@ -126,9 +134,9 @@ class StateMachine:
                 now.level = max(now.level, batch.initial_level)
             if batch.expiry is not None:
                 steps = leases.expire(store, batch.expiry)
-            self._apply_ops(batch.ops)
-        elif (recovery := read_recovery_entry(entry)) is not None:
-            start_recovered_cluster(store, recovery)
+            self._apply_ops(batch.ops, commands)
+        else:
+            start_recovered_cluster(store, batch)
         self._housekeeper.run(steps)
         while store.next_runs or store.throttle_index.suspects:  # Each of the two can cause work for the other.
             start_next_runs(store)
@@ -143,12 +151,12 @@ class StateMachine:
         self._publish()
         return store.output
 
-    def _apply_ops(self, ops: Iterable[Op]) -> None:
+    def _apply_ops(self, ops: Iterable[Op], commands: Iterable[Command]) -> None:
         store = self._store
-        for op in ops:
+        for op, command in zip(ops, commands, strict=True):
             if store.next_runs:
                 start_next_runs(store)
-            if (outcome := self._dedup.apply_once(op, apply_op)) is not ACKNOWLEDGED:
+            if (outcome := self._dedup.apply_once(op, command, apply_op)) is not ACKNOWLEDGED:
                 store.output.results.append((op.peer, op.incarnation, op.number, outcome))
         self._dedup.flush()
 

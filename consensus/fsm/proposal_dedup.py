@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 
 from quorate.consensus.fsm.records.core import ProposalResults, ProposerRecord
 from quorate.consensus.fsm.store.store import ResultsKey, Store
-from quorate.consensus.protocol.commands import Applied, Op, reject
+from quorate.consensus.protocol.commands import Applied, Command, Op, reject
 
 WINDOW = 8192
 """How far a peer's operation numbers may run ahead of its oldest unanswered operation."""
@@ -57,7 +57,7 @@ class ProposalDedup:
             return None
         return cache.by_number.get(number)
 
-    def apply_once(self, op: Op, apply_op: Callable[[Store, Op], Applied]) -> Applied:
+    def apply_once(self, op: Op, command: Command, apply_op: Callable[[Store, Op, Command], Applied]) -> Applied:
         """Apply an operation if it is new, and otherwise return its cached result."""
         peer, incarnation, number = op.peer, op.incarnation, op.number
         cache = self._caches.get(peer)
@@ -83,7 +83,7 @@ class ProposalDedup:
             return ACKNOWLEDGED
         if number >= proposer.floor + WINDOW:
             return reject("window", number=number, limit=WINDOW)
-        outcome = cache.by_number[number] = apply_op(self._store, op)
+        outcome = cache.by_number[number] = apply_op(self._store, op, command)
         self._pending.setdefault(peer, []).append((number, outcome))
         return outcome
 

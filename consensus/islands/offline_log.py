@@ -17,7 +17,6 @@ from zlib import crc32
 
 import msgspec
 
-from quorate.consensus.protocol.codec import DECODE_ERRORS
 from quorate.consensus.protocol.commands.reconciliation import OfflineResult, PartitionEpisode
 from quorate.consensus.protocol.levels import pack
 from quorate.consensus.protocol.ports import Create, Disk, DiskOp, PeerId, Remove, Sync, Write
@@ -32,7 +31,7 @@ HEADER = struct.Struct("<II")
 """The size and checksum of a record."""
 
 
-class OfflineRecord(msgspec.Struct, frozen=True, array_like=True):
+class OfflineRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """One record in the log of a network partition: a task result, the reachable peers, or the time of healing."""
 
     result: OfflineResult | None = None
@@ -92,7 +91,7 @@ class OfflineLog:
         started_ms = int(name.split("-")[1])
         episode = self.episodes.setdefault(started_ms, EpisodeLog(started_ms))
         episode.files.append(name)
-        for record, size in _read_records(data):
+        for record, size in read_records(data):
             self._apply_record(episode, record, size)
             if record.result is not None:
                 self._mark_durable(episode, record.result)
@@ -191,15 +190,15 @@ class OfflineLog:
             episode.results.append(record.result)
 
 
-def _read_records(data: bytes) -> Iterable[tuple[OfflineRecord, int]]:
-    """Yield each record with its size, stopping at the first incomplete or corrupt one."""
+def read_records(data: bytes) -> Iterable[tuple[OfflineRecord, int]]:
+    """Yield each record with its size, stopping at the first incomplete or corrupt one.
+
+    An intact record that cannot be decoded raises one of `DECODE_ERRORS`.
+    """
     offset = 0
     while offset + HEADER.size <= len(data):
         size, check = HEADER.unpack_from(data, offset)
         start, offset = offset + HEADER.size, offset + HEADER.size + size
         if not size or offset > len(data) or crc32(data[start:offset]) != check:
             return
-        try:
-            yield msgspec.msgpack.decode(data[start:offset], type=OfflineRecord), HEADER.size + size
-        except DECODE_ERRORS:
-            return
+        yield msgspec.msgpack.decode(data[start:offset], type=OfflineRecord), HEADER.size + size

@@ -27,7 +27,7 @@ from quorate.consensus.protocol.ports import Disk, DiskOp, Remove
 from quorate.consensus.replica.lookup import check_dependency_scopes
 from quorate.consensus.replica.proposer import Reply, ignore
 from quorate.consensus.replica.replica import Replica
-from quorate.consensus.storage.files import decode_checked, encode_checked, write_atomically
+from quorate.consensus.storage.files import decode_checked, encode_checked, read_checked, write_atomically
 from quorate.scheduling.model.hlc import to_datetime
 from quorate.scheduling.model.hooks import OutboxDelivery
 from quorate.scheduling.model.task import NewTask, TaskId
@@ -79,7 +79,7 @@ _fingerprint = attrgetter("namespace", "key", "digest")
 OutboxState = Literal["waiting", "delivered", "refused", "unreadable"]
 
 
-class RemoteSubmission(msgspec.Struct, frozen=True, array_like=True):
+class RemoteSubmission(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """An HTTP submission for another shard, which applies its own task defaults to it."""
 
     body: bytes
@@ -89,7 +89,7 @@ class RemoteSubmission(msgspec.Struct, frozen=True, array_like=True):
     """The value from which both shards derive the IDs of the tasks."""
 
 
-class OutboxEntry(msgspec.Struct, array_like=True):
+class OutboxEntry(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     """One submission in the outbox."""
 
     number: int
@@ -112,6 +112,13 @@ class OutboxEntry(msgspec.Struct, array_like=True):
     """The namespaces of the tasks, which determine who may see the entry."""
     remote: RemoteSubmission | None = None
     """Set while the entry is waiting for another shard. Its `tasks` then only describe the submission."""
+
+
+def check_format(data: bytes) -> None:
+    """Raise one of `DECODE_ERRORS` if the file of an entry is intact but cannot be decoded."""
+    payload = read_checked(MAGIC, data)
+    if payload:
+        msgspec.msgpack.decode(payload, type=OutboxEntry)
 
 
 class OutboxHooks(Protocol):

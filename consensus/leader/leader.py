@@ -15,6 +15,7 @@ from math import inf
 import msgspec
 
 from quorate.consensus.fsm import ApplyResult
+from quorate.consensus.fsm.codec import decode_envelope
 from quorate.consensus.leader.clock import LeaderClock, SkewTracker
 from quorate.consensus.leader.leases import LeaseTracker
 from quorate.consensus.leader.pacing import BulkPacer, CommitDelay
@@ -251,9 +252,11 @@ class Leader:
         now = self._replica.now()  # Read both clocks together, because the step may have started a while ago.
         stamp = clock.stamp(self._host_ms(), now)
         level = 0 if self._replica.machine.index else self._replica.settings.levels[1]
-        return codec.encode_entry(
+        entry = codec.encode_entry(
             clock.elapsed(now), stamp, first_of_term, ops, expiry, adjustments=clock.adjustments, initial_level=level
         )
+        decode_envelope(entry)  # A bug must stop this process before it has stored an entry that no restart can apply.
+        return entry
 
     def _is_due(self, clock: LeaderClock, now: float) -> bool:
         """Return whether a state machine timer is due. If none is, set `due` to the next one."""

@@ -17,6 +17,12 @@ class MalformedMessageError(ValueError):
     """The bytes are not a valid message or operation, or its values are implausible."""
 
 
+class UndecodableError(MalformedMessageError):
+    """This build cannot decode a log entry or a command."""
+
+
+MAX_REASON_LENGTH = 300
+"""The reason for rejecting data can quote that data, so it is shortened."""
 _frames: msgspec.msgpack.Decoder[Message] = msgspec.msgpack.Decoder(Message)
 _ops = msgspec.msgpack.Decoder(Op)
 DECODE_ERRORS = (msgspec.MsgspecError, ValueError, RecursionError)

@@ -25,7 +25,7 @@ MAX_VOTERS = 15
 """The maximum number of voters, and therefore of peers in a cluster file, which all vote after bootstrap."""
 
 
-class RaftMember(msgspec.Struct, frozen=True, array_like=True):
+class RaftMember(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     disk: Identifier
     """The ID of the data directory with which the peer is allowed to vote, or "" if it has never been a voter."""
     role: Role = "voter"
@@ -36,7 +36,7 @@ class RaftMember(msgspec.Struct, frozen=True, array_like=True):
 Members = Annotated[dict[PeerName, RaftMember], msgspec.Meta(max_length=MAX_MEMBERS)]
 
 
-class RaftConfig(msgspec.Struct, frozen=True, array_like=True, dict=True):
+class RaftConfig(msgspec.Struct, frozen=True, array_like=True, dict=True, forbid_unknown_fields=True):
     """The members and revocations as of log entry `index`. Index 0 is the bootstrap configuration."""
 
     index: Index

@@ -76,6 +76,10 @@ class EntryId(msgspec.Struct, frozen=True, array_like=True):
     """See `RaftLog.checksum_at`."""
 
 
+SchemaFingerprints = Annotated[dict[Level, Annotated[dict[Name, Name], Meta(max_length=256)]], Meta(max_length=16)]
+"""The fingerprint of each kind of stored data, by feature level. See `compatibility/schemas.py`."""
+
+
 class Hello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
     """The handshake that both sides send first. It must arrive within 5 seconds and fit in 32 KiB."""
 
@@ -107,6 +111,8 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
     """The first entries of the most recent terms that the sender has compacted."""
     compared: Annotated[dict[PeerName, tuple[Count, bool]], Meta(max_length=MAX_MEMBERS)] = {}
     """The incarnation in each member's last handshake, and whether that handshake conflicted with the sender's log."""
+    build: Build = ""
+    schemas: SchemaFingerprints = {}
 
 
 class Ping(msgspec.Struct, frozen=True, array_like=True, tag="pg"):
@@ -254,7 +260,7 @@ class Forward(msgspec.Struct, frozen=True, array_like=True, tag="f"):
 
 
 class ForwardRejected(msgspec.Struct, frozen=True, array_like=True, tag="nt"):
-    """The recipient did not queue these forwarded operations. `reason` is `not_leader` or `full`."""
+    """The recipient did not queue these forwarded operations. `reason` is `not_leader`, `full` or `undecodable`."""
 
     numbers: Annotated[list[Count], Meta(max_length=MAX_ITEMS)]
     reason: Explanation

@@ -76,7 +76,6 @@ MESSAGES: Final[Mapping[str, str]] = {
     "key_reused.retry": "cannot retry the task because its idempotency key {key!r} now belongs to another task",
     "key_reused.task": "idempotency key {key!r} was already used for task {task} with a different body; use a new key",
     "limit_mismatch": "{kind} {name!r} is in use with a limit of {actual}, not {requested}",
-    "malformed": "the command is invalid or unknown to this version of Quorate",
     "malformed.child_key": "the child of a workflow cannot have an idempotency key or a unique key",
     "malformed.config_name": "a config name must have 1 to {limit} characters",
     "malformed.drain": "only a peer can be drained",

@@ -34,7 +34,7 @@ _Text = Annotated[str, msgspec.Meta(max_length=80)]
 _Time = Annotated[int, msgspec.Meta(ge=0, le=MAX_TIME_MS)]
 
 
-class Revocation(msgspec.Struct, frozen=True, array_like=True):
+class Revocation(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     kind: RevocationKind
     subject: _Text
     """The SHA-256 hash of a token or the serial number of a certificate, in lowercase hex, or the ID of a peer."""

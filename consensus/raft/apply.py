@@ -3,13 +3,15 @@
 Invariants:
 
 - Each entry is applied once, in order, and only after it is flushed locally.
-- An exception during `apply` stops the peer permanently, so an entry never runs twice.
+- No entry is skipped. Applying halts before an entry that cannot be decoded.
+- Any other exception during `apply` stops the peer permanently, so an entry never runs twice.
 """
 
 from collections.abc import Callable
 
+from quorate.consensus.protocol.codec import UndecodableError
 from quorate.consensus.raft.core.context import RaftComponent, RaftCore
-from quorate.consensus.raft.core.log import REGULAR
+from quorate.consensus.raft.core.log import REGULAR, check_entry_type
 
 Apply = Callable[[int, int, bytes], None]
 """Receives the index, term and data of a committed entry."""
@@ -25,6 +27,9 @@ class Applier(RaftComponent):
         self._position = (0, 0)
         """The index and term of the entry being applied."""
         self._postponed = 0
+        self.is_halted = False
+        self.on_halted: Callable[[int, str], object] = lambda _index, _reason: None
+        """Called with the index of the committed entry that cannot be decoded, and the reason."""
         core.engine.when_applied(self._replicated)
 
     def apply_committed(self) -> None:
@@ -34,7 +39,7 @@ class Applier(RaftComponent):
         last = min(state.commit_index, index + settings.apply_entries)
         left_bytes = settings.apply_bytes
         until = self._clock.monotonic() + settings.heartbeat_s
-        while index < last and left_bytes > 0 and self._can_apply():
+        while index < last and left_bytes > 0 and not self.is_halted and self._can_apply():
             command, index, term = self._log.entry(index + 1)
             if len(command) > settings.apply_bytes and self._postponed != index:
                 # A large entry blocks the event loop, so it waits one step for pending messages to be sent. The
@@ -44,7 +49,11 @@ class Applier(RaftComponent):
             left_bytes -= len(command)
             self.running = index
             hit("apply.before")
-            self._run(command, index, term)
+            try:
+                self._run(command, index, term)
+            except UndecodableError as error:
+                state.applied_index, self.is_halted = index - 1, True
+                self.on_halted(index, str(error))
             hit("apply.after")
             self.running = None
             if index < last and self._clock.monotonic() > until:
@@ -60,6 +69,8 @@ class Applier(RaftComponent):
         if command[:1] == REGULAR:
             self._position = index, term
             self._engine.apply(command)
+        else:
+            check_entry_type(command)
 
     def _replicated(self, entry: bytes) -> None:
         self._apply(*self._position, entry)

@@ -22,7 +22,8 @@ from quorate.consensus.raft.bootstrap import Bootstrap
 from quorate.consensus.raft.compaction import Compaction, SnapshotSource
 from quorate.consensus.raft.confchange import ConfChanger
 from quorate.consensus.raft.core.context import RaftCore
-from quorate.consensus.raft.core.recovery import StartupRecovery
+from quorate.consensus.raft.core.identity import WriterBuild
+from quorate.consensus.raft.core.recovery import DataDirContents, StartupRecovery
 from quorate.consensus.raft.core.state import RaftState
 from quorate.consensus.raft.disk_watchdog import DiskWatchdog
 from quorate.consensus.raft.election import ElectionManager
@@ -80,8 +81,8 @@ class Raft(RaftCore):
 
     # --- opening
 
-    def open(self) -> StartupRecovery:
-        """Load the data directory.
+    def open(self, writer: WriterBuild | None = None, contents: DataDirContents | None = None) -> StartupRecovery:
+        """Load the data directory, unless its `contents` were just read, and record `writer` in it.
 
         Raises:
             ForeignDataDirError: The directory belongs to another peer or cluster.
@@ -90,10 +91,10 @@ class Raft(RaftCore):
             MissingSnapshotError: No valid snapshot covers the start of the log.
             UnauditedEngineError: The wrong version of PySyncObj is installed.
         """
-        contents = self._load(host=self)
+        contents = self._load(self, writer or WriterBuild(), contents)
         identity, log = self.eligibility.identity, self.log
         self._build_components()
-        covered = contents.snapshot.index if contents.snapshot else log.base_index
+        covered = contents.covered_index
         log.covered_to(covered)
         self.gate.write(contents.cleanup)
         self.engine.jump_to(covered)
@@ -248,6 +249,13 @@ class Raft(RaftCore):
         self.replication.send(now)
         self.gate.flush()
 
+    def save_progress(self) -> bool:
+        """Flush the commit index and the state digest at once. Return False if the caller must retry after a flush."""
+        if not self.gate.flushing:
+            self.log.save_commit()
+            self.gate.flush()
+        return not self.gate.flushing
+
     def expedite(self, peer: PeerId | None = None) -> None:
         """Make the leader send new entries and the commit index at once to one follower, or to all of them."""
         if self.leading:
@@ -349,9 +357,10 @@ class Raft(RaftCore):
                 self.engine.tick_leader(replication.countable_matches())
         elif now > self.election_at and not self._postpone_election(now) and self.elections.run_pre_vote(now):
             self.engine.tick_follower()
-        if self.applied_index < self.commit_index:
+        if self.applied_index < self.commit_index and not self.applier.is_halted:
             self.gate.flush()  # The disk stores new entries while earlier ones are applied.
             self.applier.apply_committed()
+            self._save_commit_at = now + self.settings.heartbeat_s / 2
         if self.leading:
             replication.send(now)
         if self.commit_index != self._commit_seen:
@@ -391,7 +400,7 @@ class Raft(RaftCore):
         if not self.can_send_hello:
             return inf
         can_flush = not self.gate.flushing and (self.log.wal.pending or self.gate.extra_ops)
-        if can_flush or (self.applied_index < self.commit_index and self.can_apply()):
+        if can_flush or (self.applied_index < self.commit_index and not self.applier.is_halted and self.can_apply()):
             return self.clock.monotonic()
         replication = self.replication
         wake = min(replication.heartbeat_at, replication.hedge_at) if self.leading else self.elections.wake_at()

@@ -7,6 +7,7 @@ Invariants:
 
 - Every operation is answered exactly once, normally when the local replica applies it. On timeout the outcome is
   `Unknown` if the operation may have reached a log, and `Refused` otherwise.
+- A command that this peer could not decode again is rejected, because it would stop every peer that applied it.
 - Resending is safe, because the state machine deduplicates operations by their token.
 """
 
@@ -18,6 +19,7 @@ from math import inf
 
 import msgspec
 
+from quorate.consensus.fsm.codec import decode_command
 from quorate.consensus.protocol import codec
 from quorate.consensus.protocol.commands import Applied, Command, Outcome, Refused, Unknown
 from quorate.consensus.protocol.levels import FeatureLevelError
@@ -59,6 +61,8 @@ _NO_LEADER = Refused(
     "no_quorum", "no leader with a quorum was reachable before the timeout; the request was not applied"
 )
 _LEADER_FULL = Refused("overloaded", "the leader's queue is full; the request was not applied; retry later")
+_UNDECODABLE = Refused("malformed", "the leader's build of Quorate cannot decode the request; it was not applied")
+_REFUSALS = {"full": _LEADER_FULL, "undecodable": _UNDECODABLE}
 
 
 class PendingOp(msgspec.Struct):
@@ -144,6 +148,10 @@ class Proposer:
         floor = next(iter(self.pending), number)
         try:
             data = codec.encode_op(self.me, self.incarnation, number, floor, command, self._level())
+            decode_command(codec.decode_op(data).command)
+        except codec.DECODE_ERRORS as error:
+            reply(Refused("malformed", str(error)[: codec.MAX_REASON_LENGTH]), 0)
+            return
         except FeatureLevelError as error:
             retry = partial(self.propose_reserved if reserved else self.propose, command, deadline, reply)
             if not self.wait_for_level(error.level, deadline, retry, reply):
@@ -217,7 +225,7 @@ class Proposer:
         """Record that the leader did not queue the latest send of these operations, and retry after a pause.
 
         A bulk operation that found the leader's queue full fails immediately, unless an earlier send may have reached a
-        log. Sending it repeatedly would add to the overload.
+        log. Sending it repeatedly would add to the overload. An operation that the leader cannot decode is not retried.
         """
         for number in numbers:
             pending = self.pending.get(number)
@@ -225,9 +233,9 @@ class Proposer:
                 continue
             pending.sent_at = -1.0
             pending.sends_in_doubt = max(0, pending.sends_in_doubt - 1)
-            pending.refusal = _LEADER_FULL if reason == "full" else _NO_LEADER
+            pending.refusal = _REFUSALS.get(reason, _NO_LEADER)
             self._unsent[number] = pending
-            if reason == "full" and pending.is_bulk and not pending.sends_in_doubt:
+            if reason == "undecodable" or (reason == "full" and pending.is_bulk and not pending.sends_in_doubt):
                 self._abandon(number)
         self._unsent = dict(sorted(self._unsent.items()))
         self.pause(now)

@@ -26,9 +26,12 @@ from quorate.consensus.protocol.messages import (
 from quorate.consensus.protocol.ports import MAX_FRAME_BYTES, PeerId, Ports
 from quorate.consensus.raft import Raft, StartupRecovery
 from quorate.consensus.raft.apply import Apply
+from quorate.consensus.raft.core.identity import WriterBuild
+from quorate.consensus.raft.core.recovery import DataDirContents
 from quorate.consensus.raft.snapshot_install import SnapshotSink
 from quorate.consensus.replica.blobs import BlobStore
 from quorate.consensus.replica.cluster_time import ClusterTime
+from quorate.consensus.replica.digests import DigestRecorder
 from quorate.consensus.replica.divergence import DivergenceDetector
 from quorate.consensus.replica.history import HistoryBackfill, HistoryGatedSnapshot, find_task
 from quorate.consensus.replica.keepalives import ClientRenewals, KeepaliveSender
@@ -44,8 +47,6 @@ from quorate.scheduling.model.task import TERMINAL_STATES, Task, TaskId
 from quorate.scheduling.model.types import Count, FencingToken
 from quorate.scheduling.placement.score import PeerLoad
 
-MAX_REASON_LENGTH = 300
-"""The reason for rejecting a frame can quote its contents, so it is shortened."""
 MAX_LEADER_SILENCE_S = 1.0
 STATELESS_MESSAGES = RaftMessage | BlobRequest | BlobChunk | Ping | StateHashReport | StatusReport
 """The messages that a quarantined peer still exchanges, because a wrong state cannot spread through them."""
@@ -90,6 +91,8 @@ class Replica:
         self.rejected_frames = 0
         self.on_frame_rejected: Callable[[PeerId, str], None] = lambda _sender, _reason: None
         """Called with the sender and the reason whenever a frame is rejected. The driver sets it to write a log."""
+        self.undecodable = ""
+        """The explanation if this peer is stuck at a log entry that it cannot decode, and otherwise empty."""
         self.stopping = False
         self.retirement: Refused | None = None
         """The answer to all requests once this peer's cluster was superseded or it was quarantined."""
@@ -119,10 +122,10 @@ class Replica:
         self.reads = LinearizableReads(self.raft.read_index, settings.pending_reads)
         self.keepalives = KeepaliveSender(self.raft, self.ticker, self.send)
 
-    def open(self) -> StartupRecovery:
+    def open(self, writer: WriterBuild, contents: DataDirContents | None) -> StartupRecovery:
         """Load the data directory and restore the latest snapshot. See `Raft.open` for the exceptions."""
         settings, ports = self.settings, self.ports
-        recovery = self.raft.open()
+        recovery = self.raft.open(writer, contents)
         if recovery.snapshot_index:
             ports.failpoints.hit("recover.restore")
             restore = SnapshotRestore()
@@ -131,6 +134,11 @@ class Replica:
             self.machine = restore.finish()
             self._record_snapshot_size()
             self.reactor.restart(recovery.snapshot_index)
+        self.digests = DigestRecorder(self.machine.index, recovery.last_digest)
+        if self.raft.eligibility.identity.quarantine is not None:
+            # This replaces the digests of the wrong state before the replay can end the quarantine.
+            self.raft.log.wal.save_commit(self.raft.committed, self.digests.take(self.machine))
+        self.raft.log.take_digest = lambda: self.digests.take_if_advanced(self.machine)
         self.proposer = Proposer(settings.me, recovery.incarnation, settings.pending_ops, lambda: self.machine.level)
         self.propose, self.propose_reserved = self.proposer.propose, self.proposer.propose_reserved
         self.divergence.quarantine.prepare_replay()
@@ -140,6 +148,7 @@ class Replica:
         self.raft.confchange.allows_voters = self.blobs.allows_voters
         self.raft.disk_watchdog.other_write_due_at = self.backfill.write_due_at
         self.raft.compaction.should_postpone = self.divergence.is_unconfirmed
+        self.raft.applier.on_halted = self._halt
         self.raft.when_members_change(self.ticker.request_tick)
         return recovery
 
@@ -161,7 +170,24 @@ class Replica:
     def reject_frame(self, sender: PeerId, reason: str) -> None:
         """Count and report a frame that was dropped because it is invalid."""
         self.rejected_frames += 1
-        self.on_frame_rejected(sender, reason[:MAX_REASON_LENGTH])
+        self.on_frame_rejected(sender, reason[: codec.MAX_REASON_LENGTH])
+
+    def report_undecodable(self, index: int, reason: str) -> None:
+        """Make this peer unready because of a log entry, and name the builds that are involved."""
+        builds = dict(self.machine.peer_builds)
+        builds.update({peer: remote.build for peer, remote in self.divergence.exchange.remote.items()})
+        others = sorted(set(builds.values()) - {self.settings.build})
+        origin = f"; the cluster has also run {', '.join(others)}" if others else ""
+        self.undecodable = (
+            f"Quorate {self.settings.build} cannot decode the entry at log index {index} "
+            f"({reason[: codec.MAX_REASON_LENGTH]}){origin}"
+        )
+
+    def _halt(self, index: int, reason: str) -> None:
+        """Stop serving at a committed entry. This is not stored, because another build may be able to continue."""
+        self.report_undecodable(index, reason)
+        self.divergence.quarantined = self.undecodable
+        self.raft.stand_down()
 
     def new_id(self) -> TaskId:
         """Generate a task ID."""
@@ -322,6 +348,7 @@ class Replica:
         """
         unfinished = [task for task in self.reactor.awaited_tasks() if task in self.machine.tasks]
         self.machine = machine
+        self.digests = DigestRecorder(machine.index)
         self._record_snapshot_size()
         self.on_snapshot_state()
         self.divergence.on_snapshot_installed()

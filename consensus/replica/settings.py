@@ -33,6 +33,8 @@ class PeerSettings(RaftSettings, frozen=True, kw_only=True):
     version: str = ""
     build: str = ""
     """The version and a digest of the code, as in `0.1.0+3f9a1c0b7d2e`. Equal versions can be different builds."""
+    runtime: str = ""
+    """The versions of Python and msgspec, which could also affect how the log is applied."""
     levels: tuple[int, int] = (OLDEST, NEWEST)
     """The lowest and highest feature level that this version supports."""
     auto_raise_level: bool = False

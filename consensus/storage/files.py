@@ -31,12 +31,16 @@ def encode_checked(magic: bytes, value: object) -> bytes:
     return magic + crc32(payload).to_bytes(4, "little") + payload
 
 
+def read_checked(magic: bytes, data: bytes) -> bytes | None:
+    """Return the msgpack in the result of `encode_checked`, or None if it is corrupt."""
+    payload = data[len(magic) + 4 :]
+    return payload if data.startswith(magic + crc32(payload).to_bytes(4, "little")) else None
+
+
 def decode_checked(magic: bytes, data: bytes, kind: type[T]) -> T | None:
     """Decode the result of `encode_checked`, or return None if it is corrupt."""
-    payload = data[len(magic) + 4 :]
-    if not data.startswith(magic + crc32(payload).to_bytes(4, "little")):
-        return None
+    payload = read_checked(magic, data)
     try:
-        return msgspec.msgpack.decode(payload, type=kind)
+        return None if payload is None else msgspec.msgpack.decode(payload, type=kind)
     except DECODE_ERRORS:
         return None

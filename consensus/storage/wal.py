@@ -18,6 +18,7 @@ from quorate.consensus.protocol.ports import Create, DiskOp, Remove, Write
 from quorate.consensus.storage.files import file_number
 from quorate.consensus.storage.wal_format import (
     COMMIT,
+    DIGEST,
     ENTRY,
     INDEX,
     INDEX_TERM,
@@ -27,6 +28,7 @@ from quorate.consensus.storage.wal_format import (
     VOTE,
     Position,
     SegmentHeader,
+    StateDigest,
     encode_header,
     encode_record,
     position,
@@ -132,9 +134,9 @@ class WriteAheadLog:
         self._put(VOTE, INDEX.pack(term) + (vote or "").encode())
         self.term, self.vote = term, vote
 
-    def save_commit(self, index: int) -> None:
-        """Record that the entries up to `index` are committed."""
-        self._put(COMMIT, INDEX.pack(index))
+    def save_commit(self, index: int, digest: StateDigest | None = None) -> None:
+        """Record that the entries up to `index` are committed, and the result of those that are applied."""
+        self._put(COMMIT, INDEX.pack(index) + (DIGEST.pack(*digest) if digest else b""))
 
     def _put(self, kind: int, payload: bytes) -> None:
         size = record_bytes(len(payload))

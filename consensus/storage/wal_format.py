@@ -14,6 +14,7 @@ Invariants:
 
 import struct
 from functools import cache
+from typing import NamedTuple
 from zlib import crc32
 
 import msgspec
@@ -38,6 +39,20 @@ TRAILER = b"\xa5" * 8
 _ZERO_SECTOR = bytes(SECTOR)
 INDEX_TERM = struct.Struct("<QQ")
 INDEX = struct.Struct("<Q")
+DIGEST = struct.Struct("<QQQ16s")
+
+
+class StateDigest(NamedTuple):
+    """The result of applying the entries after `after` up to `upto`. It can follow the index in a commit record.
+
+    It replaces every earlier digest that ends after `after`.
+    """
+
+    after: int
+    upto: int
+    outcomes: int
+    """A hash of the outcomes of the operations in these entries."""
+    state_hash: bytes
 
 
 @cache

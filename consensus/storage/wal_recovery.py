@@ -16,6 +16,7 @@ from quorate.consensus.protocol.ports import Disk, Write
 from quorate.consensus.storage.wal import EMPTY, Segment, WalTail, segment_name, segment_number
 from quorate.consensus.storage.wal_format import (
     COMMIT,
+    DIGEST,
     ENTRY,
     INDEX,
     INDEX_TERM,
@@ -27,6 +28,7 @@ from quorate.consensus.storage.wal_format import (
     MissingRecord,
     Position,
     SegmentHeader,
+    StateDigest,
     WalRecord,
     highest_mark_after,
     position,
@@ -67,6 +69,7 @@ class RecoveredLog(msgspec.Struct):
     tail: WalTail
     commit_index: int = 0
     """The highest index that the log records as committed. The previous process may have known of a higher one."""
+    digests: list[StateDigest] = []
 
 
 class _SegmentFile(msgspec.Struct):
@@ -162,6 +165,7 @@ class _WalReplay:
         self._entries: list[Entry] = []
         self._term, self._vote = first.term, first.vote
         self._commit_index = 0
+        self._digests: list[StateDigest] = []
         self._proven = flushed
         self._bounds = {after.header.previous: after.header.previous_end for after in chain[1:]}
 
@@ -190,7 +194,7 @@ class _WalReplay:
             rewrites=tuple(self._rewrites(chain, end)),
             stale=tuple(name for name in self._names if name not in keep),
         )
-        return RecoveredLog(*self._base, self._entries, tail, min(self._commit_index, tail.last_index))
+        return RecoveredLog(*self._base, self._entries, tail, min(self._commit_index, tail.last_index), self._digests)
 
     def _rewrites(self, chain: list[_SegmentFile], end: int) -> Iterator[Write]:
         """Return operations that write again any data not known to be flushed.
@@ -263,6 +267,15 @@ class _WalReplay:
             (self._term,) = INDEX.unpack_from(payload)
             self._vote = payload[INDEX.size :].decode() or None
         elif record.kind == COMMIT:
-            (self._commit_index,) = INDEX.unpack_from(payload)
+            self._apply_commit(payload)
         else:
             raise ValueError(f"it has the unknown type {record.kind}")
+
+    def _apply_commit(self, payload: bytes) -> None:
+        (self._commit_index,) = INDEX.unpack_from(payload)
+        if len(payload) == INDEX.size:
+            return
+        digest = StateDigest(*DIGEST.unpack_from(payload, INDEX.size))
+        while self._digests and self._digests[-1].upto > digest.after:
+            self._digests.pop()
+        self._digests.append(digest)

@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from quorate.consensus.compatibility.startup import IncompatibleDataDirError, verify_data_dir
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol import codec
 from quorate.consensus.protocol.commands import AppendJournal, PeerDescriptor
@@ -40,7 +41,14 @@ from quorate.netsim.world.workflows import WORKFLOWS, WorkflowChannel, WorkflowL
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, Stopping, TaskId
 
 OPERATOR_POLL_S = 0.5
-STARTUP_ERRORS = (CorruptWalError, ForeignWalError, MissingSnapshotError, InvalidSnapshotError, ForeignDataDirError)
+STARTUP_ERRORS = (
+    CorruptWalError,
+    ForeignWalError,
+    MissingSnapshotError,
+    InvalidSnapshotError,
+    ForeignDataDirError,
+    IncompatibleDataDirError,
+)
 """The errors that a peer raises when its data directory is unusable."""
 TRACED_FAILPOINTS = {"snapshot.taken": "snapshot", "install.done": "installed"}
 """Failpoints that also appear in the trace, with their trace event kind."""
@@ -181,13 +189,15 @@ class SimCluster(Timeline):
 
     def _open(self, host: SimHost, bootstrap: bool) -> None:
         """Start a process. May raise `Killed` or one of `STARTUP_ERRORS`."""
+        settings = self.settings_of(host.id)
+        contents = verify_data_dir(host.disk, settings)
         process = SimProcess(self, host)
         host.work = process.work
         kind = FaultyPeer if host.release == FAULTY_RELEASE else Peer
-        peer = kind(self.settings_of(host.id), process.ports, bootstrap=bootstrap)
+        peer = kind(settings, process.ports, bootstrap=bootstrap)
         if isinstance(peer, FaultyPeer):
             peer.faulty_from = host.faulty_from
-        recovery = peer.open()
+        recovery = peer.open(contents)
         host.peer = peer
         host.observed = NOT_OBSERVED
         peer.describe(self.info_of(host.id))

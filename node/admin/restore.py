@@ -14,9 +14,11 @@ from typing import TypeVar
 
 from quorate.consensus.admin import restore as admin_restore
 from quorate.consensus.admin.backup import BackupContents, verify_backup
+from quorate.consensus.compatibility.startup import describe_writer, verify_data_dir
 from quorate.consensus.fsm.recovery import LATEST_MS
 from quorate.consensus.protocol.messages import BlobChunk
 from quorate.consensus.raft.core.identity import DiskIdentity
+from quorate.consensus.replica.settings import PeerSettings
 from quorate.consensus.storage import backup_format
 from quorate.node.config import ClusterConfig
 from quorate.node.config.files import read_disk_identity
@@ -24,6 +26,7 @@ from quorate.node.disk import blobs
 from quorate.node.disk.directory import LockedDirectory
 from quorate.node.history.database import FILE_NAME, open_for_writing
 from quorate.node.history.writer import HistoryBatch, HistoryWriter
+from quorate.node.system.build import BUILD, RUNTIME
 from quorate.node.system.data_directory import LOCK_NAME
 from quorate.scheduling.model.hlc import EARLIEST_PLAUSIBLE_MS
 
@@ -49,8 +52,14 @@ def recover(config: ClusterConfig, peer_id: str) -> None:
     wall_ms = _plausible_wall_ms()
     with closing(LockedDirectory(config.peer(peer_id).data)) as directory:
         identity = _require_identity(config, peer_id)
+        verify_data_dir(directory, _offline_settings(config, peer_id), is_recovery=True)
         for batch in admin_restore.force_new_cluster(directory, identity, secrets.token_hex(16), wall_ms):
             directory.submit(0, batch)
+
+
+def _offline_settings(config: ClusterConfig, peer_id: str) -> PeerSettings:
+    """Return the settings that identify a stopped peer and this build. They need no plugins."""
+    return PeerSettings(me=peer_id, voters=(peer_id,), cluster=config.group_name(peer_id), build=BUILD, runtime=RUNTIME)
 
 
 def _plausible_wall_ms() -> int:
@@ -100,6 +109,7 @@ def restore(config: ClusterConfig, peer_id: str, file: Path) -> BackupContents:
             config_index=0,
             flushed=0,
             lineage=backup.header.lineage,
+            writer=describe_writer(_offline_settings(config, peer_id)),
         )
         _restore_blobs(data, file)
         _restore_history(data, file, backup)

@@ -8,6 +8,7 @@ Invariants:
 - The first error is fatal. It is reported once, and nothing is executed afterwards.
 - Running out of file descriptors is not an error. It delays the flush until a descriptor is free.
 - A failed fsync is never retried. The kernel may have dropped the dirty pages, so a retry could falsely succeed.
+- Opening and closing a directory changes no file in it, not even the lock file.
 - Only the lock holder writes to the directory. The kernel releases the lock when the process exits for any reason, and
   forked children do not retain it.
 """
@@ -68,8 +69,12 @@ class DirectoryLock:
             os.close(self._descriptor)
             raise
         _held.add(self._descriptor)
-        os.ftruncate(self._descriptor, 0)
-        os.pwrite(self._descriptor, f"{os.getpid()}\n".encode(), 0)
+
+    def record_holder(self) -> None:
+        """Write this process's ID to the lock file, for the error that another process reports."""
+        with contextlib.suppress(OSError):  # A full disk is reported by the writes that matter.
+            os.ftruncate(self._descriptor, 0)
+            os.pwrite(self._descriptor, f"{os.getpid()}\n".encode(), 0)
 
     def release(self) -> None:
         """Release the lock. The lock file is kept because deleting it would race with other starting processes."""
@@ -98,6 +103,7 @@ class LockedDirectory(DirectoryReader):
 
     def submit(self, ticket: int, ops: Sequence[DiskOp]) -> None:  # noqa: ARG002 - the ticket is never reported
         """Execute a batch, and return when it is durable. Raises OSError."""
+        self._lock.record_holder()
         self._writer.execute(ops)
 
     def free_bytes(self) -> int:
@@ -136,7 +142,7 @@ class DirectoryDisk(LockedDirectory):
         self._kernel_file = ""
         """The file that the kernel is flushing, if any."""
         self._failure: OSError | None = None
-        self._closed = False
+        self._closed = self._has_written = False
         self._kernel = AioFsync.open()
         if self._kernel is not None:
             loop.add_reader(self._kernel.eventfd, self._on_eventfd)
@@ -151,6 +157,9 @@ class DirectoryDisk(LockedDirectory):
         if self._failure is not None or self._closed:
             return
         assert self._ticket is None, "the previous batch has not been flushed"
+        if not self._has_written:
+            self._has_written = True
+            self._lock.record_holder()
         if len(ops) != 1 or type(ops[0]) is not Write or not self._start_in_kernel(ops[0]):
             for op in ops:
                 for name in (op.old, op.new) if isinstance(op, Rename) else (op.name,):

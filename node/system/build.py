@@ -9,11 +9,13 @@ Invariants:
 - `BUILD` is computed at import, so it still names the running code after another build has been installed over it.
 """
 
+import platform
 from collections.abc import Iterator
 from importlib.metadata import version
 from importlib.resources import files
 from importlib.resources.abc import Traversable
 
+import msgspec
 from xxhash import xxh3_64
 
 DIGEST_LENGTH = 12
@@ -42,3 +44,4 @@ def _find_modules(directory: Traversable, prefix: str) -> Iterator[tuple[str, Tr
 
 BUILD = f"{version('quorate')}+{digest_modules(files('quorate'))}"
 """The version and the digest of the running code. Compare builds only for equality."""
+RUNTIME = f"Python {platform.python_version()}, msgspec {msgspec.__version__}"

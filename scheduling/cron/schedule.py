@@ -59,7 +59,7 @@ class ScheduleSpec(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
     """Options of the template that take precedence over the task config."""
 
 
-class QueuedOccurrence(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class QueuedOccurrence(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
     """An occurrence that waits for an earlier task to finish. `occurrence_ms` is 0 for a manual trigger."""
 
     occurrence_ms: Ms

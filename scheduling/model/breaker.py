@@ -58,7 +58,7 @@ DEFAULT_PEER_RULE = BreakerRule(failures=20, percent=80)
 """The default thresholds of per-peer breakers, which detect a peer whose attempts fail while other peers succeed."""
 
 
-class WindowBucket(msgspec.Struct, array_like=True, gc=False):
+class WindowBucket(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     """Outcome counts for one tenth of the window. `number` counts such tenths since the cluster's start."""
 
     number: int

@@ -53,7 +53,7 @@ class TaskConfig(msgspec.Struct, frozen=True, array_like=True, omit_defaults=Tru
     active: bool = True
 
 
-class TaskConfigRecord(msgspec.Struct, array_like=True):
+class TaskConfigRecord(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     """A stored task config. Field order is the storage format, so only append fields."""
 
     name: str

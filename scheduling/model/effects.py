@@ -109,7 +109,7 @@ class StagedArrival(msgspec.Struct, frozen=True, array_like=True, forbid_unknown
 Effect = PutValue | DeleteValue | IncrementValue | Checkpoint | CustomEvent | StagedRelease | StagedArrival
 
 
-class SavedCheckpoint(msgspec.Struct, array_like=True, gc=False):
+class SavedCheckpoint(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     """A stored checkpoint. The checkpoints of a task are numbered from 1."""
 
     number: Count

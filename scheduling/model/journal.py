@@ -196,7 +196,7 @@ Record = Called | Ended | CallCancelled | Patched | Tick | SignalSkipped | Obser
 JournalEvent = Record | Started | Signalled | SignalsWithdrawn | CancelRequested | TimedOut | Released | Retried
 
 
-class JournalEntry(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class JournalEntry(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
     at_ms: Ms
     """The cluster's scheduling time at the commit."""
     event: JournalEvent

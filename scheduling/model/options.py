@@ -156,7 +156,7 @@ def non_default_fields(struct: msgspec.Struct, defaults: msgspec.Struct) -> dict
     return dict(compress(zip(struct.__struct_fields__, values, strict=True), map(ne, values, astuple(defaults))))
 
 
-class RecoveryPlan(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class RecoveryPlan(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
     """A record of what was decided after a task failure, such as a retry, and whether it worked."""
 
     failure: str
@@ -176,7 +176,7 @@ class RecoveryPlan(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Empty while the recovery is in progress, then `succeeded`, `failed again` or `ended`."""
 
 
-class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False):
+class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False, forbid_unknown_fields=True):
     """Additional runtime state, allocated only for tasks that need it."""
 
     failing: bool = False

@@ -31,7 +31,7 @@ class Publication(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
     moment: Moment
 
 
-class VersionedValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class VersionedValue(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
     """A committed JSON value."""
 
     value: bytes

@@ -187,7 +187,7 @@ class NewTask(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
     signal: StartSignal | None = None
 
 
-class Lineage(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class Lineage(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
     """The task that created a task, and the ancestor that has no parent itself.
 
     Only the state machine assigns a lineage. A submission has no field for it, so it cannot be forged.
@@ -206,7 +206,7 @@ class Lineage(msgspec.Struct, frozen=True, array_like=True, gc=False):
         )
 
 
-class Task(msgspec.Struct, array_like=True, gc=False):
+class Task(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     """The replicated record of a task. Field order is the storage format, so only append fields."""
 
     id: TaskId
@@ -371,7 +371,7 @@ def unique_key_of(task: "Task | NewTask") -> UniqueKey | None:
     return (task.namespace, task.handler, options.unique_key) if options is not None and options.unique_key else None
 
 
-class TimelineEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class TimelineEvent(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
     """An entry in a task's timeline."""
 
     kind: str

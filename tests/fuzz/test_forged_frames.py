@@ -8,6 +8,7 @@ import pytest
 
 from quorate.consensus.protocol import messages
 from quorate.consensus.protocol.bounds import term_ceiling, time_ceiling_ms
+from quorate.consensus.protocol.codec import encode_entry
 from quorate.consensus.protocol.commands import IdempotentCommand, OpenSession, RaiseLevel
 from quorate.consensus.protocol.messages import (
     AppendEntries,
@@ -110,7 +111,7 @@ def test_unmodified_template_takes_effect(role: str, kind: type, observe: Callab
 def test_snapshot_whose_state_is_ahead_of_its_index_is_rejected() -> None:
     cluster = ForgedCluster("follower")
     machine = running(cluster.world, cluster.sender).machine
-    machine.apply(machine.index + 1_000, machine.term, b"")
+    machine.apply(machine.index + 1_000, machine.term, encode_entry(0, 0, False, []))
     tree = cluster.template(SnapshotChunk)
     cluster.world.kill(cluster.sender)
     cluster.send_tree(SnapshotChunk, tree)

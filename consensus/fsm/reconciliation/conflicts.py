@@ -10,7 +10,6 @@ from operator import attrgetter
 
 import msgspec
 
-from quorate.consensus.fsm.codec import unpack_untrusted
 from quorate.consensus.fsm.reconciliation import episodes
 from quorate.consensus.fsm.reconciliation.adoption import outcome_of
 from quorate.consensus.fsm.records.conflicts import (
@@ -22,6 +21,7 @@ from quorate.consensus.fsm.records.conflicts import (
     Phase,
     ReconciliationRecord,
 )
+from quorate.consensus.fsm.records.core import unpack_task
 from quorate.consensus.fsm.resources.priority import attempt_end_stamp
 from quorate.consensus.fsm.store.retention import is_purged
 from quorate.consensus.fsm.store.store import Store
@@ -87,10 +87,12 @@ def _task_of(store: Store, offline_result: OfflineResult) -> Task | None:
 def _from_history(store: Store, offline_result: OfflineResult) -> Task | None:
     """Decode the ended task that a peer found in its task history and uploaded along with a result.
 
-    Return None if the record is invalid, has been purged or belongs to another task.
+    Return None if the record is missing or implausible, has been purged or belongs to another task.
     """
-    task, new = unpack_untrusted(offline_result.record), offline_result.new
-    if task is None or task.state not in TERMINAL_STATES or not is_plausible(store, task):
+    if not offline_result.record:
+        return None
+    task, new = unpack_task(offline_result.record), offline_result.new
+    if task.state not in TERMINAL_STATES or not is_plausible(store, task):
         return None
     is_same_key = new is not None and bool(new.key) and (task.namespace, task.key) == (new.namespace, new.key)
     return task if (task.id == offline_result.task or is_same_key) and not is_purged(store, task.end_seq) else None

@@ -10,7 +10,7 @@ from quorate.conversion.blobs import BlobId, find_blobs, namespace_of, size_of
 from quorate.scheduling.model.types import Count, Instant, TaskId
 
 
-class BlobRecord(msgspec.Struct, array_like=True, gc=False):
+class BlobRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     id: BlobName
     index: Count
     """The log index at which the blob was registered."""
@@ -28,7 +28,7 @@ class BlobRecord(msgspec.Struct, array_like=True, gc=False):
         return sum([voters.get(peer) == disk for peer, disk in self.holders.items()])
 
 
-class HistoryBlobs(msgspec.Struct, array_like=True, gc=False):
+class HistoryBlobs(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     """The blobs to which a finished task, its journal or its checkpoints refer. The task is only in the history."""
 
     end_seq: Count

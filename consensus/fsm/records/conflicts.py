@@ -44,7 +44,7 @@ compensation task or for an operator.
 NO_TASK = TaskId("")
 
 
-class ReconciliationRecord(msgspec.Struct, array_like=True, gc=False):
+class ReconciliationRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     """The progress of reconciling the results that one peer produced during one network partition."""
 
     episode: PartitionEpisode
@@ -77,7 +77,7 @@ class ReconciliationRecord(msgspec.Struct, array_like=True, gc=False):
         return self.episode.peer, self.episode.started_ms
 
 
-class ConflictSide(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class ConflictSide(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
     """The outcome of a task on one side of a network partition."""
 
     state: State
@@ -89,7 +89,7 @@ class ConflictSide(msgspec.Struct, frozen=True, array_like=True, gc=False):
     error: TaskError | None = None
 
 
-class ConflictRecord(msgspec.Struct, array_like=True, gc=False):
+class ConflictRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     """A conflict between a result from a minority partition and the cluster's state of the same task."""
 
     number: Count

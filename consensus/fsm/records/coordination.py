@@ -33,7 +33,7 @@ TicketKey = tuple[str, str, str, str, str, str]
 SessionState = Literal["live", "closed", "expired"]
 
 
-class ClientSession(msgspec.Struct, array_like=True, gc=False):
+class ClientSession(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     """The session of an external client. An ended session remains until everything it owns has been released."""
 
     id: str
@@ -54,7 +54,7 @@ class ClientSession(msgspec.Struct, array_like=True, gc=False):
     """The rest of the TTL at `silent_at`."""
 
 
-class ForcedRelease(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class ForcedRelease(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
     """Audit record of a lock that an operator revoked, retained until `until_elapsed`."""
 
     stamp: HlcTimestamp
@@ -65,7 +65,7 @@ class ForcedRelease(msgspec.Struct, frozen=True, array_like=True, gc=False):
     until_elapsed: Instant
 
 
-class Primitive(msgspec.Struct, array_like=True, gc=False):
+class Primitive(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     """A lock, semaphore, election or token ring.
 
     The record exists while the lock has holders or waiters, is temporarily unavailable because a holder lost its lease,
@@ -91,7 +91,7 @@ class Primitive(msgspec.Struct, array_like=True, gc=False):
         return self.kind, self.namespace, self.name
 
 
-class LockTicket(msgspec.Struct, array_like=True, gc=False):
+class LockTicket(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     """The record of one lock holder or waiter. A waiter becomes a holder when it receives a fencing token."""
 
     number: Count
@@ -218,7 +218,7 @@ def attempt_lease(task: Task) -> str:
 GenerationState = Literal["open", "passed", "broken", "timed_out", "cleared"]
 
 
-class BarrierGeneration(msgspec.Struct, array_like=True, gc=False):
+class BarrierGeneration(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     """One use of a barrier. A cyclic barrier has a new record for each generation."""
 
     number: Count
@@ -255,7 +255,7 @@ class BarrierGeneration(msgspec.Struct, array_like=True, gc=False):
         return self.state == "open" or (self.state == "passed" and self.style == "once")
 
 
-class BarrierArrival(msgspec.Struct, array_like=True, gc=False):
+class BarrierArrival(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     """A participant's arrival at a barrier. Only the latest arrival of each participant is stored."""
 
     number: Count
@@ -279,7 +279,7 @@ class BarrierArrival(msgspec.Struct, array_like=True, gc=False):
 OPEN = "open"
 
 
-class VoteRecord(msgspec.Struct, array_like=True, gc=False):
+class VoteRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     number: Count
     namespace: str
     name: str

@@ -19,7 +19,7 @@ from quorate.scheduling.model.task import Count, HlcTimestamp, Instant, Ms, Stat
 from quorate.scheduling.model.types import FencingToken, KvVersion
 
 
-class HistoryUsage(msgspec.Struct, array_like=True, gc=False):
+class HistoryUsage(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     """The estimated disk space of the tasks in the history, in blocks of consecutively finished tasks."""
 
     floor: Count = 0
@@ -32,7 +32,7 @@ class HistoryUsage(msgspec.Struct, array_like=True, gc=False):
     """The last completion sequence number and the size of each block, oldest first."""
 
 
-class StateCounters(msgspec.Struct, array_like=True, gc=False):
+class StateCounters(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     """Global counters and clocks. Only `stamp`, `adjustments` and the sizes in `history` can decrease."""
 
     index: Count = 0
@@ -77,7 +77,7 @@ class StateCounters(msgspec.Struct, array_like=True, gc=False):
     """The build with which each peer last opened its session."""
 
 
-class PeerSession(msgspec.Struct, array_like=True):
+class PeerSession(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     """A peer's session, which acts as the lease for all of its running attempts."""
 
     peer: str
@@ -93,7 +93,7 @@ class PeerSession(msgspec.Struct, array_like=True):
     """Whether a claim made on the peer's behalf was withdrawn since its last update. Placement then avoids it."""
 
 
-class StoppingAttempt(msgspec.Struct, array_like=True):
+class StoppingAttempt(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     """An attempt that is no longer current, but whose handler may still be running. See `tasks/leases.py`."""
 
     task: TaskId
@@ -120,7 +120,7 @@ class NotifyState(IntEnum):
     COMPLETE = 2
 
 
-class Tombstone(msgspec.Struct, array_like=True, gc=False):
+class Tombstone(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     """The record that keeps an ended task in the replicated state until every peer has it in its task history."""
 
     id: TaskId
@@ -160,7 +160,7 @@ class Tombstone(msgspec.Struct, array_like=True, gc=False):
         return task
 
 
-class ProposerRecord(msgspec.Struct, array_like=True, gc=False):
+class ProposerRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     """The state used to detect duplicate proposals from one peer. It is replaced when the peer restarts."""
 
     peer: str
@@ -169,7 +169,7 @@ class ProposerRecord(msgspec.Struct, array_like=True, gc=False):
     """The lowest operation number for which the proposer still awaits a result."""
 
 
-class ProposalResults(msgspec.Struct, array_like=True):
+class ProposalResults(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     """The results of the operations that one peer proposed in one log entry, kept to answer duplicates."""
 
     peer: str
@@ -178,7 +178,7 @@ class ProposalResults(msgspec.Struct, array_like=True):
     results: list[tuple[Count, Applied]]
 
 
-class PeerLoss(msgspec.Struct, array_like=True):
+class PeerLoss(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     """A recent peer failure, retained until it is known whether other peers failed at the same time.
 
     A failure of several peers is not blamed on the tasks that they were running. See `tasks.poison`.
@@ -192,7 +192,7 @@ class PeerLoss(msgspec.Struct, array_like=True):
     """Sorted IDs of the other peers that have been silent since this failure and may therefore have failed too."""
 
 
-class ReplacedTypes(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class ReplacedTypes(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
     """The parameter types that a handler had until a deploy changed them."""
 
     last_seq: Count
@@ -201,7 +201,7 @@ class ReplacedTypes(msgspec.Struct, frozen=True, array_like=True, gc=False):
     signature: Signature | None
 
 
-class HandlerRecord(msgspec.Struct, array_like=True, gc=False):
+class HandlerRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     """A task handler that some peer has registered, with its most recently published signature and defaults."""
 
     name: str
@@ -223,7 +223,7 @@ class HandlerRecord(msgspec.Struct, array_like=True, gc=False):
         return self.differing.get(peer, self.declared)
 
 
-class IdempotencyRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class IdempotencyRecord(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
     """The result of a command that was sent with an idempotency key."""
 
     key: str
@@ -242,7 +242,7 @@ PURGED_BLOCK_SIZE = 4_096
 """Number of bits in one block of the bitmap of purged tasks."""
 
 
-class PurgedBlock(msgspec.Struct, array_like=True, gc=False):
+class PurgedBlock(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     """One block of the bitmap of purged tasks, with one bit per completion sequence number (`end_seq`).
 
     The block starts at `block * PURGED_BLOCK_SIZE`, least significant bit first.
@@ -270,7 +270,7 @@ FailoverPlan = Literal["none", "elsewhere", "await"]
 """
 
 
-class PeerFailure(msgspec.Struct, array_like=True):
+class PeerFailure(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     """A report on a peer failure: which tasks it interrupted and how far they have recovered.
 
     Times and estimates are 0 while they are unknown.
@@ -302,7 +302,7 @@ class PeerFailure(msgspec.Struct, array_like=True):
     """Cluster monotonic time (ms) at which the peer opened a new session."""
 
 
-class JoinTokenRecord(msgspec.Struct, frozen=True, array_like=True):
+class JoinTokenRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     name: str
     secret: bytes
     """SHA-256 digest of the token's secret."""
@@ -316,7 +316,7 @@ class JoinTokenRecord(msgspec.Struct, frozen=True, array_like=True):
     """For each peer that joined with this token, the SHA-256 digest of that peer's own secret."""
 
 
-class ShardRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class ShardRecord(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
     name: str
     default: str
     """The name of the default shard."""

@@ -11,7 +11,7 @@ ValueKey = tuple[str, str]
 """The (namespace, key) of an entry."""
 
 
-class KvRecord(msgspec.Struct, array_like=True, gc=False):
+class KvRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     namespace: str
     key: str
     value: bytes
@@ -51,7 +51,7 @@ class KvIndex:
         """Entries whose session has ended and that await deletion."""
 
 
-class TaskCheckpoints(msgspec.Struct, array_like=True, gc=False):
+class TaskCheckpoints(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     task: TaskId
     last: Count = 0
     """Number of the most recently saved checkpoint."""

@@ -21,7 +21,7 @@ ShareKey = tuple[str, str, str]
 ThrottleKey = tuple[str, str]
 
 
-class VirtualTime(msgspec.Struct, array_like=True, gc=False):
+class VirtualTime(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     """A counter of weighted fair queueing, which measures how much service a namespace or queue has received.
 
     For these counters, `kind` is `namespace` or `queue`. Two other kinds store the value at which a newly active
@@ -34,7 +34,7 @@ class VirtualTime(msgspec.Struct, array_like=True, gc=False):
     virtual_time: int
 
 
-class NamespaceRecord(msgspec.Struct, array_like=True):
+class NamespaceRecord(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     """Settings of a namespace. A namespace without a record has weight 1 and no limits."""
 
     name: str
@@ -52,7 +52,7 @@ class NamespaceRecord(msgspec.Struct, array_like=True):
     filled_elapsed: Instant = 0
 
 
-class PauseRecord(msgspec.Struct, array_like=True):
+class PauseRecord(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     kind: str
     name: str
     reason: str
@@ -63,7 +63,7 @@ class PauseRecord(msgspec.Struct, array_like=True):
     """
 
 
-class ThrottleState(msgspec.Struct, array_like=True):
+class ThrottleState(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     """The concurrency and rate limits of the tasks that share a throttle key.
 
     The most recently submitted task sets the limits. The record is deleted once all these tasks have finished and their
@@ -82,7 +82,7 @@ class ThrottleState(msgspec.Struct, array_like=True):
     """
 
 
-class RunTime(msgspec.Struct, array_like=True, gc=False):
+class RunTime(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     """Moving average of a handler's successful run times, in units of 1/256 ms."""
 
     handler: str
@@ -99,7 +99,7 @@ BreakerState = Literal["closed", "open", "half_open"]
 Key = tuple[str, str]
 
 
-class Breaker(msgspec.Struct, array_like=True, gc=False):
+class Breaker(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     kind: BreakerKind
     name: str
     rule: BreakerRule
@@ -143,7 +143,7 @@ class BreakerIndex:
 MAX_HISTORY = 32
 
 
-class VariantStats(msgspec.Struct, array_like=True, gc=False):
+class VariantStats(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     """Attempt outcomes of the old or new variant while the rollout was in progress."""
 
     succeeded: Count = 0
@@ -157,7 +157,7 @@ class VariantStats(msgspec.Struct, array_like=True, gc=False):
     """Recent success and failure counts in time buckets, used to decide on an automatic rollback."""
 
 
-class RolloutStep(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class RolloutStep(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
     """One change to a rollout.
 
     `action` is `started`, `changed`, `promoted` or `rolled_back`. `principal` is empty for automatic or unauthenticated
@@ -170,7 +170,7 @@ class RolloutStep(msgspec.Struct, frozen=True, array_like=True, gc=False):
     detail: str
 
 
-class RolloutRecord(msgspec.Struct, array_like=True, gc=False):
+class RolloutRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     name: str
     kind: RolloutKind
     old: str

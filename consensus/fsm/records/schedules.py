@@ -14,14 +14,14 @@ Address = tuple[str, str]
 """The (namespace, name) of a schedule."""
 
 
-class TriggerRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class TriggerRecord(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
     """The task created by a manual trigger with an idempotency key."""
 
     key: str
     task: TaskId
 
 
-class ScheduleSource(msgspec.Struct, frozen=True, array_like=True):
+class ScheduleSource(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """The definition of a schedule that one peer last advertised."""
 
     peer: str
@@ -32,7 +32,7 @@ class ScheduleSource(msgspec.Struct, frozen=True, array_like=True):
     """Whether the peer has been offline since another peer stopped declaring the schedule."""
 
 
-class ScheduleRecord(msgspec.Struct, array_like=True):
+class ScheduleRecord(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     """A schedule and its progress. Field order is the storage format, so only append fields."""
 
     namespace: str

@@ -11,7 +11,7 @@ UPDATE_BYTES = 1_024
 """The approximate memory of an update without its reply."""
 
 
-class UpdateRecord(msgspec.Struct, array_like=True, gc=False):
+class UpdateRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     number: Count
     namespace: str
     key: str

@@ -11,7 +11,7 @@ RECORD_BYTES = 512
 """The approximate memory of an empty journal."""
 
 
-class WorkflowRecord(msgspec.Struct, array_like=True, gc=False):
+class WorkflowRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     """The state of a workflow that must be known without reading its journal."""
 
     task: TaskId
@@ -88,7 +88,7 @@ class WorkflowRecord(msgspec.Struct, array_like=True, gc=False):
         return max(0, self.signals - self.signals_passed_on - sum(self.signals_read.values()))
 
 
-class JournalChunk(msgspec.Struct, array_like=True, gc=False):
+class JournalChunk(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     """The `count` entries from position `start`, as concatenated msgpack values."""
 
     task: TaskId
@@ -98,7 +98,7 @@ class JournalChunk(msgspec.Struct, array_like=True, gc=False):
     data: bytes
 
 
-class AbandonedChildren(msgspec.Struct, array_like=True, gc=False):
+class AbandonedChildren(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     """The children of a failed or cancelled workflow, until they and their descendants have stopped.
 
     A workflow that holds a throttle also leaves the children that it has cancelled here when it returns or restarts.

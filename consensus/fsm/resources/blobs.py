@@ -10,8 +10,9 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from quorate.consensus.fsm.codec import read_command, unpack_untrusted
+from quorate.consensus.fsm.codec import read_command
 from quorate.consensus.fsm.records.blobs import BlobRecord
+from quorate.consensus.fsm.records.core import unpack_task
 from quorate.consensus.fsm.store import journals
 from quorate.consensus.fsm.store.retention import expired_end_seq
 from quorate.consensus.fsm.store.store import Store
@@ -65,8 +66,7 @@ def blobs_in(*parts: object) -> list[BlobId]:
 
 def _read_arguments(record: bytes) -> bytes:
     """Return the arguments of an encoded task. Its other fields, such as labels, may only look like references."""
-    task = unpack_untrusted(record)
-    return b"" if task is None else all_arguments(task)
+    return all_arguments(unpack_task(record)) if record else b""
 
 
 def check_registered(store: Store, blobs: Iterable[BlobId]) -> None:

@@ -18,10 +18,9 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import takewhile
 
-import msgspec
 from msgspec.structs import replace
 
-from quorate.consensus.fsm.codec import reader_of
+from quorate.consensus.fsm.codec import decode_retry
 from quorate.consensus.fsm.records.conflicts import NO_TASK
 from quorate.consensus.fsm.records.schedules import ScheduleRecord, ScheduleSource, TriggerRecord
 from quorate.consensus.fsm.store.ownership import check_owned, is_replaced
@@ -56,7 +55,7 @@ from quorate.scheduling.cron.schedule import (
 )
 from quorate.scheduling.model.configs import apply_config
 from quorate.scheduling.model.hlc import format_rfc3339
-from quorate.scheduling.model.task import NewTask, Retry, TaskId, TaskOptions
+from quorate.scheduling.model.task import NewTask, TaskId, TaskOptions
 from quorate.scheduling.model.types import MAX_MS
 
 MAX_SCHEDULES = 10_000
@@ -68,8 +67,6 @@ This bounds the number of tasks that a new run must cancel if the schedule's ove
 MAX_WAITING = 100
 MAX_RECENT_KEYS = 32
 REPLACED = "replaced by the next occurrence"
-
-_read_retry = reader_of(msgspec.msgpack.Decoder(Retry))
 
 
 def set_schedule(store: Store, command: SetSchedule) -> None:
@@ -268,7 +265,7 @@ def _task_of(store: Store, schedule: ScheduleRecord, occurrence: QueuedOccurrenc
         not_before_ms=occurrence.not_before_ms,
         deadline_ms=min(since_ms + spec.deadline_after_ms, MAX_MS) if spec.deadline_after_ms else 0,
         options=options,
-        retry=(namespace and _read_retry(namespace.retry)) or spec.task.retry,
+        retry=decode_retry(namespace.retry) if namespace and namespace.retry else spec.task.retry,
     )
     if not spec.config:
         return task

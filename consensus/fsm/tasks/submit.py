@@ -18,10 +18,9 @@ from collections.abc import Iterable
 import msgspec
 from msgspec.structs import replace
 
-from quorate.consensus.fsm.codec import unpack_untrusted
 from quorate.consensus.fsm.idempotency import KeyUse, find_duplicate, record_duplicate
 from quorate.consensus.fsm.records.conflicts import NO_TASK
-from quorate.consensus.fsm.records.core import NotifyState, Tombstone
+from quorate.consensus.fsm.records.core import NotifyState, Tombstone, unpack_task
 from quorate.consensus.fsm.resources import namespaces
 from quorate.consensus.fsm.resources.configs import validate_config_reference
 from quorate.consensus.fsm.resources.priority import propagate_urgency, update_boost
@@ -480,10 +479,10 @@ def find_ended(store: Store, command: RetryTask) -> Task:
     if not command.record:
         raise Rejection("not_found.task", task=command.task)
     store.check_lookup(command.lookup_index)
-    task = unpack_untrusted(command.record)
-    if task is not None and is_purged(store, task.end_seq):
+    task = unpack_task(command.record)
+    if is_purged(store, task.end_seq):
         raise Rejection("not_found.purged", task=command.task)
-    if task is None or task.id != command.task or not is_plausible(store, task):
+    if task.id != command.task or not is_plausible(store, task):
         raise Rejection("malformed.history_record", field="record", task=command.task)
     if task.key and (task.namespace, task.key) in store.keys:
         raise Rejection("key_reused.retry", field="key", key=task.key)

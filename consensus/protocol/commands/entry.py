@@ -84,7 +84,7 @@ class ClockAdjustments(LogStruct, frozen=True, gc=False):
 NO_ADJUSTMENTS = ClockAdjustments()
 
 
-class LogEntry(msgspec.Struct, frozen=True, array_like=True):
+class LogEntry(LogStruct, frozen=True):
     """A batch of operations with two timestamps.
 
     `elapsed` is the cluster's monotonic time, and `stamp` is a hybrid logical clock timestamp.

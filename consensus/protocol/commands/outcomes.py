@@ -10,13 +10,13 @@ from quorate.consensus.protocol.rejections import format_rejection
 P = ParamSpec("P")
 
 
-class Done(msgspec.Struct, frozen=True, array_like=True, tag="done"):
+class Done(msgspec.Struct, frozen=True, array_like=True, tag="done", forbid_unknown_fields=True):
     """The command was applied. The meaning of `value` depends on the command."""
 
     value: list[str] = []
 
 
-class Refused(msgspec.Struct, frozen=True, array_like=True, tag="refused"):
+class Refused(msgspec.Struct, frozen=True, array_like=True, tag="refused", forbid_unknown_fields=True):
     """The command was definitely not applied.
 
     A rejection by the state machine is replicated, so it holds only a message code and arguments (see `reject`). A

@@ -13,7 +13,14 @@ from quorate.consensus.protocol.ports import Clock, Disk, DiskOp, Entropy, PeerI
 from quorate.consensus.raft.core.contacts import Contacts
 from quorate.consensus.raft.core.flush_gate import FlushGate, RaftWire
 from quorate.consensus.raft.core.forks import ForkDetector
-from quorate.consensus.raft.core.identity import MAX_RUNS, DiskIdentity, next_incarnation, read_identity, write_identity
+from quorate.consensus.raft.core.identity import (
+    MAX_RUNS,
+    DiskIdentity,
+    WriterBuild,
+    next_incarnation,
+    read_identity,
+    write_identity,
+)
 from quorate.consensus.raft.core.log import REGULAR
 from quorate.consensus.raft.core.pysyncobj_adapter import Engine, EngineHost
 from quorate.consensus.raft.core.recovery import DataDirContents, read_data_dir
@@ -38,15 +45,15 @@ class RaftCore(RaftState):
     failpoints: Failpoints = NO_FAILPOINTS
     address: str = ""
 
-    def _load(self, host: EngineHost) -> DataDirContents:
+    def _load(self, host: EngineHost, writer: WriterBuild, contents: DataDirContents | None) -> DataDirContents:
         """Read the data directory and build the shared objects. See `Raft.open` for the exceptions."""
         stored = read_identity(self.disk, self.cluster, self.me)
         identity = self._next_identity(stored)
-        contents = read_data_dir(self.disk, identity, fresh=stored is None)
+        contents = contents or read_data_dir(self.disk, identity, fresh=stored is None)
         self.failpoints.hit("recover.replay")
         tail = contents.log.tail
         run = (identity.incarnation, position(tail.segments[-1].number, tail.end) if tail.segments else 0)
-        identity = msgspec.structs.replace(identity, runs=(*identity.runs, run)[-MAX_RUNS:])
+        identity = msgspec.structs.replace(identity, runs=(*identity.runs, run)[-MAX_RUNS:], writer=writer)
         self.log = log = contents.open_log(identity, self, self.settings.segment_bytes, self.failpoints)
         self.wire = RaftWire(self.send)
         self.roster = roster = Roster(self.me, identity.disk, log.config)

@@ -15,7 +15,7 @@ import msgspec
 
 from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.members import Role
-from quorate.consensus.protocol.messages import DiskMark, EntryId
+from quorate.consensus.protocol.messages import DiskMark, EntryId, SchemaFingerprints
 from quorate.consensus.protocol.ports import Disk, DiskOp, Entropy, PeerId
 from quorate.consensus.storage.files import decode_checked, encode_checked, write_atomically
 from quorate.consensus.storage.wal_format import Position
@@ -46,6 +46,18 @@ class QuarantineRecord(msgspec.Struct, frozen=True, array_like=True):
     reason: str
 
 
+class WriterBuild(msgspec.Struct, frozen=True, array_like=True):
+    """The build of Quorate that has last opened a data directory. See `PeerSettings` for the first two fields."""
+
+    build: str = ""
+    runtime: str = ""
+    schemas: SchemaFingerprints = {}
+
+    @property
+    def label(self) -> str:
+        return f"Quorate {self.build or '(unknown build)'}" + (f" ({self.runtime})" if self.runtime else "")
+
+
 class DiskIdentity(msgspec.Struct, frozen=True, array_like=True):
     cluster: str
     peer: PeerId
@@ -71,6 +83,7 @@ class DiskIdentity(msgspec.Struct, frozen=True, array_like=True):
     contradiction: str = ""
     """The reason why this peer is out of service after a fork of the log (see `forks.py`), or ""."""
     quarantine: QuarantineRecord | None = None
+    writer: WriterBuild = WriterBuild()
 
 
 def next_incarnation(newest: int, entropy: Entropy) -> int:

@@ -20,6 +20,7 @@ from zlib import crc32
 import msgspec
 
 from quorate.consensus.protocol.bounds import MAX_APPEND_ENTRIES
+from quorate.consensus.protocol.codec import UndecodableError
 from quorate.consensus.protocol.levels import pack
 from quorate.consensus.protocol.members import Members, RaftConfig, RaftMember
 from quorate.consensus.protocol.messages import EntryId
@@ -27,6 +28,7 @@ from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.protocol.revocations import MAX_REVOCATIONS, Revocation, Revocations
 from quorate.consensus.raft.core.state import RaftState
 from quorate.consensus.storage.wal import WriteAheadLog
+from quorate.consensus.storage.wal_format import StateDigest
 from quorate.consensus.storage.wal_recovery import Entry
 
 REGULAR, NO_OP, CONFIG = b"\x00", b"\x01", b"\x02"
@@ -41,6 +43,11 @@ _configs = msgspec.msgpack.Decoder(
 def encode_config(members: dict[PeerId, RaftMember], revocations: Revocations) -> bytes:
     """Encode a configuration entry."""
     return CONFIG + pack((members, list(revocations.values())))
+
+
+def check_entry_type(command: bytes) -> None:
+    if command[:1] not in (REGULAR, NO_OP, CONFIG):
+        raise UndecodableError(f"unknown entry type {command[:1].hex()}")
 
 
 class CommittedConflictError(Exception):
@@ -69,6 +76,8 @@ class RaftLog:
         self._flushing_term = 0
         self.saved_commit = 0
         """The highest commit index that the write-ahead log or a snapshot records, or will after the next flush."""
+        self.take_digest: Callable[[], StateDigest | None] = lambda: None
+        """Returns the digest of the entries that were applied since its last call, if there are any."""
 
     # --- queries
 
@@ -219,10 +228,11 @@ class RaftLog:
         self._state.committed_to(index)
 
     def save_commit(self) -> None:
-        """Add the commit index to the write-ahead log if it has advanced."""
-        if self._state.committed > self.saved_commit:
+        """Add the commit index and a digest of the applied state to the write-ahead log, if either has advanced."""
+        digest = self.take_digest()
+        if digest is not None or self._state.committed > self.saved_commit:
             self.saved_commit = self._state.committed
-            self.wal.save_commit(self.saved_commit)
+            self.wal.save_commit(self.saved_commit, digest)
 
     def on_flush_started(self) -> None:
         """Remember the last index and the term in the batch being flushed."""

@@ -28,6 +28,7 @@ from quorate.consensus.storage.snapshot import (
     snapshot_name,
 )
 from quorate.consensus.storage.wal import WriteAheadLog
+from quorate.consensus.storage.wal_format import StateDigest
 from quorate.consensus.storage.wal_recovery import RECOVERY_ADVICE, CorruptWalError, RecoveredLog, recover
 
 
@@ -49,6 +50,7 @@ class StartupRecovery(msgspec.Struct, frozen=True):
     incarnation: int
     warning: str
     """A description of corruption that did not prevent recovery, or ""."""
+    last_digest: StateDigest | None = None
 
 
 class DataDirContents(msgspec.Struct):
@@ -60,6 +62,11 @@ class DataDirContents(msgspec.Struct):
     """
     cleanup: list[DiskOp]
     warning: str
+
+    @property
+    def covered_index(self) -> int:
+        """The index after which the log must be replayed."""
+        return self.snapshot.index if self.snapshot else self.log.base_index
 
     def open_log(
         self, identity: DiskIdentity, state: RaftState, segment_bytes: int, failpoints: Failpoints = NO_FAILPOINTS
@@ -77,7 +84,8 @@ class DataDirContents(msgspec.Struct):
         kind = origin(identity) or (kinds.get(identity.role, identity.role) if identity.bootstrap_id else "fresh")
         index = self.snapshot.index if self.snapshot else 0
         chunks = read_snapshot(disk, snapshot_name(index)) if index else iter(())
-        return StartupRecovery(kind, index, chunks, last_index, identity.incarnation, self.warning)
+        digest = self.log.digests[-1] if self.log.digests else None
+        return StartupRecovery(kind, index, chunks, last_index, identity.incarnation, self.warning, digest)
 
 
 def read_data_dir(disk: Disk, identity: DiskIdentity, *, fresh: bool) -> DataDirContents:
@@ -96,6 +104,8 @@ def read_data_dir(disk: Disk, identity: DiskIdentity, *, fresh: bool) -> DataDir
             f"{(snapshot.index if snapshot else 'nothing')}{found}. {RECOVERY_ADVICE}"
         )
     _check_configs(log)
+    if identity.quarantine is not None:
+        log.digests.clear()  # They describe a wrong state. The quarantine record has the one that a replay must reach.
     reset = False
     if snapshot is not None:
         cleanup += [Remove(name) for name in names if snapshot_index(name) not in (None, snapshot.index)]

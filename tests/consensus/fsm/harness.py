@@ -7,6 +7,7 @@ import msgspec
 from xxhash import xxh3_64_intdigest, xxh3_128_intdigest
 
 from quorate.consensus.fsm import ApplyResult, SnapshotRestore, StateMachine
+from quorate.consensus.fsm.codec import read_command
 from quorate.consensus.fsm.records.core import Tombstone
 from quorate.consensus.fsm.records.sorted_index import SortedIndex
 from quorate.consensus.fsm.store.tables import AnyTable, Tables
@@ -88,14 +89,17 @@ class LogHarness:
         return self.raw(encode(LogEntry(self.elapsed, self.wall_ms << 16, first_of_term, ops, expiry)))
 
     def raw(self, entry: bytes) -> ApplyResult:
+        change = self.machine.apply(len(self.entries) + 1, 1, entry)
         self.entries.append(entry)
-        change = self.machine.apply(len(self.entries), 1, entry)
         self.changes.append(change)
         self.leases.on_applied(self.machine, change)
         return change
 
     def do(self, command: Command, peer: str = "client", incarnation: int = 1) -> Applied:
-        """Apply a command in its own log entry and return the result."""
+        """Apply a command in its own log entry and return the result. Like a proposer, reject an undecodable one."""
+        if read_command(encode(command)) is None:
+            self.entry([])
+            return Refused("malformed")
         change = self.entry([self.op(command, peer, incarnation)])
         return change.results[0][3]
 

@@ -56,7 +56,7 @@ def test_proposal_is_rejected_if_its_sequence_number_is_beyond_deduplication_win
 def test_dedup_table_drops_acknowledged_results() -> None:
     log = LogHarness()
     for number in range(1, 500):
-        log.entry([op(number, Submit(()), floor=number - 3)])
+        log.entry([op(number, Submit(()), floor=max(0, number - 3))])
     assert len(log.machine._store.proposal_results.records) == 4
     check_invariants(log.machine)
 

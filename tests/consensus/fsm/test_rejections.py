@@ -48,7 +48,7 @@ def test_state_machine_rejects_commands_with_codes_instead_of_free_text() -> Non
 def test_rewording_error_messages_does_not_change_replicated_state(monkeypatch: pytest.MonkeyPatch) -> None:
     expected = state_hashes()
     monkeypatch.setattr(rejections, "MESSAGES", dict.fromkeys(rejections.MESSAGES, "reworded"))
-    assert reject("malformed").detail == "reworded"
+    assert reject("stale_lookup").detail == "reworded"
     assert state_hashes() == expected
 
 

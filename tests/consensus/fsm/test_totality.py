@@ -1,5 +1,6 @@
-"""Checks that no log data can make `apply` raise and that rejected commands change nothing."""
+"""Checks that `apply` handles every entry that it can decode, and applies no part of any other."""
 
+from contextlib import suppress
 from typing import get_args
 
 import msgspec
@@ -8,18 +9,22 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorate.consensus.fsm import StateMachine
+from quorate.consensus.protocol.codec import UndecodableError
 from quorate.consensus.protocol.commands import (
     Claim,
     Command,
     Done,
     Finish,
+    IdempotentCommand,
     LogEntry,
     Op,
+    RetryTask,
+    SetNamespace,
     SetResult,
     Submit,
-    reject,
 )
-from tests.consensus.fsm.harness import START_MS, LogHarness, check_invariants, content, encode, id_of, new
+from quorate.scheduling.model.task import Retry
+from tests.consensus.fsm.harness import START_MS, LogHarness, check_invariants, encode, id_of, new
 
 
 def busy() -> LogHarness:
@@ -30,21 +35,43 @@ def busy() -> LogHarness:
     return log
 
 
-@given(st.binary(max_size=200))
-def test_invalid_log_entry_does_not_change_state(data: bytes) -> None:
-    log = busy()
-    before = content(log.machine)
-    log.raw(data)
-    assert content(log.machine) == before
+def assert_not_applied(log: LogHarness, entry: bytes) -> None:
+    before = log.machine.dump()
+    with pytest.raises(UndecodableError):
+        log.raw(entry)
+    assert log.machine.dump() == before
+
+
+def after_valid_operation(log: LogHarness, op: object) -> bytes:
+    return encode(LogEntry(log.elapsed + 1, 0, False, [log.op(Submit((new(9),))), msgspec.Raw(encode(op))]))
+
+
+def with_extra_field(value: object) -> bytes:
+    fields = msgspec.msgpack.decode(encode(value))
+    return encode({**fields, "extra": 1} if isinstance(fields, dict) else [*fields, 1])
 
 
 @given(st.binary(max_size=200))
-def test_invalid_command_is_rejected(data: bytes) -> None:
+def test_invalid_log_entry_is_not_applied(data: bytes) -> None:
+    assert_not_applied(busy(), data)
+
+
+@given(st.binary(max_size=200))
+def test_entry_with_invalid_command_is_not_applied(data: bytes) -> None:
     log = busy()
-    before = content(log.machine)
-    change = log.entry([msgspec.Raw(encode(Op("x", 1, 1, 0, data)))])
-    assert change.results == [("x", 1, 1, reject("malformed"))]
-    assert content(log.machine) == before
+    assert_not_applied(log, after_valid_operation(log, Op("x", 1, 1, 0, data)))
+
+
+def test_entry_with_unknown_field_in_nested_bytes_is_not_applied() -> None:
+    log = busy()
+    retry = RetryTask(id_of(7), with_extra_field(log.task(1)))
+    for command in (
+        retry,
+        IdempotentCommand("k", encode(retry)),
+        IdempotentCommand("k", with_extra_field(Claim("a", 1, ()))),
+        SetNamespace("shop", retry=with_extra_field(Retry())),
+    ):
+        assert_not_applied(log, after_valid_operation(log, Op("x", 1, 1, 0, encode(command))))
 
 
 JUNK = st.recursive(
@@ -59,14 +86,10 @@ JUNK = st.recursive(
 )
 
 
-@given(st.lists(JUNK, max_size=4))
-def test_invalid_operations_are_skipped_and_valid_ones_applied(junk: list[object]) -> None:
+@given(JUNK)
+def test_entry_with_invalid_operation_is_not_applied(junk: object) -> None:
     log = busy()
-    ops = [msgspec.Raw(encode(item)) for item in junk]
-    good = log.op(Submit((new(9),)))
-    log.entry([*ops, good])
-    assert id_of(9) in log.machine.tasks
-    check_invariants(log.machine)
+    assert_not_applied(log, after_valid_operation(log, junk))
 
 
 TAGS = st.sampled_from([item.__struct_config__.tag for item in get_args(Command)])
@@ -83,7 +106,9 @@ def test_arbitrary_command_fields_preserve_invariants(
 ) -> None:
     log = busy()
     ops = [Op("x", 1, number, 0, encode([tag, *fields])) for number, (tag, fields) in enumerate(commands)]
-    log.entry([msgspec.Raw(encode(op)) for op in ops])
+    for op in ops:
+        with suppress(UndecodableError):
+            log.entry([msgspec.Raw(encode(op))])
     check_invariants(log.machine)
     log.wait(20_000)
     check_invariants(log.machine)
@@ -98,22 +123,20 @@ def test_corrupted_byte_in_entry_preserves_invariants(data: st.DataObject) -> No
     entry = bytearray(encode(LogEntry(log.elapsed, START_MS << 16, False, [log.op(command) for command in commands])))
     position = data.draw(st.integers(0, len(entry) - 1))
     entry[position] = data.draw(st.integers(0, 255))
-    log.raw(bytes(entry))
+    with suppress(UndecodableError):
+        log.raw(bytes(entry))
     check_invariants(log.machine)
     log.wait(20_000)
     check_invariants(log.machine)
 
 
 @pytest.mark.parametrize("depth", [17, 900, 1_000, 100_000])
-def test_deeply_nested_entry_is_ignored(depth: int) -> None:
+def test_deeply_nested_entry_is_not_applied(depth: int) -> None:
     log = busy()
-    before = content(log.machine)
     deep = b"\x91" * depth + b"\x01"
     good = log.op(Submit((new(9),)))
-    log.raw(b"\x94\x01\x01\xc2\x92" + deep + bytes(good))
-    assert content(log.machine) == before
-    log.raw(b"\x95\x01\x01\xc2\x91" + bytes(good) + deep)
-    assert content(log.machine) == before
+    assert_not_applied(log, b"\x94\x01\x01\xc2\x92" + deep + bytes(good))
+    assert_not_applied(log, b"\x95\x01\x01\xc2\x91" + bytes(good) + deep)
 
 
 @pytest.mark.parametrize(("elapsed", "stamp"), [(1 << 46, 1 << 62), (0, 0)])
@@ -138,6 +161,6 @@ def test_largest_accepted_numbers_can_be_stored() -> None:
 
 def test_applying_same_log_index_twice_raises() -> None:
     machine = StateMachine()
-    machine.apply(3, 1, b"")
+    machine.apply(3, 1, encode(LogEntry(0, 0, False, [])))
     with pytest.raises(ValueError, match="in order"):
         machine.apply(3, 1, b"")

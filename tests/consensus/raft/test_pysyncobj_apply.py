@@ -130,14 +130,14 @@ def test_pysyncobj_applies_entries_twice_if_they_follow_an_unknown_code_version(
     assert stock.sync.items == ["x", "x"]
 
 
-def test_quorate_ignores_pysyncobj_code_version_entries() -> None:
+def test_quorate_halts_before_pysyncobj_code_version_entries() -> None:
     # See defect S11 in consensus/DESIGN.md.
     ours = SoloRaft().bootstrapped()
-    entries = [(b"\x03anything", 2, 1), (b"\x00x", 3, 1), (b"\x07", 4, 1)]
+    entries = [(b"\x00x", 2, 1), (b"\x03anything", 3, 1), (b"\x00y", 4, 1)]
     ours.deliver("b", AppendEntries(1, 1, 0, 4, 0, 0, entries))
     ours.settle()
     assert ours.applied == [b"x"]
-    assert ours.raft.applied_index == 4
+    assert ours.raft.applied_index == 2
 
 
 def test_pysyncobj_raises_during_burst_of_commands_although_command_was_queued() -> None:

@@ -125,8 +125,8 @@ def skip_entry_without_advancing_index(patch: Patcher) -> None:
 
 
 def raise_on_undecodable_entry(patch: Patcher) -> None:
-    """Let decoding errors escape from `apply`."""
-    patch.setattr(codec, "_DECODE_ERRORS", ())
+    """Let the decoding errors of a log entry crash the peer that receives it."""
+    patch.setattr(codec, "DECODE_ERRORS", ())
 
 
 def report_hash_for_unapplied_index(patch: Patcher) -> None:
@@ -147,7 +147,7 @@ def report_hash_for_unapplied_index(patch: Patcher) -> None:
 
 def skip_proposal_dedup(patch: Patcher) -> None:
     """Apply a proposal again each time it is resent."""
-    patch.setattr(ProposalDedup, "apply_once", lambda self, op, apply_op: apply_op(self._store, op))
+    patch.setattr(ProposalDedup, "apply_once", lambda self, op, command, apply_op: apply_op(self._store, op, command))
 
 
 def ignore_live_idempotency_keys(patch: Patcher) -> None:

@@ -13,6 +13,7 @@ from tests.mutation.mutants import (
     apply,
     attempts,
     blobs,
+    builds,
     coordination,
     disks,
     effects,
@@ -68,6 +69,13 @@ class Mutant(NamedTuple):
 IN_ANY_ORDER = "islands_reconnect_in_either_order"
 
 _ALL = (
+    Mutant(builds.skip_undecodable_entry, "", ("undecodable_command_is_committed",)),
+    Mutant(builds.store_undecodable_entry, "", ("leader_appends_undecodable_command",)),
+    Mutant(builds.keep_following_faulty_leader, "", ("leader_appends_undecodable_command",)),
+    Mutant(builds.propose_undecodable_command, "", ("undecodable_commands_are_proposed",)),
+    Mutant(builds.append_undecodable_forward, "", ("undecodable_commands_are_proposed",)),
+    Mutant(builds.reject_undecodable_tail_at_startup, "", ("leader_is_rolled_back_with_undecodable_tail",)),
+    Mutant(builds.store_no_state_digests, "", ("peer_restarts_with_changed_rule",)),
     Mutant(replication.skip_fsync_wait, "S12", ("both_follower_disks_stall",), (("slow-disks", 0),)),
     Mutant(replication.acknowledge_unflushed, "S12", ("both_follower_disks_stall",), (("plain", 0),)),
     Mutant(replication.count_an_unflushed_leader, "S12", ("leader_and_follower_disks_stall",)),

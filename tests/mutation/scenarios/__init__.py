@@ -12,6 +12,7 @@ from tests.mutation.scenarios import (
     admin,
     apply,
     attempts,
+    builds,
     clocks,
     coordination,
     disks,
@@ -69,6 +70,7 @@ SCENARIOS: dict[str, Callable[[], None]] = {
         upgrades,
         releases,
         shards,
+        builds,
     )
     for name, function in _public_functions(module).items()
 }

@@ -86,7 +86,7 @@ def _run_until_error(cluster: ScenarioCluster, victim: PeerId) -> None:
 
 
 def undecodable_log_entries() -> None:
-    """Propose entries that cannot be decoded. Every peer must skip them."""
+    """Propose entries that cannot be decoded. A new leader must replace each of them."""
     cluster = ScenarioCluster(63)
     for entry in (b"", b"\xc1", b"\xff" * 300, b"\x91" * 100_000):
         leader = cluster.peer(cluster.leader())
@@ -96,7 +96,7 @@ def undecodable_log_entries() -> None:
         cluster.run_until(
             lambda at=at: all(cluster.peer(p).raft.applied_index >= at for p in cluster.ids),  # type: ignore[misc]
             5.0,
-            "every peer has skipped the entry",
+            "every peer has applied the replacement",
         )
     cluster.finish()
 

@@ -1,8 +1,9 @@
 """Scenarios for clusters that run mixed versions of Quorate."""
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
+from quorate.consensus.compatibility.startup import IncompatibleDataDirError
 from quorate.consensus.protocol import levels
 from quorate.consensus.protocol.commands import Cancel, Command, Refused, RevokeJoinToken
 from quorate.consensus.protocol.ports import PeerId
@@ -63,7 +64,8 @@ def one_voter_runs_previous_version() -> None:
     _require_rejection(cluster, older, "unknown_join_token")
 
     cluster.world.install(older, TRIAL_LEVEL - 1)
-    cluster.world.start(older)
+    with suppress(IncompatibleDataDirError):  # Unless its disk records the new level, the handshake rejects it.
+        cluster.world.start(older)
     cluster.write(other, 3)
     cluster.run(2.0)
     require(

@@ -249,6 +249,7 @@ async def test_free_bytes_matches_file_system(harness: DiskHarness, tmp_path: Pa
 
 
 async def test_directory_lock_is_exclusive(harness: DiskHarness, tmp_path: Path) -> None:
+    await harness.run(Create("a", 0))
     with pytest.raises(DirectoryInUseError, match=f"process {os.getpid()}.*different directory"):
         DiskHarness(tmp_path, harness.files, None)
     await harness.run(Write("a", 0, b"still works"))

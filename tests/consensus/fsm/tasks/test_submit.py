@@ -280,7 +280,7 @@ def test_manual_retry_rejects_malformed_history_record(change: dict[str, object]
     for name, value in change.items():
         setattr(record, name, value)
     log.rejected(RetryTask(id_of(1), msgspec.msgpack.encode(record), log.machine.index), "malformed", "record")
-    log.rejected(RetryTask(id_of(1), b"\x91" * 5_000, log.machine.index), "malformed", "record")
+    log.rejected(RetryTask(id_of(1), b"\x91" * 5_000, log.machine.index), "malformed")
 
 
 def test_only_failed_tasks_can_be_retried() -> None:

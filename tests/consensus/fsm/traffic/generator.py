@@ -3,6 +3,8 @@
 from random import Random
 from typing import Any
 
+from quorate.consensus.fsm.codec import read_command
+from quorate.consensus.protocol.codec import decode_op
 from quorate.consensus.protocol.commands import (
     Cancel,
     Claim,
@@ -83,6 +85,7 @@ class Traffic:
             ops.append(log.op(rollout_command(self.rollout_rng, log.machine), "operator"))
         if self.has_workflows and self.workflow_rng.random() < 0.8:
             ops.append(log.op(workflow_command(self.workflow_rng, log.machine, self.new_task), "runtime"))
+        ops = [op for op in ops if read_command(decode_op(op).command)]  # A proposer rejects the others.
         log.entry(ops, first_of_term=rng.random() < 0.03)
 
     def command(self, peer: str) -> Command:

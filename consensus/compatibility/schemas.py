@@ -1,0 +1,103 @@
+"""Fingerprint the schemas of stored and replicated data, to detect a field that no feature level declares.
+
+Such a field is harmless until a peer writes it, and then the previous release can no longer read the log. The
+fingerprints are therefore compared at startup and in every handshake, before anything is written.
+
+Invariants:
+
+- A fingerprint covers tags and the names, order and types of fields. It does not depend on class names, defaults,
+  bounds, the members of enumerations, or the versions of Python and msgspec.
+- The additions of a feature level do not change the fingerprints of lower levels.
+"""
+
+from collections.abc import Mapping
+from enum import Enum
+from functools import cache
+from types import UnionType
+from typing import Annotated, Any, Literal, NewType, Union, get_args, get_origin
+
+import msgspec
+from xxhash import xxh3_64_hexdigest
+
+from quorate.consensus.fsm.codec import DecodedEntry
+from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.islands.offline_log import OfflineRecord
+from quorate.consensus.islands.outbox import OutboxEntry
+from quorate.consensus.protocol import levels
+from quorate.consensus.protocol.commands import Command, LogEntry
+from quorate.consensus.protocol.commands.entry import RecoveryEntry
+from quorate.consensus.protocol.members import RaftConfig
+from quorate.consensus.protocol.messages import SchemaFingerprints
+from quorate.scheduling.model.journal import JournalEntry
+from quorate.scheduling.model.task import TimelineEvent
+
+FINGERPRINT_LENGTH = 8
+
+
+def list_stored_types() -> dict[str, Any]:
+    """Return the outermost type of each kind of data, including those that other records contain as bytes."""
+    return {
+        "commands": Command,
+        "log entries": LogEntry | DecodedEntry | RecoveryEntry,
+        "Raft configurations": RaftConfig,
+        "journal entries": JournalEntry,
+        "timeline events": TimelineEvent,
+        "outbox entries": OutboxEntry,
+        "offline results": OfflineRecord,
+        **{f"table {name}": table.kind for name, table in Store().tables.items()},
+    }
+
+
+@cache
+def fingerprint_schemas() -> SchemaFingerprints:
+    """Return the fingerprints of this build for each feature level that it supports."""
+    types = list_stored_types()
+    return {
+        level: {name: fingerprint(kind, level) for name, kind in types.items()}
+        for level in range(levels.OLDEST, levels.NEWEST + 1)
+    }
+
+
+def find_schema_difference(other: SchemaFingerprints) -> str:
+    """Describe how another build's schemas differ from this one's, or return "" if they do not.
+
+    A level or table that only one build knows is no difference, because it is unused until the level has risen.
+    """
+    for level, own in fingerprint_schemas().items():
+        theirs = other.get(level, {})
+        changed = [name for name in own if name in theirs and own[name] != theirs[name]]
+        if changed:
+            return f"the builds define different fields for {', '.join(changed[:3])} at feature level {level}"
+    return ""
+
+
+def fingerprint(kind: Any, level: int) -> str:
+    return xxh3_64_hexdigest(_describe(kind, level).encode())[:FINGERPRINT_LENGTH]
+
+
+def _describe(kind: Any, level: int) -> str:
+    origin, arguments = get_origin(kind), get_args(kind)
+    if origin is None:
+        return _describe_class(kind, level)
+    if origin is Annotated:
+        return _describe(arguments[0], level)
+    if origin is Literal:
+        return _describe(type(arguments[0]), level)
+    if origin in (Union, UnionType):
+        later = [new for number, added in levels.LEVELS.items() if number > level for new in added.commands]
+        return "|".join(sorted({_describe(member, level) for member in arguments if member not in later}))
+    items = ",".join(_describe(item, level) for item in arguments if item is not Ellipsis)
+    return f"map[{items}]" if issubclass(origin, Mapping) else f"array[{items}]"
+
+
+@cache
+def _describe_class(kind: Any, level: int) -> str:
+    if isinstance(kind, NewType):
+        return _describe(kind.__supertype__, level)
+    if issubclass(kind, Enum):
+        return _describe(type(next(iter(kind)).value), level)
+    if not issubclass(kind, msgspec.Struct):
+        return str(kind.__name__)
+    config = kind.__struct_config__
+    fields = ",".join(f"{field.encode_name}:{_describe(field.type, level)}" for field in levels.fields_at(kind, level))
+    return f"{config.tag}[{fields}]" if config.array_like else f"{config.tag}{{{fields}}}"

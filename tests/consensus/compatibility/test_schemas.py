@@ -1,0 +1,60 @@
+"""Schema fingerprints change with undeclared fields, and with nothing else."""
+
+from typing import Annotated, Any, Literal, NewType, Optional
+
+import msgspec
+import pytest
+from msgspec.structs import replace
+
+from quorate.consensus.compatibility.schemas import fingerprint, list_stored_types
+from quorate.consensus.protocol import levels
+from quorate.consensus.protocol.levels import NEWEST, OLDEST, FeatureLevel, LevelCodec, structs_in
+from tests.mutation.scenarios.harness import ScenarioCluster
+
+Name = NewType("Name", str)
+
+
+def define(*fields: Any, name: str = "Record", tag: str = "record") -> type[msgspec.Struct]:
+    return msgspec.defstruct(name, fields, array_like=True, tag=tag)
+
+
+def test_every_stored_struct_rejects_unknown_fields() -> None:
+    kinds = {kind for stored in list_stored_types().values() for kind in structs_in(stored, NEWEST)}
+    assert len(kinds) > 100
+    assert [kind for kind in kinds if not kind.__struct_config__.forbid_unknown_fields] == []
+
+
+def test_fingerprint_ignores_class_names_and_the_spelling_of_types() -> None:
+    plain = define(("a", str | None), ("b", list[int]), ("c", str))
+    bounded = tuple[Annotated[int, msgspec.Meta(ge=0)], ...]
+    respelled = define(("a", Optional[Name]), ("b", bounded), ("c", Literal["x", "y"]), name="Renamed")  # noqa: UP045
+    assert fingerprint(plain, 1) == fingerprint(respelled, 1) == "df8a6cd3"
+
+
+def test_fingerprint_covers_tags_and_the_names_order_and_types_of_nested_fields() -> None:
+    variants = [
+        define(("a", int), ("b", int)),
+        define(("a", int), ("b", int), tag="other"),
+        define(("b", int), ("a", int)),
+        define(("a", int), ("b", str)),
+        define(("a", int), ("b", int), ("c", int, 0)),
+    ]
+    assert len({fingerprint(define(("inner", kind | None)), 1) for kind in variants}) == len(variants)
+
+
+def test_declared_additions_change_only_the_fingerprint_of_their_level(monkeypatch: pytest.MonkeyPatch) -> None:
+    old, new, command = define(("a", int)), define(("a", int), ("b", int, 0)), define(tag="added")
+    declared = {2: FeatureLevel((command,), fields={new: ("b",)})}
+    monkeypatch.setattr(levels, "LEVELS", declared)
+    monkeypatch.setattr(levels, "fields_at", LevelCodec(declared).fields_at)
+    assert fingerprint(new | command, 1) == fingerprint(old, 1) != fingerprint(new | command, 2)
+
+
+def test_handshake_rejects_other_fields_but_not_other_levels_or_tables() -> None:
+    cluster = ScenarioCluster(1)
+    peer, hello = cluster.peer(cluster.ids[0]), cluster.peer(cluster.ids[1]).hello()
+    own = hello.schemas[OLDEST]
+    reason = peer.on_hello(replace(hello, schemas={OLDEST: {**own, "table tasks": "other"}}))
+    assert "different fields for table tasks" in (reason or "")
+    extended = {OLDEST: {**own, "table added": "new"}, NEWEST + 1: {"commands": "new"}}
+    assert peer.on_hello(replace(hello, schemas=extended)) is None
