@@ -102,7 +102,7 @@ stock: venv ## compare unmodified PySyncObj with Quorate on the same simulator s
 	@$(BIN)/python -m tests.netsim.stock --seeds 100
 
 formats: venv ## record the file formats as test fixtures; for a release, pass RELEASE=x.y.z
-	@$(BIN)/python -m tests.formats $(RELEASE)
+	@$(BIN)/python -m tests.formats $(RELEASE) $(ARGS)
 
 clean: ## remove caches and build output, but keep .venv and data directories
 	@rm -rf build dist .import_linter_cache .mypy_cache .pytest_cache .ruff_cache .hypothesis

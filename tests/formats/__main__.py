@@ -1,19 +1,40 @@
 """Entry point of `make formats`, which records the golden files of a version.
 
-By default, it replaces those of the newest development version. The tests treat any version without "dev" in its name
-as released, so such a version must be named explicitly, and its files are never replaced.
+Without a version, it replaces the files named "unreleased". Those of a release take their place, and are then frozen.
 """
 
+import argparse
+import re
 import shutil
-import sys
+import tempfile
+from collections.abc import Sequence
+from pathlib import Path
 
-from tests.formats.files import GOLDEN_DIR, write
+from tests.formats import directories, files
 
-development = sorted(GOLDEN_DIR.glob("*dev*"), key=lambda path: int(path.name.rpartition("dev")[2]))
-version = sys.argv[1] if len(sys.argv) > 1 else development[-1].name
-if "dev" in version:
-    shutil.rmtree(GOLDEN_DIR / version, ignore_errors=True)
-uncovered = write(version)
-sys.stdout.write(f"{GOLDEN_DIR / version}\n")
-if uncovered:
-    sys.stdout.write(f"Tables not covered by the golden files: {', '.join(sorted(uncovered))}\n")
+UNRELEASED = "unreleased"
+RECORDERS = (files.write, directories.write)
+
+
+def main(arguments: Sequence[str] | None = None) -> None:
+    parser = argparse.ArgumentParser(prog="make formats", description=__doc__)
+    parser.add_argument("version", nargs="?", default=UNRELEASED)
+    parser.add_argument("--replace", action="store_true", help="record a version again before it is published")
+    options = parser.parse_args(arguments)
+    target = files.GOLDEN_DIR / options.version
+    if not re.fullmatch(rf"\d+\.\d+\.\d+|{UNRELEASED}", options.version):
+        parser.error(f"got the version {options.version!r}, expected one such as 1.2.0")
+    if options.version != UNRELEASED and target.exists() and not options.replace:
+        parser.error(f"the files of {options.version} are frozen; pass ARGS=--replace only if it was never published")
+    with tempfile.TemporaryDirectory() as temporary:  # A recording that fails leaves the existing files alone.
+        folder = Path(temporary, options.version)
+        folder.mkdir()
+        for record in RECORDERS:
+            record(folder)
+        for outdated in (target, files.GOLDEN_DIR / UNRELEASED):
+            shutil.rmtree(outdated, ignore_errors=True)
+        shutil.copytree(folder, target)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,51 +1,27 @@
-"""Writes golden files: several backups, the logs that produced them, and a task history.
-
-Invariant: together, the backups contain a record in every table that the random test traffic fills.
-"""
+"""Writes the golden files that need no real peer: logs, a backup of the state after each, and a task history."""
 
 import hashlib
+import lzma
 from collections.abc import Iterator
 from pathlib import Path
 
 import msgspec
 
 from quorate.consensus.fsm import StateMachine
-from quorate.consensus.fsm.codec import read_command, read_entry
-from quorate.consensus.protocol.commands import RaiseLevel
-from quorate.consensus.protocol.levels import NEWEST, OLDEST
 from quorate.consensus.protocol.members import RaftConfig, RaftMember
 from quorate.consensus.storage import backup_format
 from quorate.consensus.storage.snapshot import SnapshotHeader, SnapshotWriter
 from quorate.node.history.database import open_for_writing
 from quorate.node.history.writer import HistoryBatch, HistoryWriter
 from quorate.scheduling.model.task import State, Task
-from tests.consensus.fsm.harness import START_MS, LogHarness
-from tests.consensus.fsm.traffic.generator import Traffic
+from tests.consensus.fsm.harness import START_MS
 from tests.formats import commands
+from tests.formats.logs import RecordedLog, generate_logs
 from tests.node.history.rows import row
 
 GOLDEN_DIR = Path(__file__).with_name("golden")
 BACKUP, LOG = ".backup", ".entries"
 HISTORY = "ended.history"
-STEPS = 170
-SEEDS = range(40)
-
-
-class RecordedLog(msgspec.Struct, frozen=True, array_like=True):
-    """A recorded log, with the number of its deliberately malformed operations."""
-
-    entries: list[bytes]
-    malformed: int
-
-    @staticmethod
-    def of(entries: list[bytes]) -> "RecordedLog":
-        return RecordedLog(entries, malformed_in(entries))
-
-
-def malformed_in(entries: list[bytes]) -> int:
-    """Count the log entries, and the operations inside them, that the current version of Quorate cannot decode."""
-    read = [read_entry(entry) for entry in entries]
-    return sum(1 if entry is None else sum(read_command(op.command) is None for op in entry.ops) for entry in read)
 
 
 def ended() -> list[Task]:
@@ -61,31 +37,19 @@ def ended() -> list[Task]:
     ]
 
 
-def write(version: str) -> set[str]:
-    """Write golden files into a new directory named `version`.
-
-    Return the names of the state machine's tables that have no record in any of those files.
-    """
-    folder = GOLDEN_DIR / version
-    folder.mkdir()
+def write(folder: Path) -> None:
+    """Write the files into a directory that is named after the version."""
     (folder / commands.NAME).write_bytes(msgspec.json.format(msgspec.json.encode(commands.command_schema())))
     history, rows = HistoryWriter(open_for_writing(folder / HISTORY)), ended()
     history.execute(HistoryBatch(rows, [(1, len(rows))], 77))
     history.close()
-    uncovered = {table.name for table in StateMachine()._store.tables.values()}
-    for seed in SEEDS:
-        traffic = Traffic(seed, has_workflows=True)
-        traffic.log = LogHarness(OLDEST)
-        traffic.log.done(RaiseLevel(NEWEST))
-        for _ in range(STEPS):
-            traffic.step()
-        machine = traffic.log.machine
-        added = uncovered & {table.name for table in machine._store.tables.values() if table.records}
-        if added:
-            uncovered -= added
-            (folder / f"traffic-{seed}{BACKUP}").write_bytes(b"".join(_backup(machine, version)))
-            (folder / f"traffic-{seed}{LOG}").write_bytes(msgspec.msgpack.encode(RecordedLog.of(traffic.log.entries)))
-    return uncovered
+    for name, log in generate_logs():
+        (folder / f"{name}{BACKUP}").write_bytes(b"".join(_backup(log.machine, folder.name)))
+        (folder / f"{name}{LOG}").write_bytes(lzma.compress(msgspec.msgpack.encode(RecordedLog.of(log.entries))))
+
+
+def read_log(path: Path) -> RecordedLog:
+    return msgspec.msgpack.decode(lzma.decompress(path.read_bytes()), type=RecordedLog)
 
 
 def _backup(machine: StateMachine, version: str) -> Iterator[bytes]:

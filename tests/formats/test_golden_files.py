@@ -6,11 +6,15 @@ import msgspec
 import pytest
 
 from quorate.consensus.admin.backup import verify_backup
-from quorate.consensus.fsm import StateMachine
-from quorate.consensus.fsm.tasks import tombstones, transitions
+from quorate.consensus.fsm import dispatch
+from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.tasks import tombstones, transitions, workflows
+from quorate.consensus.protocol.commands import Rejection, SendSignal
 from tests.consensus.fsm.harness import check_invariants
+from tests.formats import __main__ as recorder
 from tests.formats import files
-from tests.formats.files import BACKUP, GOLDEN_DIR, LOG, RecordedLog, malformed_in
+from tests.formats.files import BACKUP, GOLDEN_DIR, LOG, read_log
+from tests.formats.logs import TABLES_AND_COMMANDS, find_coverage
 
 BACKUPS = sorted(GOLDEN_DIR.rglob(f"*{BACKUP}"))
 LOGS = sorted(GOLDEN_DIR.rglob(f"*{LOG}"))
@@ -27,44 +31,61 @@ def test_golden_backup_restores_and_accepts_new_entries(path: Path) -> None:
     machine = found.machine
     assert found.header.quorate_version == path.parent.name
     assert machine.index == found.header.index
-    assert machine.tasks
+    assert machine.state_hash == read_log(path.with_suffix(LOG)).hashes[-1]
     check_invariants(machine)
     machine.apply(machine.index + 1, machine.term + 1, msgspec.msgpack.encode((machine.elapsed + 60_000, 0, True, [])))
     check_invariants(machine)
-
-
-def diverging_tables(path: Path) -> list[str]:
-    """Replay a recorded log, and return the tables that differ from the backup recorded with it."""
-    log = msgspec.msgpack.decode(path.read_bytes(), type=RecordedLog)
-    machine = StateMachine()
-    for index, entry in enumerate(log.entries, 1):
-        machine.apply(index, 1, entry)
-    with path.with_suffix(BACKUP).open("rb") as file:
-        before = verify_backup(file).machine
-    now, then = [dict(msgspec.msgpack.decode(replica.dump())) for replica in (machine, before)]
-    return [table for table in now if now[table] != then[table]]
 
 
 @pytest.mark.parametrize("path", LOGS, ids=name_of)
 def test_golden_log_replays_to_same_state(path: Path) -> None:
     """Peers of different versions must reach the same state from the same log.
 
-    Any change to how log entries are applied therefore requires a new feature level.
+    If this test fails, put the change behind a new feature level, as CONTRIBUTING.md describes.
     """
-    log = msgspec.msgpack.decode(path.read_bytes(), type=RecordedLog)
-    assert log.entries
-    assert malformed_in(log.entries) == log.malformed
-    was_released = "dev" not in path.parent.name
-    assert not was_released or not diverging_tables(path)
+    assert read_log(path).find_divergence() is None
 
 
-def test_golden_files_detect_change_in_how_log_entries_are_applied(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_golden_logs_cover_every_table_and_command() -> None:
+    covered = set().union(*[find_coverage(read_log(path).entries) for path in LOGS])
+    assert TABLES_AND_COMMANDS - covered == set(), "run `make formats` to record them"
+
+
+def test_golden_replay_detects_a_new_limit_on_signals(monkeypatch: pytest.MonkeyPatch) -> None:
+    def send_at_most_three(store: Store, command: SendSignal) -> None:
+        record = store.workflows.records.get(command.task)
+        if record is not None and record.unread_signals >= 3:
+            raise Rejection("journal_full", task=command.task)
+        workflows.send_signal(store, command)
+
+    monkeypatch.setitem(dispatch.APPLY, SendSignal, send_at_most_three)
+    assert any(read_log(path).find_divergence() for path in LOGS)
+
+
+def test_golden_replay_detects_a_longer_retention(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(transitions, "TOMBSTONE_MS", 2 * tombstones.TOMBSTONE_MS)
+    assert any(read_log(path).find_divergence() for path in LOGS)
+
+
+def test_recorder_replaces_a_release_only_on_request(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def record(name: str, *arguments: str) -> None:
+        monkeypatch.setattr(recorder, "RECORDERS", [lambda folder: (folder / name).touch()])
+        recorder.main(arguments)
+
+    def list_files() -> list[str]:
+        return sorted(str(path.relative_to(tmp_path)) for path in tmp_path.glob("*/*"))
+
     monkeypatch.setattr(files, "GOLDEN_DIR", tmp_path)
-    monkeypatch.setattr(files, "SEEDS", (1,))
-    files.write("1.0")
-    (log,) = tmp_path.rglob(f"*{LOG}")
-    assert diverging_tables(log) == []
-    monkeypatch.setattr(transitions, "TOMBSTONE_MS", tombstones.TOMBSTONE_MS + transitions.TOMBSTONE_STEP_MS)
-    assert "tombstones" in diverging_tables(log)
+    record("first", "1.0.0")
+    record("second")
+    with pytest.raises(SystemExit):
+        record("third", "1.0.0")
+    assert list_files() == ["1.0.0/first", "unreleased/second"]
+    record("fourth", "1.0.0", "--replace")
+    assert list_files() == ["1.0.0/fourth"]
+
+
+@pytest.mark.slow
+def test_new_recording_replays_to_same_state(tmp_path: Path) -> None:
+    files.write(tmp_path)
+    assert {read_log(path).find_divergence() for path in tmp_path.glob(f"*{LOG}")} == {None}

@@ -1,0 +1,146 @@
+"""Generates the golden logs, and replays them.
+
+Invariant: every command succeeds in some log, and every table has a record at the end of some log.
+"""
+
+from collections.abc import Iterator
+
+import msgspec
+
+from quorate.consensus.fsm import StateMachine
+from quorate.consensus.fsm.codec import read_command, read_entry
+from quorate.consensus.protocol import commands
+from quorate.consensus.protocol.levels import NEWEST, OLDEST
+from quorate.conversion.blobs import identify
+from tests.consensus.fsm.harness import LogHarness, encode, id_of, new
+from tests.consensus.fsm.tasks.workflow_harness import DECLARED, SESSION_TTL_MS, WorkflowHarness
+from tests.consensus.fsm.traffic.generator import Traffic
+
+STEPS = 300
+SEEDS = range(200)
+BLOB_CONTENT = b'"a large value"'
+TABLES_AND_COMMANDS = frozenset([*StateMachine()._store.tables, *(kind.__name__ for kind in commands.Command.__args__)])
+
+
+class RecordedLog(msgspec.Struct, frozen=True, array_like=True):
+    """Log entries, with the hash of the state after each."""
+
+    entries: list[bytes]
+    hashes: list[bytes]
+
+    @staticmethod
+    def of(entries: list[bytes]) -> "RecordedLog":
+        return RecordedLog(entries, [machine.state_hash for machine in replay(entries)])
+
+    def find_divergence(self) -> str | None:
+        """Describe the first entry after which this version has another state than the recording one."""
+        for machine, entry, recorded in zip(replay(self.entries), self.entries, self.hashes, strict=True):
+            if machine.state_hash != recorded:
+                return f"the state differs after entry {machine.index}, which has {[*_name_commands(entry).values()]}"
+        return None
+
+
+def replay(entries: list[bytes]) -> Iterator[StateMachine]:
+    """Apply entries to a new state machine, and yield it after each."""
+    machine = StateMachine()
+    for index, entry in enumerate(entries, 1):
+        machine.apply(index, 1, entry)
+        yield machine
+
+
+def find_coverage(entries: list[bytes]) -> set[str]:
+    """Return the names of the commands that succeed in a log, and of the tables that have records at its end."""
+    machine, covered = StateMachine(), set()
+    for index, entry in enumerate(entries, 1):
+        names = _name_commands(entry)
+        for peer, incarnation, number, outcome in machine.apply(index, 1, entry).results:
+            if isinstance(outcome, commands.Done):
+                covered.add(names[peer, incarnation, number])
+    return covered | {name for name, table in machine._store.tables.items() if table.records}
+
+
+def _name_commands(data: bytes) -> dict[tuple[str, int, int], str]:
+    entry = read_entry(data)
+    assert entry is not None
+    return {(op.peer, op.incarnation, op.number): type(read_command(op.command)).__name__ for op in entry.ops}
+
+
+def generate_logs() -> Iterator[tuple[str, LogHarness]]:
+    """Yield a scripted log, and then each random log that covers a further table or command."""
+    scripted = _script_rare_commands()
+    yield "scripted", scripted
+    uncovered = TABLES_AND_COMMANDS - find_coverage(scripted.entries)
+    for seed in SEEDS:
+        traffic = Traffic(seed, has_workflows=True)
+        traffic.log = _NewCluster()
+        for _ in range(STEPS):
+            traffic.step()
+        added = uncovered & find_coverage(traffic.log.entries)
+        if added:
+            yield f"traffic-{seed}", traffic.log
+        uncovered -= added
+        if not uncovered:
+            return
+    raise LookupError(f"no log covers {sorted(uncovered)}; add them to the random traffic or to the scripted log")
+
+
+class _NewCluster(WorkflowHarness):
+    """A log that has no sessions yet, and that sets its feature level with a command, so that a replay does too."""
+
+    def __init__(self) -> None:
+        LogHarness.__init__(self, OLDEST)
+        self.done(commands.RaiseLevel(NEWEST))
+
+
+def _script_rare_commands() -> LogHarness:
+    """Return a log of what the random traffic produces seldom or never."""
+    log = _NewCluster()
+    _script_shards(log)
+    _script_join_tokens(log)
+    _script_blobs(log)
+    _script_workflows(log)
+    return log
+
+
+def _script_shards(log: LogHarness) -> None:
+    peer = commands.PeerDescriptor("", 10, ("flow", "h"), declared=DECLARED)
+    shard = commands.ShardIdentity("office", "office", "1" * 32)
+    log.done(commands.OpenSession("a", 1, SESSION_TTL_MS, peer, b"k" * 16, shard), "a")
+    log.done(commands.ActivateShard())
+    log.done(commands.TransferNamespace("till", "north", log.machine.index))
+    owner, group = commands.OwnerRecord("till", "south", 2), commands.ShardGroup("south", "2" * 32)
+    log.done(commands.RecordOwners((owner,), (group,)))
+
+
+def _script_join_tokens(log: LogHarness) -> None:
+    digest = b"s" * 32
+    log.done(commands.CreateJoinToken("redeemed", digest, 2, 60_000, "voter", "admin"))
+    log.done(commands.Join("redeemed", digest, b"j" * 32, "d"))
+    log.done(commands.CreateJoinToken("revoked", digest, 1, 60_000, "nonvoter"))
+    log.done(commands.RevokeJoinToken("revoked"))
+
+
+def _script_blobs(log: LogHarness) -> None:
+    blob = identify("default", BLOB_CONTENT)
+    log.done(commands.AddBlobs("a", "disk-a", (blob,), {"a": "disk-a", "b": "disk-b"}))
+    log.done(commands.ReportBlobs("b", "disk-b", {blob: True}))
+    log.submit(new(1, args=_encode_reference(blob)))
+    log.run(1)
+
+
+def _encode_reference(blob: str) -> bytes:
+    return msgspec.json.encode([{"$quorate": "blob", "id": blob}])
+
+
+def _script_workflows(log: WorkflowHarness) -> None:
+    """Leave a workflow asleep with unread signals, and a failed one whose child has still to clean up."""
+    log.start(2)
+    log.suspend(2)
+    for number in range(5):
+        signal = commands.SendSignal(id_of(2), "deposit", b"100")
+        log.done(commands.IdempotentCommand(f"deposit-{number}", encode(signal)))
+    log.start(3)
+    log.call(3, new(4, handler="flow"))
+    log.claim(4)
+    log.suspend(4)
+    log.raise_error(3)
