@@ -2,7 +2,9 @@
 
 Invariants:
 - A missing database is recreated, so an operator can repair a corrupt one by deleting it.
-- A database that cannot be opened, has another format or belongs to another application is rejected and never replaced.
+- A database that cannot be opened, is incompatible or belongs to another application is rejected and never replaced.
+- An older database is migrated in place, in one transaction.
+- A newer database is used as it is if its last migration declares that this release can use it.
 - Nothing is written outside the data directory.
 """
 
@@ -11,6 +13,7 @@ import os
 import sqlite3
 from collections.abc import Iterator
 from pathlib import Path
+from typing import NamedTuple
 
 from xxhash import xxh3_64_intdigest
 
@@ -18,7 +21,6 @@ from quorate.node.system.private_files import open_private, restrict_file
 from quorate.scheduling.model.lifecycle import DEPENDENCY_FAILED
 
 FILE_NAME = "history.sqlite"
-FORMAT = 8
 BUSY_TIMEOUT_S = 5
 WAL_BYTES = 20 * 1024 * 1024
 """The size to which SQLite's write-ahead log shrinks after a long read or a large transaction has made it grow."""
@@ -82,11 +84,39 @@ CREATE INDEX label_by_seq ON label (seq);
 CREATE TRIGGER unlabel AFTER DELETE ON ended WHEN old.labelled BEGIN DELETE FROM label WHERE seq = old.seq; END;
 CREATE TABLE span (first INTEGER PRIMARY KEY, last INTEGER NOT NULL);
 CREATE TABLE progress (name TEXT PRIMARY KEY, value INTEGER NOT NULL);
+CREATE TABLE migration (format INTEGER PRIMARY KEY, oldest_format INTEGER NOT NULL, needs_backfill INTEGER NOT NULL);
 """  # noqa: S608 - only constants
-"""The SQL schema. Increase `FORMAT` when it changes.
+"""The SQL schema of format 1. Never change it; add to `MIGRATIONS` instead.
 
 In the `ended` table, the `record` column holds the encoded task, and the other columns are derived from it.
 """
+
+
+class Migration(NamedTuple):
+    """The change from one format to the next.
+
+    The previous release must be able to use the result, so that an upgrade can be rolled back. A migration can thus add
+    tables, indexes and columns with a default, but can remove only what the previous release no longer uses.
+
+    Attributes:
+        schema: The SQL statements that change the schema.
+        oldest_format: The format of the oldest release that can still read and write the database.
+        backfill: Idempotent SQL statements that derive the new data from the existing rows. They run again after an
+            older release has used the database, because that release does not maintain the new data.
+    """
+
+    schema: tuple[str, ...]
+    oldest_format: int
+    backfill: tuple[str, ...] = ()
+
+
+MIGRATIONS: dict[int, Migration] = {}
+"""The migration to each format, starting with format 2."""
+
+
+def current_format() -> int:
+    """Return the format to which this release migrates a database."""
+    return max(MIGRATIONS, default=1)
 
 
 class HistoryError(Exception):
@@ -107,7 +137,10 @@ def checksum_of(record: bytes) -> int:
 
 
 def corruption_error(path: Path, detail: object) -> CorruptHistoryError:
-    fix = f"stop the peer, {_describe_deletion(path)}, and restart it so that it fetches the history from another peer"
+    fix = (
+        "if this is the only peer, keep the file and restore a backup; otherwise stop the peer, "
+        f"{_describe_deletion(path)}, and restart it so that it fetches the history from another peer"
+    )
     return CorruptHistoryError(f"{path} is corrupt ({detail}); {fix}", detail)
 
 
@@ -133,9 +166,10 @@ def translate_errors(path: Path) -> Iterator[None]:
 
 
 def open_for_writing(path: Path) -> sqlite3.Connection:
-    """Open the database, creating it if necessary. Raises HistoryError."""
+    """Open the database, creating or migrating it if necessary. Raises HistoryError."""
     if sqlite3.sqlite_version_info < _MIN_SQLITE:
         raise HistoryError(f"SQLite {sqlite3.sqlite_version} is too old; update Python's sqlite3 to 3.35 or newer")
+    check_format(path)
     with _connect(path) as connection:
         if _query_int(connection, "PRAGMA page_count") == 0:
             connection.execute("PRAGMA auto_vacuum = INCREMENTAL")  # This must precede the first write.
@@ -147,10 +181,22 @@ def open_for_writing(path: Path) -> sqlite3.Connection:
         connection.execute("PRAGMA fullfsync = ON")  # On macOS, a plain fsync leaves the data in the drive's cache.
         connection.execute("PRAGMA wal_autocheckpoint = 4000")  # In pages. Fewer, larger checkpoints are cheaper.
         if _query_int(connection, "PRAGMA schema_version") == 0:
-            header = f"PRAGMA application_id = {_APPLICATION_ID}; PRAGMA user_version = {FORMAT};"
+            header = f"PRAGMA application_id = {_APPLICATION_ID}; PRAGMA user_version = 1;"
             connection.executescript(f"BEGIN; {_SCHEMA} {header} COMMIT;")
         _check_format(connection, path)
+        _migrate(connection, path)
     return connection
+
+
+def check_format(path: Path) -> None:
+    """Raise HistoryError if the database is incompatible, without changing it. Opening it reports any other problem."""
+    _, wal, shared_memory = _list_files(path)
+    # An ordinary connection would create these two files, or move the contents of the first into the database.
+    options = f"readonly_shm={shared_memory.exists():d}" if wal.exists() else "immutable=1"
+    uri = f"{path.absolute().as_uri()}?mode=ro&{options}"
+    with contextlib.suppress(sqlite3.Error), contextlib.closing(sqlite3.connect(uri, uri=True)) as connection:
+        if _query_int(connection, "PRAGMA schema_version"):
+            _check_format(connection, path)
 
 
 def disk_bytes(path: Path) -> int:
@@ -196,9 +242,48 @@ def _connect(path: Path) -> Iterator[sqlite3.Connection]:
 def _check_format(connection: sqlite3.Connection, path: Path) -> None:
     if _query_int(connection, "PRAGMA application_id") != _APPLICATION_ID:
         raise HistoryError(f"{path} is an SQLite database of another program; move it out of the data directory")
-    if (version := _query_int(connection, "PRAGMA user_version")) != FORMAT:
-        fix = f"run the Quorate version that wrote it, or {_describe_deletion(path)} to fetch it from another peer"
-        raise HistoryError(f"{path} has unsupported format {version} (expected {FORMAT}); {fix}")
+    stored = _query_int(connection, "PRAGMA user_version")
+    if not 1 <= stored <= current_format() and not _is_backward_compatible(connection, stored):
+        raise HistoryError(
+            f"{path} has unsupported format {stored} (this version of Quorate uses format {current_format()}); "
+            "the file is unchanged, so start the peer with the version that wrote it"
+        )
+
+
+def _is_backward_compatible(connection: sqlite3.Connection, stored: int) -> bool:
+    """Return whether the release that wrote a newer format has declared that this release can use it."""
+    if not _query_int(connection, "SELECT count(*) FROM sqlite_master WHERE name = 'migration'"):
+        return False
+    query = "SELECT 1 FROM migration WHERE format = ? AND oldest_format <= ?"
+    return bool(connection.execute(query, (stored, current_format())).fetchall())
+
+
+def _migrate(connection: sqlite3.Connection, path: Path) -> None:
+    """Apply the pending migrations and backfills, and request a new backfill for those of newer releases."""
+    stored, current = _query_int(connection, "PRAGMA user_version"), current_format()
+    if stored == current == 1:
+        return
+    outdated = [row[0] for row in connection.execute("SELECT format FROM migration WHERE needs_backfill")]
+    try:
+        with connection:  # This commits the transaction, or rolls it back after an error.
+            connection.execute("BEGIN IMMEDIATE")
+            for number, migration in sorted(MIGRATIONS.items()):
+                if number > stored:
+                    _execute_all(connection, (*migration.schema, f"PRAGMA user_version = {number}"))
+                if number > stored or number in outdated:
+                    _execute_all(connection, migration.backfill)
+                    connection.execute("REPLACE INTO migration VALUES (?, ?, 0)", (number, migration.oldest_format))
+            connection.execute("UPDATE migration SET needs_backfill = 1 WHERE format > ?", (current,))
+    except sqlite3.Error as error:
+        raise HistoryError(
+            f"{path} cannot be migrated from format {stored} to {current}: {error}; its contents are unchanged, so "
+            "fix the cause or start the peer with the previous version"
+        ) from error
+
+
+def _execute_all(connection: sqlite3.Connection, statements: tuple[str, ...]) -> None:
+    for statement in statements:  # `executescript` would commit the open transaction.
+        connection.execute(statement)
 
 
 def _query_int(connection: sqlite3.Connection, sql: str) -> int:

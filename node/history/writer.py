@@ -7,6 +7,7 @@ Invariants:
 - Rows are committed in the same transaction as the record of which sequence numbers and Raft log index they cover.
 - If a task finished twice, for example after a manual retry, the row of the later completion (higher `end_seq`) is
   kept, whichever arrives first.
+- Every statement names its columns, because a newer release may have added others.
 """
 
 import sqlite3
@@ -31,7 +32,10 @@ _ROWS_PER_CALL = (512, 64, 8, 1)
 _COLUMNS = 21
 _ROW = f"({', '.join('?' * _COLUMNS)})"
 _INSERT = """
-INSERT INTO ended VALUES {}
+INSERT INTO ended (
+    end_seq, id, seq, namespace, queue, handler, state, key, unique_key, ended_ms, ended_age, submitted_ms, schedule,
+    parent, root, error, reason, workflow_role, labelled, checksum, record
+) VALUES {}
 ON CONFLICT (end_seq) DO NOTHING
 ON CONFLICT (id) DO UPDATE SET
     end_seq = excluded.end_seq, seq = excluded.seq, namespace = excluded.namespace, queue = excluded.queue,
@@ -42,7 +46,7 @@ WHERE excluded.end_seq > ended.end_seq
 """
 _STATEMENTS = {count: _INSERT.format(", ".join([_ROW] * count)) for count in _ROWS_PER_CALL}
 _SPANS = "SELECT first, last FROM span"
-_PROGRESS = "INSERT OR REPLACE INTO progress VALUES ('readable_index', ?)"
+_PROGRESS = "INSERT OR REPLACE INTO progress (name, value) VALUES ('readable_index', ?)"
 _LABEL = "INSERT OR IGNORE INTO label (name, value, seq) VALUES (?, ?, ?)"
 _PURGE = "DELETE FROM ended WHERE end_seq BETWEEN ? AND ?"
 _HAS_EXPIRED = "SELECT end_seq <= ? OR ended_age <= ? FROM ended ORDER BY end_seq LIMIT 1"
@@ -165,13 +169,13 @@ class HistoryWriter:
         if batch.spans:
             self.spans.add(batch.spans)
             self._connection.execute("DELETE FROM span")
-            self._connection.executemany("INSERT INTO span VALUES (?, ?)", self.spans.ranges)
+            self._connection.executemany("INSERT INTO span (first, last) VALUES (?, ?)", self.spans.ranges)
         if batch.readable_index:
             self._connection.execute(_PROGRESS, (batch.readable_index,))
 
 
 def _to_columns(row: Task) -> tuple[int | str | bytes, ...]:
-    """Return the values of a row, in the order of the table's columns."""
+    """Return the values of a row, in the order of the columns in `_INSERT`."""
     record = pack(row)
     options, lineage = row.options, row.lineage
     return (

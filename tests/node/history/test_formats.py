@@ -2,16 +2,20 @@
 
 import shutil
 import sqlite3
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from quorate.consensus.fsm import SeqRange, TaskFilter
 from quorate.node.history import HistoryError
-from quorate.node.history.database import FORMAT, open_for_writing
+from quorate.node.history.database import MIGRATIONS, Migration, current_format, open_for_writing
 from quorate.scheduling.model.task import State
 from tests.formats.files import GOLDEN_DIR, HISTORY, ended
-from tests.node.history.harness import NO_FLOOR, HistoryHarness
+from tests.node.history.harness import NO_FLOOR, HistoryHarness, wait_until_durable
+from tests.node.history.rows import row
 
 FILES = sorted(GOLDEN_DIR.rglob(HISTORY))
 
@@ -35,17 +39,101 @@ async def test_stored_history_fixture_is_readable(golden: Path, harness: History
     long_ago = TaskFilter(submitted_before_ms=1)
     assert history.list_ended(long_ago, SeqRange(), 100, NO_FLOOR) == rows[::-1]
     await harness.reopen()
-    assert format_of(harness.file) == FORMAT
+    assert format_of(harness.file) == current_format()
     assert not harness.failures
 
 
-@pytest.mark.parametrize("version", [FORMAT - 1, FORMAT + 1])
-def test_unsupported_format_is_rejected_and_left_unchanged(tmp_path: Path, version: int) -> None:
+TRIAL = Migration(
+    schema=(
+        "ALTER TABLE ended ADD COLUMN size_bytes INTEGER",
+        "CREATE INDEX ended_by_size ON ended (size_bytes)",
+        *[f"ALTER TABLE {table} ADD COLUMN note TEXT" for table in ("label", "span", "progress")],
+    ),
+    oldest_format=current_format(),
+    backfill=("UPDATE ended SET size_bytes = length(record)",),
+)
+INCOMPATIBLE = Migration(("DROP TABLE span",), oldest_format=current_format() + 1)
+
+
+@contextmanager
+def later_release(*migrations: Migration) -> Iterator[None]:
+    with pytest.MonkeyPatch.context() as patch:
+        for migration in migrations:
+            patch.setitem(MIGRATIONS, current_format() + 1, migration)
+        yield
+
+
+def query(path: Path, sql: str) -> list[Any]:
+    with closing(sqlite3.connect(path)) as connection:
+        return connection.execute(sql).fetchall()
+
+
+def read_files(directory: Path) -> dict[str, bytes]:
+    return {file.name: file.read_bytes() for file in directory.iterdir()}
+
+
+async def append_and_read_all(harness: HistoryHarness, end_seq: int) -> None:
+    history = harness.open()
+    history.append(end_seq, [row(end_seq, labels={"team": "a"})])
+    history.advance(end_seq)
+    await wait_until_durable(history)
+    assert len(history.list_ended(TaskFilter(), SeqRange(), 100, NO_FLOOR)) == end_seq
+    assert (history.last_end(), history.readable_index()) == (end_seq, end_seq)
+    history.close()
+    assert not harness.failures
+
+
+@pytest.mark.slow
+async def test_history_survives_an_upgrade_a_rollback_and_another_upgrade(harness: HistoryHarness) -> None:
+    await append_and_read_all(harness, 1)
+    with later_release(TRIAL):
+        await append_and_read_all(harness, 2)
+    await append_and_read_all(harness, 3)
+    assert format_of(harness.file) == current_format() + 1
+    assert query(harness.file, "SELECT count(size_bytes) FROM ended") == [(1,)]
+    with later_release(TRIAL):
+        open_for_writing(harness.file).close()
+    assert query(harness.file, "SELECT count(size_bytes) FROM ended") == [(3,)]
+
+
+def test_migration_and_backfill_are_not_repeated_at_the_next_start(tmp_path: Path) -> None:
     path = tmp_path / "history.sqlite"
-    connection = open_for_writing(path)
-    connection.execute(f"PRAGMA user_version = {version}")
-    connection.close()
-    before = path.read_bytes()
-    with pytest.raises(HistoryError, match=r"unsupported format .* version that wrote it, or delete"):
+    with later_release(Migration(("CREATE TABLE runs (n)",), 1, ("INSERT INTO runs VALUES (1)",))):
+        open_for_writing(path).close()
+        open_for_writing(path).close()
+    assert query(path, "SELECT n FROM runs") == [(1,)]
+
+
+def test_failed_migration_also_undoes_the_preceding_ones(tmp_path: Path) -> None:
+    path = tmp_path / "history.sqlite"
+    open_for_writing(path).close()
+    before = read_files(tmp_path)
+    faulty = Migration(("DROP TABLE span", "DROP TABLE absent"), 1)
+    with later_release(TRIAL, faulty), pytest.raises(HistoryError, match=r"cannot be migrated .* previous version"):
         open_for_writing(path)
-    assert path.read_bytes() == before
+    assert read_files(tmp_path) == before
+
+
+@pytest.mark.parametrize("directory", ["stopped", "crashed"])
+def test_incompatible_format_is_rejected_without_changing_a_file(tmp_path: Path, directory: str) -> None:
+    (tmp_path / "stopped").mkdir()
+    with later_release(TRIAL, INCOMPATIBLE), closing(open_for_writing(tmp_path / "stopped" / "history.sqlite")):
+        shutil.copytree(tmp_path / "stopped", tmp_path / "crashed")
+    before = read_files(tmp_path / directory)
+    with pytest.raises(HistoryError, match=r"unsupported format .* version that wrote it$"):
+        open_for_writing(tmp_path / directory / "history.sqlite")
+    assert read_files(tmp_path / directory) == before
+
+
+@pytest.mark.parametrize("version", [0, current_format() + 1])
+def test_format_without_a_recorded_migration_is_rejected(tmp_path: Path, version: int) -> None:
+    path = tmp_path / "history.sqlite"
+    with closing(open_for_writing(path)) as connection:
+        connection.execute(f"PRAGMA user_version = {version}")
+    with pytest.raises(HistoryError, match="unsupported format"):
+        open_for_writing(path)
+
+
+def test_last_recorded_release_can_use_the_current_format(tmp_path: Path) -> None:
+    formats = [format_of(Path(shutil.copy(file, tmp_path))) for file in FILES]
+    assert [number for number, migration in MIGRATIONS.items() if migration.oldest_format > max(formats)] == []
