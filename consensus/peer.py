@@ -138,6 +138,7 @@ class Peer:
                 self.outbox,
                 self.handler_rpc,
                 replica.backfill,
+                replica.blobs.scrubber,
                 replica.blobs,
                 self.client_keepalives,
                 replica.keepalives,

@@ -48,6 +48,7 @@ from quorate.node.history import SqliteHistory
 from quorate.node.history.database import FILE_NAME as HISTORY_FILE
 from quorate.node.history.store import LIST_READERS
 from quorate.node.http import HttpServer, create_server
+from quorate.node.http.monitoring.problems import MAX_LISTED_TASKS
 from quorate.node.http.settings import HostStatus
 from quorate.node.settings import (
     http_settings,
@@ -231,6 +232,9 @@ class Node:
         self.history.on_repaired = self._on_history_repaired
         self.peer.proctor.on_lease_changed = self.pool.supervisor.set_lease
         self.peer.attempts.on_effects_rejected = self._on_effects_rejected
+        self.peer.blobs.on_damaged = self._log_damaged_blob
+        self.peer.blobs.on_lost = self._log_lost_blob
+        self.peer.blobs.on_repaired = lambda blob: log.info("blob_repaired", blob=blob)
         self.peer.cron.on_missed = _log_missed_occurrences
         task_logs = TaskLogStore(self.pool.settings.task_log_directory, self.config.limits)
         self._services.callback(task_logs.close)
@@ -389,6 +393,14 @@ class Node:
         self.peer.replica.backfill.refresh()
         self.peer.replica.ticker.request_tick()
         self.driver.wake()
+
+    def _log_damaged_blob(self, blob: str) -> None:
+        hint = "this peer's copy of a large value is corrupt, missing or unreadable; check its disk"
+        log.warning("blob_damaged", blob=blob, hint=hint)
+
+    def _log_lost_blob(self, blob: str) -> None:
+        hint = "no peer has an intact copy of this large value; see docs/operations/monitoring.md"
+        log.error("blob_lost", blob=blob, tasks=self.peer.machine.blobs.users_of([blob], MAX_LISTED_TASKS), hint=hint)
 
     def _is_busy(self) -> bool:
         return not (self.pool.is_idle and self.startup.is_done and self.peer.machine.index == self._seen_index)

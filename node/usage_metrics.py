@@ -35,9 +35,19 @@ class UsageMetrics(Collector):
             "Large values of which this peer has no copy; a voter fetches them all",
             value=len(self.peer.machine.blobs.records.keys() - self.peer.blobs.local),
         )
+        yield GaugeMetricFamily(
+            "quorate_blobs_lost",
+            "Large values that are in use although no peer has an intact copy",
+            value=len(self.peer.blobs.list_lost()),
+        )
+        yield GaugeMetricFamily(
+            "quorate_blobs_damaged",
+            "Large values whose damaged copy this peer has not replaced yet",
+            value=len(self.peer.blobs.damaged),
+        )
         yield CounterMetricFamily(
             "quorate_blobs_corrupt",
-            "Copies of large values that this peer found to be corrupt or missing",
+            "Copies of large values that this peer found to be corrupt, missing or unreadable",
             value=self.peer.blobs.corrupt_copies,
         )
         description = "Worker processes that this peer replaced, by reason: crashed, killed, start_failed or recycled"
@@ -78,6 +88,7 @@ class UsageMetrics(Collector):
             ("history_disk", "Size of the history database and its write-ahead log", self.history.disk_bytes()),
             ("snapshot", "Size of the newest Raft snapshot", peer.raft.compaction.newest[2]),
             ("disk_free", "Free space on the data disk", peer.ports.disk.free_bytes()),
+            ("disk_reserved", "Free space below which this peer rejects tasks", peer.settings.free_space_floor_bytes),
         ):
             yield GaugeMetricFamily(f"quorate_{name}_bytes", description, value=size)
 

@@ -18,7 +18,7 @@ from quorate.consensus.replica.ticker import Wait, WaitList
 from quorate.consensus.storage import backup_format
 from quorate.consensus.storage.backup_format import VERSION, BackupHeader, InvalidBackupError
 from quorate.consensus.storage.snapshot import InvalidSnapshotError, SnapshotHeader, SnapshotParser, snapshot_name
-from quorate.conversion.blobs import BlobId, size_of
+from quorate.conversion.blobs import BlobHash, BlobId, namespace_of, size_of
 from quorate.scheduling.model.task import Task
 
 
@@ -30,6 +30,8 @@ class BackupContents(msgspec.Struct, frozen=True):
     machine: StateMachine
     ended_tasks: int
     """The number of finished tasks in the history at the time of the backup."""
+    lost_blobs: list[BlobId]
+    """The blobs to which the state refers, but of which the backup has no intact copy."""
 
     @property
     def live_tasks(self) -> int:
@@ -48,6 +50,7 @@ def verify_backup(file: backup_format.Readable) -> BackupContents:
     """
     header: BackupHeader | None = None
     parser, restore, end_seqs = SnapshotParser(), SnapshotRestore(), []
+    digest, intact = BlobHash(""), set[BlobId]()
     try:
         for part in backup_format.read(file):
             if isinstance(part, BackupHeader):
@@ -57,13 +60,19 @@ def verify_backup(file: backup_format.Readable) -> BackupContents:
                     restore.feed(chunk)
             elif isinstance(part, list):
                 end_seqs += [row.end_seq for row in part]
+            else:
+                digest = digest if part.offset else BlobHash(namespace_of(part.blob))
+                digest.update(part.data)
+                if digest.blob == part.blob:
+                    intact.add(part.blob)
         snapshot, machine = parser.finish(), restore.finish()
     except InvalidSnapshotError as error:
         origin = f" (Quorate {header.quorate_version} wrote it at log index {header.index})" if header else ""
         raise InvalidBackupError(f"the snapshot inside the backup is invalid: {error}{origin}") from error
     if header is None:
         raise InvalidBackupError("the backup has no header")
-    return BackupContents(header, snapshot, machine, sum(end <= machine.end_seq for end in end_seqs))
+    lost = [blob for blob in sorted(machine.blobs.records.keys() - intact) if blob in machine.blobs.references]
+    return BackupContents(header, snapshot, machine, sum(end <= machine.end_seq for end in end_seqs), lost)
 
 
 MAX_OPEN_BACKUPS = 4

@@ -149,7 +149,24 @@ class BlobFiles(Protocol):
         """Read a blob without verifying it, even if it is still in the inbox."""
 
     def verify(self, blob: BlobId) -> bool:
-        """Return whether an adopted or received blob exists and matches its checksum."""
+        """Return whether an adopted or received blob exists, is readable and matches its checksum."""
+
+    def set_aside(self, blob: BlobId) -> None:
+        """Move a damaged copy to where readers do not find it."""
+
+    def list_damaged(self) -> list[BlobId]:
+        """Return the blobs that were set aside. Used at startup."""
+
+    def recover(self, blob: BlobId) -> bool:
+        """Make a copy durable that was set aside, or that an operator has put back. Return False if none is intact."""
+
+    def remove_damaged(self, blob: BlobId) -> None:
+        """Delete the copy that was set aside, if there is one."""
+
+    def load_scrub_position(self) -> str:
+        """Return the argument of the last `save_scrub_position`, or "" if it cannot be read."""
+
+    def save_scrub_position(self, blob: BlobId) -> None: ...
 
     def adopt(self, blob: BlobId) -> bool:
         """Take a blob from the inbox and make it durable. Return False if it is not there."""

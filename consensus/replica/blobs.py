@@ -9,6 +9,7 @@ Invariants:
 - A command is proposed only after a majority of the voters has reported each blob to which it refers.
 - A file is deleted only if the registry lacks it and no request, report or outbox entry needs it. After a restart,
   nothing is deleted before the replica has caught up, because the replayed log can delete a blob and add it again.
+- A damaged copy is set aside until it is replaced or unregistered, because the damage may be a temporary read error.
 - A membership change waits until every majority of the new voters includes a holder of each blob in use.
 """
 
@@ -25,8 +26,9 @@ from quorate.consensus.fsm.resources.blobs import blobs_in
 from quorate.consensus.protocol.commands import AddBlobs, Command, Done, Outcome, Refused, ReportBlobs, reject
 from quorate.consensus.protocol.members import majority_of
 from quorate.consensus.protocol.ports import PeerId
+from quorate.consensus.replica.blob_scrubber import BlobScrubber
 from quorate.consensus.replica.blob_transfers import MAX_TRANSFERS, BlobTransfers, FileJobs
-from quorate.consensus.replica.proposer import Reply
+from quorate.consensus.replica.proposer import Reply, ignore
 from quorate.conversion.blobs import BlobId, identify, size_of
 
 if TYPE_CHECKING:
@@ -67,6 +69,11 @@ class BlobStore:
     def __init__(self, replica: "Replica") -> None:
         self.offline_blobs: Callable[[], Collection[BlobId]] = tuple
         """Returns the blobs that the outbox and offline results need. `Peer` sets it."""
+        self.on_damaged: Callable[[BlobId], object] = ignore
+        """Called when this peer finds that its copy is corrupt, missing or unreadable."""
+        self.on_repaired: Callable[[BlobId], object] = ignore
+        self.on_lost: Callable[[BlobId], object] = ignore
+        """Called when no member has a copy of a blob that is in use."""
         self.corrupt_copies = 0
         self.backups = 0
         """The number of backups in progress. They can need blobs that the registry has deleted since."""
@@ -75,6 +82,18 @@ class BlobStore:
         self.transfers = BlobTransfers(replica, self._jobs, self._on_transfer_ended, self._verify)
         self.local = set(self._files.names())
         """The blobs of which this peer has a flushed copy."""
+        self.damaged = set(self._files.list_damaged())
+        """The blobs whose local copy was damaged and has not been replaced yet."""
+        self._unheld: set[BlobId] = set()
+        """The registered blobs of which no member had a copy at the last comparison."""
+        self.scrubber = BlobScrubber(
+            replica.ports.blobs,
+            replica.ports.clock,
+            replica.ticker,
+            max_pause_s=replica.settings.scrub_max_pause_s,
+            list_blobs=lambda: [*self.local, *(self.damaged | self._unheld)],
+            verify=self._verify,
+        )
         self._pins: Counter[BlobId] = Counter()
         self._requests: list[_Request] = []
         self._dirty: dict[BlobId, None] = {}
@@ -94,6 +113,11 @@ class BlobStore:
         self._basis: object = None
         self._released: Command | None = None
         self._voters_blocked_until = -inf
+
+    def list_lost(self) -> list[BlobId]:
+        """Return the blobs that are in use although no member has an intact copy, in no particular order."""
+        references = self._replica.machine.blobs.references
+        return [blob for blob in self._unheld if blob in references]
 
     # --- requests
 
@@ -178,6 +202,24 @@ class BlobStore:
         else:
             self.keep([blob], deadline, reply)
 
+    def fetch_unless_lost(self, blob: BlobId, deadline: float, reply: Reply) -> None:
+        """Like `fetch` with `verify`, but reply as soon as the registry shows that no member has a copy."""
+
+        def is_settled(blob: BlobId) -> bool:
+            return blob in self.local or self._is_unheld(blob)
+
+        def on_verified() -> None:
+            if is_settled(blob) or self._has_room(size_of(blob)):
+                self._wait([blob], is_settled, deadline, reply)
+            else:
+                reply(_DISK_FULL, 0)
+
+        self._verify(blob, on_verified)
+
+    def _is_unheld(self, blob: BlobId) -> bool:
+        record = self._replica.machine.blobs.records.get(blob)
+        return record is not None and self._raft.config.members.keys().isdisjoint(record.holders)
+
     def _needs_registration(self, blob: BlobId) -> bool:
         """Return whether the registry lacks a local blob, or awaits its copies from voters that have changed since."""
         record = self._replica.machine.blobs.records.get(blob)
@@ -202,13 +244,12 @@ class BlobStore:
         return request
 
     def _find_outcome(self, request: _Request, now: float) -> Outcome | None:
-        records, members = self._replica.machine.blobs.records, self._raft.config.members
+        records = self._replica.machine.blobs.records
         unmet = [blob for blob in request.blobs if not request.is_met(blob)]
         for blob in self._unavailable.intersection(unmet) - self.local if self._unavailable else ():
             if blob not in records and self._replica.is_current():
                 return reject("unknown_blob", blob=blob)
-            is_lost = blob in records and members.keys().isdisjoint(records[blob].holders)
-            if is_lost and now >= request.since + LOST_AFTER_S:
+            if self._is_unheld(blob) and now >= request.since + LOST_AFTER_S:
                 return Refused("blob_lost", f"no peer has an intact copy of the large value {blob}; submit it again")
         if not unmet:
             return Done()
@@ -255,22 +296,47 @@ class BlobStore:
         if not blobs:
             then(written)
 
-    def _verify(self, blob: BlobId) -> None:
-        def verify_or_remove() -> bool:
+    def _verify(self, blob: BlobId, then: Callable[[], object] = ignore) -> None:
+        """Set the local copy aside if it is damaged, or take back a damaged or lost one that is intact again."""
+
+        def verify_or_set_aside() -> bool:
             """Do both in one job, because the next job may replace the file with a new upload."""
             if not (is_intact := self._files.verify(blob)):
                 with contextlib.suppress(OSError):
-                    self._files.remove(blob)
+                    self._files.set_aside(blob)
             return is_intact
 
         def on_verified(is_intact: object) -> None:
             if is_intact is False and blob in self.local:
-                self.corrupt_copies += 1
                 self.local.discard(blob)
+                self._record_damage(blob)
                 self.on_changed([blob])
+            then()
+
+        def on_recovered(is_intact: object) -> None:
+            if is_intact is True:
+                self.local.add(blob)
+            self._unpin([blob])
+            then()
 
         if blob in self.local:
-            self._jobs.run(blob, verify_or_remove, on_verified)
+            self._jobs.run(blob, verify_or_set_aside, on_verified)
+        elif blob in self.damaged or blob in self._unheld:
+            self._pins.update([blob])
+            self._jobs.run(blob, partial(self._files.recover, blob), on_recovered)
+        else:
+            then()
+
+    def _record_damage(self, blob: BlobId) -> None:
+        self.corrupt_copies += 1
+        self.damaged.add(blob)
+        self.on_damaged(blob)
+
+    def _forget_damage(self, blob: BlobId) -> None:
+        self.damaged.discard(blob)
+        self._jobs.run(blob, partial(self._files.remove_damaged, blob))
+        if blob in self.local:
+            self.on_repaired(blob)
 
     def write(self, namespace: str, data: bytes) -> BlobId:
         """Start writing a blob to the inbox. A command can refer to it at once."""
@@ -292,11 +358,11 @@ class BlobStore:
     def step(self, now: float) -> None:
         machine = self._replica.machine
         has_work = self._retry_at < inf or self._requests or self._dirty or self.transfers.active
-        if not (has_work or self.local or machine.blobs.records):
+        if not (has_work or self.local or self.damaged or machine.blobs.records):
             return
         if (basis := (machine.blobs, self._raft.config, self._raft.disk_id)) != self._basis:
             self._basis = basis
-            self.on_changed([*sorted(self.local), *sorted(machine.blobs.records)])
+            self.on_changed([*sorted(self.local), *sorted(machine.blobs.records), *sorted(self.damaged | self._unheld)])
         if now >= self._retry_at:
             self.on_changed(self._postponed)
             self._urgent.update({blob: None for blob in self._postponed if blob in self._unavailable})
@@ -313,6 +379,8 @@ class BlobStore:
 
     def _on_read(self, index: int | None) -> None:
         self._has_caught_up, self._is_reading = index is not None, False
+        if self._has_caught_up:
+            self.scrubber.start()
         self._retry_at = self._replica.now() + (0 if self._has_caught_up else RETRY_S)
         self._replica.ticker.request_tick_at(self._retry_at)
 
@@ -324,21 +392,34 @@ class BlobStore:
         for blob in list(islice(self._dirty, BATCH_BLOBS)):
             del self._dirty[blob]
             record, is_local = records.get(blob), blob in self.local
+            self._track_loss(blob)
+            if blob in self.damaged and (is_local or (record is None and blob not in offline_blobs())):
+                self._forget_damage(blob)
             if record is None:
                 if is_local and blob not in self._pins:
                     is_needed = self.backups > 0 or blob in self.transfers.active or blob in offline_blobs()
                     self._remove_later(blob, is_needed=is_needed or self._replica.divergence.is_unconfirmed())
                 continue
             self._unregistered.discard(blob)
+            if not is_local and record.holders.get(self._me) == disk and blob not in self.damaged:
+                self._record_damage(blob)  # The file disappeared while this peer was not running.
             if record.holders.get(self._me) != (disk if is_local else None) and blob not in self._reporting:
                 report[blob] = is_local
-            if not is_local and member is not None and member.role != "nonvoter":
+            if not is_local and member is not None and (member.role != "nonvoter" or blob in self.damaged):
                 (self._urgent if record.uploads else self._backlog)[blob] = None
         if report:
             self._reporting.update(report)
             self._propose(ReportBlobs(self._me, disk, report), report, partial(self._on_reported, report))
         if self._dirty:
             self._replica.ticker.request_tick()
+
+    def _track_loss(self, blob: BlobId) -> None:
+        if blob in self.local or not self._is_unheld(blob):
+            self._unheld.discard(blob)
+        elif blob not in self._unheld:
+            self._unheld.add(blob)
+            if blob in self._replica.machine.blobs.references:
+                self.on_lost(blob)
 
     def _on_reported(self, blobs: Collection[BlobId], outcome: Outcome, _index: int) -> None:
         self._reporting.difference_update(blobs)

@@ -170,4 +170,5 @@ spec:
         accessModes: [ReadWriteOnce]
         resources:
           requests:
-            storage: 10Gi
+            # This covers the default limits. See "Memory and disk" in docs/operations/deployment.md.
+            storage: 32Gi

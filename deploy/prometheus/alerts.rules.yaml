@@ -63,6 +63,34 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has diverged and is quarantined"
           runbook: restarts.md#repair-a-diverged-peer
+      - alert: QuorateValuesLost
+        expr: max by (cluster) (quorate_blobs_lost) > 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "No peer has an intact copy of {{ $value }} large values"
+          runbook: monitoring.md#large-values-are-damaged-or-lost
+      - alert: QuorateValuesDamaged
+        expr: quorate_blobs_damaged + increase(quorate_blobs_corrupt_total[1h]) > 0
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} has found damaged copies of large values"
+          runbook: monitoring.md#large-values-are-damaged-or-lost
+      - alert: QuorateDiskFillingUp
+        expr: predict_linear(quorate_disk_free_bytes[6h], 86400) - quorate_disk_reserved_bytes < 0
+        for: 1h
+        labels: {severity: ticket}
+        annotations:
+          summary: "The data disk of {{ $labels.instance }} will be full within a day"
+          runbook: monitoring.md#a-disk-is-filling-up
+      - alert: QuorateDiskSpaceLow
+        expr: (quorate_disk_free_bytes - quorate_disk_reserved_bytes) / 2^30 < 1
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} has less than 1 GiB of usable disk space"
+          runbook: monitoring.md#a-disk-is-filling-up
       - alert: QuorateClockSkew
         expr: abs(quorate_clock_skew_seconds) > 1
         for: 5m

@@ -24,7 +24,8 @@ class BlobsDurable(Checker):
 
     A blob is in use if the state machine counts a reference to it, or if the events show it in a task that was not
     purged. A voter whose disk was lost cannot vote, so it does not count as lacking a blob. Nor does one that had
-    flushed the blob before its disk was reverted, until it votes under a new disk ID.
+    flushed the blob before its disk was reverted, until it votes under a new disk ID. A copy that a fault has
+    damaged was flushed too, and `BlobsSettle` requires its repair.
 
     Invariants:
     - A majority of the voters has each blob in use. After a membership change, every majority includes one that has it.
@@ -65,6 +66,7 @@ class BlobsDurable(Checker):
         for voter, disk in config.voters.items():
             host = self.world.hosts[voter]
             missing = used - host.blobs.flushed.keys() if self._disks.has(host, disk) else set()
+            missing -= host.blobs.rotted
             if voter in self.world.rollbacks and self.world.rollbacks[voter].disk == disk:
                 missing -= host.blobs.reverted
             lacking.update(sorted(missing))
@@ -87,6 +89,7 @@ class BlobsSettle(TaskEventChecker):
     Invariants:
     - Every voter has each registered blob, and no peer has any other. An upload that was never acknowledged may be
       lost with its only disk.
+    - Every copy is intact, even if nothing has read it, and no damaged copy remains.
     - A blob that only purged tasks used is no longer registered, unless it was uploaded again.
     """
 
@@ -109,6 +112,8 @@ class BlobsSettle(TaskEventChecker):
             stored = {blob for blob, record in records.items() if record.holders or not record.awaited}
             if host.live_peer.raft.is_voter(host.id) and (missing := stored - files):
                 return f"the voter {host.id} has not copied the blob {min(missing)}"
+            if damaged := (host.blobs.rotted & files) | host.blobs.damaged.keys():
+                return f"peer {host.id} still has a damaged copy of the blob {min(damaged)}"
             for blob in sorted(released & records.keys()):
                 if not records[blob].until_elapsed:
                     return f"peer {host.id} keeps the blob {blob}, although all of its tasks were purged"

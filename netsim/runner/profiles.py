@@ -147,6 +147,12 @@ _RANGES = {
         snapshot_entries=(60, 150),
         conditions=Conditions(large_share=0.4),
     ),
+    "damaged-blobs": Profile(
+        faults={"blob_rot": 3.0, "kill": 1.0, "power": 0.5, "partition": 0.5},
+        always=("blob_rot",),
+        controls={"purges": 2.0},
+        conditions=Conditions(large_share=0.4),
+    ),
     "images": Profile(
         faults={**COMMON_FAULTS, "revert": 5.0, "clone": 1.5, "power": 0.7, "power_all": 0.3, "transfer": 0.5},
         always=("revert", "clone"),
@@ -401,6 +407,7 @@ _RANGES = {
             "revert": 0.5,
             "clone": 0.3,
             "bit_rot": 0.3,
+            "blob_rot": 0.3,
             "disk_slow": 0.4,
             "disk_hang": 0.4,
             "restart_alone": 0.2,

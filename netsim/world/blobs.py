@@ -22,20 +22,26 @@ class SimBlobFiles:
         flushed: The blobs that survive a power loss.
         inbox: The blobs that were written but not adopted, and the incomplete copies.
         reverted: The blobs that a rollback of the disk has deleted.
+        rotted: The blobs that a fault has corrupted or deleted, until they are replaced or removed.
+        damaged: The copies that the peer has set aside.
     """
 
     def __init__(self) -> None:
         self.flushed: dict[BlobId, bytes] = {}
         self.inbox: dict[str, bytes] = {}
         self.reverted: set[BlobId] = set()
+        self.rotted: set[BlobId] = set()
+        self.damaged: dict[BlobId, bytes] = {}
+        self._scrub_position = ""
 
     def take_image(self) -> Callable[[], None]:
         """Copy the files, and return a function that puts the copy back."""
-        image = dict(self.flushed)
+        image, rotted, damaged = dict(self.flushed), set(self.rotted), dict(self.damaged)
 
         def revert() -> None:
             self.reverted |= self.flushed.keys() - image.keys()
             self.flushed, self.inbox = dict(image), {}
+            self.rotted, self.damaged = set(rotted), dict(damaged)
 
         return revert
 
@@ -46,6 +52,9 @@ class SimBlobFiles:
         self.inbox.clear()
         self.flushed.clear()
         self.reverted.clear()
+        self.rotted.clear()
+        self.damaged.clear()
+        self._scrub_position = ""
 
     def names(self) -> list[BlobId]:
         return sorted(self.flushed)
@@ -68,9 +77,31 @@ class SimBlobFiles:
     def verify(self, blob: BlobId) -> bool:
         return is_intact(blob, [self.flushed.get(blob, b"")])
 
+    def set_aside(self, blob: BlobId) -> None:
+        if blob in self.flushed:
+            self.damaged[blob] = self.flushed.pop(blob)
+
+    def list_damaged(self) -> list[BlobId]:
+        return sorted(self.damaged)
+
+    def recover(self, blob: BlobId) -> bool:
+        if is_intact(blob, [self.damaged.get(blob, b"")]):
+            self.flushed[blob] = self.damaged.pop(blob)
+        return self.verify(blob)
+
+    def remove_damaged(self, blob: BlobId) -> None:
+        self.damaged.pop(blob, None)
+
+    def load_scrub_position(self) -> str:
+        return self._scrub_position
+
+    def save_scrub_position(self, blob: BlobId) -> None:
+        self._scrub_position = blob
+
     def adopt(self, blob: BlobId) -> bool:
         with contextlib.suppress(KeyError):
             self.flushed[blob] = self.inbox.pop(blob)
+            self.rotted.discard(blob)
             return True
         return False
 
@@ -80,12 +111,14 @@ class SimBlobFiles:
             self.inbox[f"{blob}.partial"] = data
         elif is_intact(blob, [data]):
             self.flushed[blob] = data
+            self.rotted.discard(blob)
         else:
             return False
         return True
 
     def remove(self, blob: BlobId) -> None:
         self.flushed.pop(blob, None)
+        self.rotted.discard(blob)
 
     def discard(self, blob: BlobId) -> None:
         self.inbox.pop(blob, None)

@@ -258,6 +258,8 @@ class SimCluster(Timeline):
         others = [host.peer for host in self.hosts.values() if host.id != peer_id]
         if len(others) < 2 or self.has_unverified_disk():
             return False
+        if any(host.blobs.rotted for host in self.hosts.values()):
+            return False
         return all(peer is not None and peer.raft.is_voter(peer.id) and peer.raft.applied_index > 1 for peer in others)
 
     # --- Stop

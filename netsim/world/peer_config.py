@@ -19,6 +19,8 @@ from quorate.scheduling.model.declaration import Declaration, Signature
 from quorate.scheduling.model.shards import ShardMap
 
 HANDLERS: Final = (HANDLER, MERGE_HANDLER, "builtin.noop")
+SCRUB_PAUSE_S: Final = 15.0
+"""Short enough that a peer verifies all of its blobs while the cluster settles."""
 DEFAULT_SESSION_INFO: Final = PeerDescriptor(http="", slots=SLOTS, handlers=HANDLERS)
 """The capabilities that a peer advertises when it opens its session, unless the scenario overrides them."""
 
@@ -44,6 +46,7 @@ def build_settings(
         pending_ops=conditions.pending_ops,
         segment_bytes=conditions.segment_bytes,
         events_kept=conditions.events_kept,
+        scrub_max_pause_s=SCRUB_PAUSE_S,
         leadership=LeaderConfig(regions=conditions.leader_regions, min_tenure_s=conditions.leader_min_tenure_s),
         limits=Limits(handler_breaker=conditions.breaker, tombstone_bytes=conditions.tombstone_bytes),
     )

@@ -24,12 +24,16 @@ from quorate.platforms import flush_directory, flush_file
 
 DIRECTORY_NAME = "blobs"
 INBOX_NAME = "inbox"
+DAMAGED_NAME = "damaged"
+SCRUB_POSITION_PATH = "scrub/position"
 WRITTEN_SUFFIX = ".written"
 """Follows a task's ID in the name of the file that lists the blobs that its running attempt has written."""
 READ_BYTES = 256 * 1024
 THREADS = 4
 ABANDONED_S = 600.0
 """The age at which a file in the inbox is deleted, unless a running attempt has written it."""
+_SHORTAGES = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
+"""The errors that concern the process and say nothing about a file."""
 
 T = TypeVar("T")
 
@@ -39,6 +43,7 @@ class BlobDirectory:
 
     def __init__(self, path: Path, floor_bytes: int = 0) -> None:
         self.path, self._inbox = path, path / INBOX_NAME
+        self._damaged = path / DAMAGED_NAME
         self.floor_bytes = floor_bytes
 
     def prepare(self) -> None:
@@ -96,13 +101,47 @@ class BlobDirectory:
         raise FileNotFoundError(errno.ENOENT, "this peer has no copy of the large value", blob)
 
     def verify(self, blob: BlobId) -> bool:
+        return _verify_file(blob, self.path / blob)
+
+    def set_aside(self, blob: BlobId) -> None:
+        if self.path.parent.exists() and not self._inbox.exists():
+            self.prepare()  # The whole directory was deleted, and the repair needs it.
+        if os.path.lexists(self.path / blob):
+            create_private_directory(self._damaged)
+            (self.path / blob).replace(self._damaged / blob)
+
+    def list_damaged(self) -> list[BlobId]:
+        return sorted(path.name for path in self._damaged.glob("*") if re.fullmatch(BLOB_PATTERN, path.name))
+
+    def recover(self, blob: BlobId) -> bool:
+        for path in (self.path / blob, self._damaged / blob):
+            if _verify_file(blob, path):
+                with path.open("r+b") as file:
+                    self._publish(blob, file, path)
+                return True
+        return False
+
+    def remove_damaged(self, blob: BlobId) -> None:
+        path = self._damaged / blob
+        if path.is_dir():
+            path.rmdir()
+        else:
+            path.unlink(missing_ok=True)
+
+    def load_scrub_position(self) -> str:
         try:
-            with (self.path / blob).open("rb") as file:
-                return _is_intact(blob, file)
-        except OSError as error:
-            if error.errno in (errno.ENOENT, errno.EIO):
-                return False
-            raise
+            return (self.path / SCRUB_POSITION_PATH).read_text("ascii")
+        except (OSError, UnicodeError):
+            return ""
+
+    def save_scrub_position(self, blob: BlobId) -> None:
+        path = self.path / SCRUB_POSITION_PATH
+        create_private_directory(path.parent)
+        written = path.with_suffix(".partial")
+        with open(written, "wb", buffering=0, opener=open_private) as file:
+            file.write(blob.encode())
+            flush_file(file.fileno())
+        written.replace(path)
 
     def adopt(self, blob: BlobId) -> bool:
         # Another writer can replace the file in the inbox at any time, with one that is not flushed.
@@ -163,6 +202,21 @@ class AttemptFiles:
         if self._has_written:
             with contextlib.suppress(OSError):
                 self._directory.discard(self._task + WRITTEN_SUFFIX)
+
+
+def _verify_file(blob: BlobId, path: Path) -> bool:
+    try:
+        if path.stat().st_size != size_of(blob):
+            return False
+        with path.open("rb") as file:
+            if hasattr(os, "posix_fadvise"):  # The page cache would hide damage on the disk.
+                with contextlib.suppress(OSError):
+                    os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+            return _is_intact(blob, file)
+    except OSError as error:
+        if error.errno in _SHORTAGES:
+            raise
+        return False
 
 
 def _is_intact(blob: BlobId, file: IO[bytes]) -> bool:

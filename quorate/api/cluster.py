@@ -159,6 +159,8 @@ class ClusterInfo(msgspec.Struct, omit_defaults=True):
         shard: The responding peer's shard, which all of the above describes. Empty if the cluster is not sharded.
         shards: The status of every shard, or only of this one if the request selects it. A caller that is restricted
             to some namespaces sees their shards and this one.
+        lost_values: Number of large values in the caller's namespaces of which no member of this shard has an intact
+            copy. `/v1/health` names the affected tasks.
     """
 
     cluster: str
@@ -188,6 +190,7 @@ class ClusterInfo(msgspec.Struct, omit_defaults=True):
     regions: Sequence[RegionInfo]
     shard: str = ""
     shards: Sequence[ShardStatusInfo] = ()
+    lost_values: int = 0
 
 
 class ClusterEventInfo(msgspec.Struct):

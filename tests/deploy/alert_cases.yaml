@@ -150,3 +150,54 @@ tests:
               summary: The 30-day error budget will be exhausted in two days
               runbook: restarts.md
       - {eval_time: 40m, alertname: QuorateErrorBudgetBurn}
+
+  - name: a damaged copy is repaired at once, and later two values are lost and submitted again
+    interval: 1m
+    input_series:
+      - {series: 'quorate_blobs_corrupt_total{cluster="shop", instance="a"}', values: 0x4 1x14 3x80}
+      - {series: 'quorate_blobs_damaged{cluster="shop", instance="a"}', values: 0x19 2x9 0x70}
+      - {series: 'quorate_blobs_lost{cluster="shop", instance="a"}', values: 0x19 2x9 0x70}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: QuorateValuesDamaged}
+      - eval_time: 8m
+        alertname: QuorateValuesDamaged
+        exp_alerts:
+          - exp_labels: {cluster: shop, instance: a, severity: ticket}
+            exp_annotations:
+              summary: a has found damaged copies of large values
+              runbook: monitoring.md#large-values-are-damaged-or-lost
+      - {eval_time: 90m, alertname: QuorateValuesDamaged}
+      - {eval_time: 19m, alertname: QuorateValuesLost}
+      - eval_time: 23m
+        alertname: QuorateValuesLost
+        exp_alerts:
+          - exp_labels: {cluster: shop, severity: page}
+            exp_annotations:
+              summary: No peer has an intact copy of 2 large values
+              runbook: monitoring.md#large-values-are-damaged-or-lost
+      - {eval_time: 31m, alertname: QuorateValuesLost}
+
+  - name: a disk loses 100 MB per minute until its volume is enlarged
+    interval: 1m
+    input_series:
+      - {series: 'quorate_disk_free_bytes{cluster="shop", instance="a"}', values: 10000000000x9 10000000000-100000000x99 90000000000x60}
+      - {series: 'quorate_disk_reserved_bytes{cluster="shop", instance="a"}', values: 67108864x170}
+    alert_rule_test:
+      - {eval_time: 30m, alertname: QuorateDiskFillingUp}
+      - eval_time: 90m
+        alertname: QuorateDiskFillingUp
+        exp_alerts:
+          - exp_labels: {cluster: shop, instance: a, severity: ticket}
+            exp_annotations:
+              summary: The data disk of a will be full within a day
+              runbook: monitoring.md#a-disk-is-filling-up
+      - {eval_time: 160m, alertname: QuorateDiskFillingUp}
+      - {eval_time: 90m, alertname: QuorateDiskSpaceLow}
+      - eval_time: 108m
+        alertname: QuorateDiskSpaceLow
+        exp_alerts:
+          - exp_labels: {cluster: shop, instance: a, severity: page}
+            exp_annotations:
+              summary: a has less than 1 GiB of usable disk space
+              runbook: monitoring.md#a-disk-is-filling-up
+      - {eval_time: 111m, alertname: QuorateDiskSpaceLow}

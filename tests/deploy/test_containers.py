@@ -35,6 +35,16 @@ def test_stateful_set_can_bootstrap_with_its_cluster_file() -> None:
     assert POD["terminationGracePeriodSeconds"] > config.timeouts.shutdown_s + 5
 
 
+def test_kubernetes_volume_holds_all_that_the_limits_allow_without_an_alert() -> None:
+    limits = load(DEPLOY / "kubernetes" / "cluster.yaml").limits
+    (claim,) = STATEFUL_SET["spec"]["volumeClaimTemplates"]
+    volume_bytes = int(claim["spec"]["resources"]["requests"]["storage"].removesuffix("Gi")) * 2**30
+    state_bytes = limits.live_bytes + limits.kv_total_bytes + limits.checkpoint_total_bytes
+    files_bytes = limits.blob_bytes + 1.1 * limits.history_bytes + limits.task_log_total_bytes
+    spare_bytes = 200e6 + limits.free_disk_bytes + 2**30  # `QuorateDiskSpaceLow` fires within the last GiB.
+    assert files_bytes + 4 * state_bytes + spare_bytes <= 0.9 * volume_bytes, "the file system uses up to 10% itself"
+
+
 def compose_script(name: str, volumes: Path, command: list[str]) -> str:
     """Return a script that runs a command with the user and the volumes of a Compose service."""
     mounts = []

@@ -91,6 +91,56 @@ def test_workers_replace_corrupt_and_deleted_copies(cluster: LiveCluster) -> Non
             assert reader.info().peer == peer
 
 
+def test_unread_values_are_repaired_or_reported_as_lost(
+    cluster: LiveCluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def find_loss() -> str:
+        problems = cluster.request("a", "GET", "/v1/health")[1]["problems"]
+        return "".join(problem["detail"] for problem in problems if problem["kind"] == "values_lost")
+
+    def run(*arguments: str) -> tuple[str, str]:
+        assert main(["--cluster", str(cluster.file), "-o", "table", *arguments]) == 0
+        return capsys.readouterr()
+
+    repairable, lost, backup = os.urandom(100_000), os.urandom(200_000), str(tmp_path / "cluster.backup")
+    with connect(cluster) as client:
+        spared, affected = [client.submit(handlers.digest.options(held=True), data).id for data in (repairable, lost)]
+        eventually(lambda: all(len(blob_files(cluster, peer)) == 2 for peer in "abc"), 30.0, "all peers have copies")
+        files = {peer: sorted(blob_files(cluster, peer), key=lambda path: path.stat().st_size) for peer in "abc"}
+        cluster.kill("a")
+        files["a"][0].write_bytes(repairable[::-1])
+        files["a"][1].write_bytes(lost[::-1])
+        files["b"][1].write_bytes(lost[:1_000])
+        files["c"][1].unlink()
+        rejoin(cluster, "a")
+
+        eventually(lambda: "blob_repaired" in cluster.log("a"), 90.0, "the repair is logged")
+        assert files["a"][0].read_bytes() == repairable
+        for peer in "abc":
+            eventually(lambda: "blob_lost" in cluster.log(peer), 90.0, "the loss is logged")  # noqa: B023
+            assert "blob_damaged" in cluster.log(peer)
+        assert find_loss().endswith(f"This affects {affected}.")
+        assert "name the affected tasks" in run("status")[0]
+        warning = run("snapshot", "save", backup)[1]
+        assert affected in warning
+        assert spared not in warning
+
+        client.submit(handlers.digest, lost).result(60)
+        eventually(lambda: not find_loss(), 30.0, "the problem has cleared")
+        assert "incomplete" not in run("snapshot", "save", backup)[1]
+        client.ready(affected)
+        assert client.task(affected).result(60) == hashlib.sha256(lost).hexdigest()
+
+
+def test_backup_of_a_single_peer_finds_lost_values_at_once(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    with LiveCluster(tmp_path, "a").running() as peer, connect(peer, "a") as client:
+        tasks = [client.options(held=True).submit("builtin.echo", data=os.urandom(100_000)).id for _ in range(20)]
+        shutil.rmtree(tmp_path / "data" / "a" / "blobs")
+        assert main(["--cluster", str(peer.file), "snapshot", "save", str(tmp_path / "cluster.backup")]) == 0
+        assert capsys.readouterr().err.split()[-len(tasks) :] == sorted(tasks)
+        assert client.cluster().lost_values == len(tasks)
+
+
 def test_peer_without_disk_space_leaves_large_tasks_to_the_others(cluster: LiveCluster) -> None:
     cluster.kill("a")
     cluster.start_patched("a", NEARLY_FULL_DISK)

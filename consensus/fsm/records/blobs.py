@@ -1,6 +1,7 @@
 """The registry of blobs, and the index that counts the references to them."""
 
 from collections.abc import Iterable, Mapping
+from itertools import chain
 
 import msgspec
 
@@ -44,6 +45,8 @@ class BlobIndex:
         self.records: dict[BlobId, BlobRecord] = {}
         """The records of the `blobs` table."""
         self.references: Counts[BlobId] = Counts()
+        self._users: dict[BlobId, Counts[str]] = {}
+        """The references to each blob, by the task ID or the schedule that has them."""
         self.unreferenced: SortedSet[tuple[int, BlobId]] = SortedSet()
         """(deletion time, ID) of each blob to which nothing refers."""
         self.history: SortedIndex[int] = SortedIndex()
@@ -62,25 +65,37 @@ class BlobIndex:
         history = self._history_references
         return [record for blob, record in self.records.items() if self.references.get(blob, 0) > history.get(blob, 0)]
 
+    def users_of(self, blobs: Iterable[BlobId], limit: int | None = None) -> list[str]:
+        """Return up to `limit` of the tasks that refer to the blobs, by ID, and the schedules, as `schedule NAME`."""
+        found: set[str] = set()
+        for user in chain.from_iterable(self._users.get(blob, ()) for blob in blobs):
+            if len(found) == limit:
+                break
+            found.add(user)
+        return sorted(found)
+
     def adjust(self, record: BlobRecord, change: int) -> None:
         self.size_bytes += change * size_of(record.id)
         self._namespace_bytes.adjust(namespace_of(record.id), change * size_of(record.id))
         self.unreferenced.include((record.until_elapsed, record.id), change > 0 and record.id not in self.references)
 
-    def count(self, stored: bytes, change: int) -> None:
+    def count(self, user: str, stored: bytes, change: int) -> None:
         """Count the references in stored data if `change` is 1, or release them if it is -1."""
-        self._count_blobs(find_blobs(stored), change)
+        self._count_blobs(user, find_blobs(stored), change)
 
     def count_history(self, row: HistoryBlobs, change: int) -> None:
         self.history.adjust(row.end_seq, change)
-        self._count_blobs(row.blobs, change)
+        self._count_blobs(row.task, row.blobs, change)
         for blob in row.blobs:
             was_counted = blob in self._history_references
             self._history_references.adjust(blob, change)
             self.history_bytes += size_of(blob) * ((blob in self._history_references) - was_counted)
 
-    def _count_blobs(self, blobs: Iterable[BlobId], change: int) -> None:
+    def _count_blobs(self, user: str, blobs: Iterable[BlobId], change: int) -> None:
         for blob in blobs:
             self.references.adjust(blob, change)
+            self._users.setdefault(blob, Counts()).adjust(user, change)
+            if blob not in self.references:
+                del self._users[blob]
             if blob in self.records:
                 self.unreferenced.include((self.records[blob].until_elapsed, blob), blob not in self.references)

@@ -72,7 +72,7 @@ def append(store: Store, record: WorkflowRecord, event: JournalEvent, at_ms: int
         store.journal_chunks.touch((record.task, last.number))
         last.count, last.data = last.count + 1, last.data + data
         if REFERENCE_MARKER in data:
-            store.blob_index.count(data, 1)
+            store.blob_index.count(record.task, data, 1)
     record.length += 1
     record.size_bytes += len(data)
     store.live_bytes += len(data)

@@ -450,7 +450,7 @@ class Store(Tables):
         request_bytes = live_bytes_of(task) if task.options or task.labels else len(task.args)
         self.live_bytes += change * (request_bytes + published_bytes)
         if task.options is not None or REFERENCE_MARKER in task.args:
-            self.blob_index.count(all_arguments(task), change)
+            self.blob_index.count(task.id, all_arguments(task), change)
         if task.options is not None:
             self.throttle_index.adjust(task, change)
             self.throttle_index.adjust_holder(held_key_of(task), task.id, change)
@@ -547,7 +547,7 @@ class Store(Tables):
 
     def _index_tombstone(self, tombstone: Tombstone, change: int) -> None:
         if tombstone.result and REFERENCE_MARKER in tombstone.result:
-            self.blob_index.count(tombstone.result, change)
+            self.blob_index.count(tombstone.id, tombstone.result, change)
         self.live_bytes += change * tombstone.size
         self.tombstone_bytes += change * tombstone.payload_bytes
         if tombstone.notify_state is PENDING:
@@ -566,7 +566,7 @@ class Store(Tables):
 
     def _index_schedule(self, schedule: ScheduleRecord, change: int) -> None:
         self.live_bytes += change * len(schedule.spec.task.args)
-        self.blob_index.count(all_arguments(schedule.spec.task), change)
+        self.blob_index.count(f"schedule {schedule.full_name}", all_arguments(schedule.spec.task), change)
         self.schedule_index.adjust(schedule, change)
 
     def _index_value(self, value: KvRecord, change: int) -> None:
@@ -581,7 +581,7 @@ class Store(Tables):
 
     def _index_checkpoints(self, record: TaskCheckpoints, change: int) -> None:
         self.checkpoint_index.size += change * record.size
-        self.blob_index.count(b"".join([saved.state for saved in record.saved]), change)
+        self.blob_index.count(record.task, b"".join([saved.state for saved in record.saved]), change)
         if record.until_elapsed:
             self.checkpoint_index.ended.adjust((record.until_elapsed, record.task), change)
 
@@ -606,7 +606,7 @@ class Store(Tables):
         self.barrier_index.vote_timers.adjust((vote.until, vote.number), change)
 
     def _index_conflict(self, conflict: ConflictRecord, change: int) -> None:
-        self.blob_index.count(conflict.values, change)
+        self.blob_index.count(conflict.task, conflict.values, change)
         self.conflict_index.adjust_conflict(conflict, change, is_awaited_live=conflict.awaits in self.tasks.records)
 
     def _index_failure(self, failure: PeerFailure, change: int) -> None:
@@ -621,14 +621,14 @@ class Store(Tables):
 
     def _index_chunk(self, chunk: JournalChunk, change: int) -> None:
         if REFERENCE_MARKER in chunk.data:
-            self.blob_index.count(chunk.data, change)
+            self.blob_index.count(chunk.task, chunk.data, change)
 
     def _index_update(self, update: UpdateRecord, change: int) -> None:
         self.update_index.adjust(update, change)
         if update.state == "pending":
             self.live_bytes += change * UPDATE_BYTES
         elif REFERENCE_MARKER in update.result:
-            self.blob_index.count(update.result, change)
+            self.blob_index.count(update.run, update.result, change)
 
     def _index_abandoned(self, record: AbandonedChildren, change: int) -> None:
         self.throttle_index.adjust_holder(record.throttle, record.parent, change)

@@ -256,8 +256,8 @@ def restart(store: Store, task: Task, outcome: Restart) -> None:
     record.seen, record.signals_read, record.awaited = 0, {}, ()
     transitions.stop(store, task)
     store.live_bytes += len(outcome.args) - len(task.args)
-    store.blob_index.count(task.args, -1)
-    store.blob_index.count(outcome.args, 1)
+    store.blob_index.count(task.id, task.args, -1)
+    store.blob_index.count(task.id, outcome.args, 1)
     task.state, task.args, task.has_recorded_arguments = State.READY, outcome.args, True
     transitions.end_attempt(store, task, "restarted", "")
 

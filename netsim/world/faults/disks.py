@@ -33,6 +33,23 @@ def flip_bits(fault: ActiveFault) -> None:
         fault.hosts[0].disk.flip_bits(fault.rng, int(fault.amount_or(3.0)))
 
 
+def damage_blobs(fault: ActiveFault) -> None:
+    """Corrupt, truncate or delete up to `amount` (default 3) of a peer's blobs that are intact on all peers."""
+    hosts = fault.world.hosts.values()
+    if not fault.hosts or len(hosts) < 3:
+        return
+    files = fault.hosts[0].blobs
+    intact = [blob for blob in files.names() if all(host.blobs.verify(blob) for host in hosts)]
+    for _ in range(min(len(intact), int(fault.amount_or(3.0)))):
+        blob = intact.pop(fault.rng.below(len(intact)))
+        data = files.flushed.pop(blob)
+        remains = (bytes([data[0] ^ 1]) + data[1:], data[: len(data) // 2], None)[fault.rng.below(3)]
+        if remains is not None:
+            files.flushed[blob] = remains
+        files.rotted.add(blob)
+        fault.took_effect = True
+
+
 def slow_down(fault: ActiveFault) -> None:
     """Add `amount` seconds (default 0.05) to every flush."""
     for host in fault.hosts:

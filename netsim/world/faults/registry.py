@@ -116,6 +116,7 @@ FAULT_KINDS: dict[str, FaultKind] = {
     "revert": FaultKind(disks.revert, (0.1, 3.0), _either("stopped", 0.5, "running"), counted_when_triggered=True),
     "clone": FaultKind(disks.clone, (0.5, 6.0)),
     "bit_rot": FaultKind(disks.flip_bits, (0.0, 1.0), _count(1, 9)),
+    "blob_rot": FaultKind(disks.damage_blobs, None, _count(1, 9)),
     "disk_slow": FaultKind(disks.slow_down, (0.3, 3.0), _seconds(0.005, 0.3, 4, MAX_DELAY_S)),
     "disk_hang": FaultKind(disks.hang, (0.5, 9.0), _either("history", 0.25, "all")),
     "disk_error": FaultKind(disks.fail, (0.1, 2.0)),

@@ -16,6 +16,7 @@ from quorate.api import cluster as api
 from quorate.api.cluster import ClusterInfo, ClusterQuery, HealthCheckQuery, MemberInfo, RegionInfo
 from quorate.api.shards import GROUP_HEADER
 from quorate.consensus.status import MemberStatus, ReadinessCheck
+from quorate.conversion.blobs import namespace_of
 from quorate.node.admission.errors import invalid_field
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.response import STALE_HEADER, TEXT
@@ -131,6 +132,7 @@ async def get_cluster(service: HttpService, request: HttpRequest, query: Cluster
         regions=summarize_regions(status.members),
         shard=service.shards.local or OMITTED,
         shards=shards,
+        lost_values=sum(request.caller.allows("read", namespace_of(blob)) for blob in service.peer.blobs.list_lost()),
     )
 
 

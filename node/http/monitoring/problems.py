@@ -12,6 +12,7 @@ from typing import Final
 from quorate.api.overview import HealthProblemInfo
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.status import LAG_READY, PeerStatus
+from quorate.conversion.blobs import namespace_of
 from quorate.node.http.monitoring.monitor import RECENT_S, describe_clock_problem
 from quorate.node.http.monitoring.runbooks import DIRECTORY, RUNBOOKS
 from quorate.node.http.service import HttpService
@@ -25,6 +26,7 @@ CERTIFICATE_WARNING_DAYS: Final = 30
 MAX_CHECKED_CLASSES: Final = 500
 """The number of scheduling classes of ready tasks that one request checks for a blocking reason."""
 MAX_LISTED_NAMES: Final = 3
+MAX_LISTED_TASKS: Final = 20
 _KIND_BY_CHECK: Final = {
     "quorum": "no_quorum",
     "state": "quarantined",
@@ -52,6 +54,7 @@ def find_problems(service: HttpService, caller: Caller, namespace: str | None) -
         *(() if status.checks["quorum"].ok else [no_quorum]),
         *(() if caller.is_namespace_scoped else _check_cluster(status, machine)),
         *(() if caller.is_namespace_scoped else _check_host(service, status)),
+        *_check_lost_values(service, namespace),
         *_check_pauses(machine, caller, namespace),
         *_check_ready_tasks(machine, namespace),
         *_check_interventions(machine, namespace),
@@ -104,11 +107,22 @@ def _check_host(service: HttpService, status: PeerStatus) -> Iterator[Finding]:
             verb = "expires" if days > 0 else "expired"
             when = f"on {expires_at:%Y-%m-%d}" + ("" if days > 0 else ", unless the peer's clock is wrong")
             yield "certificate_expiring", f"A certificate of peer {status.peer} {verb} {when}."
+    if damaged := len(service.peer.blobs.damaged.difference(service.peer.blobs.list_lost())):
+        yield "values_damaged", f"Peer {status.peer} has not yet replaced its copy of {_count(damaged, 'large value')}."
     incidents, period = service.monitor.recent_incidents(), f"in the last {RECENT_S // 60} minutes"
     if incidents.worker_restarts:
         yield "workers_restarting", f"Peer {status.peer} lost {_count(incidents.worker_restarts, 'worker')} {period}."
     if incidents.rejections:
         yield "overloaded", f"Peer {status.peer} rejected {_count(incidents.rejections, 'request')} {period}."
+
+
+def _check_lost_values(service: HttpService, namespace: str | None) -> Iterator[Finding]:
+    lost = [blob for blob in service.peer.blobs.list_lost() if namespace in (None, namespace_of(blob))]
+    if not lost:
+        return
+    users = service.peer.machine.blobs.users_of(lost, MAX_LISTED_TASKS + 1)
+    affected = ", ".join(users[:MAX_LISTED_TASKS]) + (" and more" if len(users) > MAX_LISTED_TASKS else "")
+    yield "values_lost", f"No peer has an intact copy of {_count(len(lost), 'large value')}. This affects {affected}."
 
 
 def _check_pauses(machine: StateMachine, caller: Caller, namespace: str | None) -> Iterator[Finding]:

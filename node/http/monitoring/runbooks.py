@@ -94,6 +94,19 @@ RUNBOOKS: Final = {
         _READ_LOG,
         _CHECK_NETWORK,
     ),
+    "values_lost": _critical(
+        "Large values are lost",
+        "monitoring.md",
+        Step("List all affected tasks. Do not overwrite an earlier backup.", "quorate snapshot save NEW_FILE"),
+        Step("Submit the same values again, or copy their files into a peer's `blobs` directory and restart it."),
+        Step("Otherwise, cancel the affected tasks and purge them.", "quorate task cancel --force ID"),
+    ),
+    "values_damaged": _warning(
+        "Large values are damaged",
+        "monitoring.md",
+        Step("Start the peers that are down, because they may have the only intact copy.", "quorate member list"),
+        Step("Check that this peer's disk has free space and reports no errors.", "journalctl -k --since=-1d"),
+    ),
     "peer_unreachable": _warning(
         "Peers are unreachable",
         "restarts.md",

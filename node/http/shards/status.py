@@ -118,6 +118,9 @@ def _describe_local_shard(service: HttpService) -> ShardStatusInfo:
     tasks: Counter[State] = Counter()
     for counts in machine.counts().values():
         tasks.update(counts)
+    problems = list(service.shards.ownership.problems())
+    if lost := service.peer.blobs.list_lost():
+        problems.append(f"no peer has an intact copy of {len(lost):,} of its large values; see its health report")
     return ShardStatusInfo(
         name=name,
         state="ok" if quorum.ok else "no_quorum",
@@ -127,7 +130,7 @@ def _describe_local_shard(service: HttpService) -> ShardStatusInfo:
         online=[member.id for member in status.members if quorum.ok and member.connected and member.session],
         namespaces=_list_namespaces(service, name, [*machine.namespaces, *machine.live_namespaces]),
         tasks=tasks,
-        problems=service.shards.ownership.problems(),
+        problems=problems,
     )
 
 

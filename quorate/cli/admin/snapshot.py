@@ -14,8 +14,10 @@ from quorate.cli.common.connection import CliConnection, ClientCommand
 from quorate.cli.common.errors import CommandError
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import CLUSTER_FILE, EXISTING_FILE, OUTPUT, resolve_output
+from quorate.cli.common.output import warn
 
 if TYPE_CHECKING:
+    from quorate.consensus.admin.backup import BackupContents
     from quorate.node.config import ClusterConfig
 
 
@@ -117,6 +119,8 @@ def save(connection: CliConnection, file: Path) -> None:
     The backup contains all acknowledged tasks, schedules, key-value entries, settings and history. FILE is created or
     replaced only after the backup is complete and verified. Only its owner can read it (mode 0600). In a sharded
     cluster, a backup covers one shard, which you select with --shard.
+
+    If the cluster has lost large values, the backup contains everything else, and a warning lists the affected tasks.
     """
     from quorate.node.system.private_files import replace_file
 
@@ -148,6 +152,7 @@ def _verify_backup(file: Path) -> dict[str, object]:
             summary = verify_backup(opened)
     except InvalidBackupError as error:
         raise CommandError(f"{file} is not a valid backup: {error}.", "Use another backup file.") from error
+    _warn_about_lost_values(summary)
     header, shard = summary.header, summary.machine.shards.local
     return {
         "cluster": header.cluster.partition("/")[0],
@@ -158,8 +163,20 @@ def _verify_backup(file: Path) -> dict[str, object]:
         "live_tasks": summary.live_tasks,
         "ended_tasks": summary.ended_tasks,
         "schedules": summary.schedules,
+        **({"lost_values": len(summary.lost_blobs)} if summary.lost_blobs else {}),
         "bytes": file.stat().st_size,
     }
+
+
+def _warn_about_lost_values(backup: BackupContents) -> None:
+    if not backup.lost_blobs:
+        return
+    warn(
+        f"Warning: the backup is incomplete, because {len(backup.lost_blobs):,} of the cluster's large values had no "
+        "intact copy. Keep your earlier backups, which may contain them. These tasks are affected:"
+    )
+    for user in backup.machine.blobs.users_of(backup.lost_blobs):
+        warn(f"  {user}")
 
 
 @snapshot.command(epilog=examples("snapshot restore monday.backup cluster.yaml a"))
@@ -179,5 +196,6 @@ def restore(backup: Path, file: Path, peer_id: str) -> None:
     config = load(file, peer_id)
     with translate_storage_errors():
         summary = restore_backup(config, peer_id, backup)
+    _warn_about_lost_values(summary)
     click.echo(f"Restored {summary.live_tasks} unfinished and {summary.ended_tasks} finished tasks on {peer_id}.")
     click.echo(describe_next_steps(config, peer_id))

@@ -9,7 +9,7 @@ from quorate.cli.common.output import format_value, to_dict
 
 STATUS_FIELDS = (
     "cluster", "peer", "role", "leader", "term", "commit_index", "ready", "level", "next_level", "live_tasks",
-    "stale_s", "island", "unreachable", "quarantined",
+    "stale_s", "island", "unreachable", "quarantined", "lost_values",
 )  # fmt: skip
 SHARD_COLUMNS = ("shard", "state", "leader", "peers", "online", "live_tasks", "namespaces")
 
@@ -21,7 +21,8 @@ def status(connection: CliConnection) -> None:
     """Show the cluster's health, as seen by the responding peer.
 
     In the output, `level` is the feature level, a version number that determines which features the peers may use.
-    `unreachable` lists the members that this peer cannot reach.
+    `unreachable` lists the members that this peer cannot reach. `lost_values` counts the large values of which no peer
+    has an intact copy.
 
     In a sharded cluster, these fields describe the peer's own shard, and a table of all shards follows. A shard that is
     unreachable or has no quorum is marked there and does not make the command fail.
@@ -30,6 +31,9 @@ def status(connection: CliConnection) -> None:
     output, shards = connection.output, cluster.get("shards")
     if not output.is_json and not cluster.get("ready"):
         cluster["ready"] = "no (run `quorate doctor` or request /readyz to find out why)"  # False would be omitted.
+    if not output.is_json:
+        lost = cluster.get("lost_values")
+        cluster["lost_values"] = f"{lost:,} (the dashboard and /v1/health name the affected tasks)" if lost else None
     sharded_fields = () if not shards else ("shard", "shards") if output.is_json else ("shard",)
     output.record({name: cluster.get(name) for name in (*STATUS_FIELDS, *sharded_fields)})
     if shards and not output.is_json:

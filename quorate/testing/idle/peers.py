@@ -149,7 +149,7 @@ def _is_busy(peer: Peer) -> bool:
     session = peer.machine.sessions[peer.id]
     free = min(session.slots - session.running, peer.attempts.slots - peer.attempts.held)
     keepalives = (peer.proctor, replica.keepalives, peer.client_keepalives)
-    periodic = (*keepalives, peer.handler_rpc, peer.reporter, island)
+    periodic = (*keepalives, peer.handler_rpc, peer.reporter, island, peer.blobs.scrubber)
     return bool(
         replica.proposer.pending
         or any(part.wake_at() != NEVER for part in replica.ticker.parts if part not in periodic)

@@ -4,6 +4,7 @@ from collections.abc import Callable, Collection, Sequence
 
 from quorate.consensus.fsm.resources import blobs as registry
 from quorate.consensus.fsm.store import retention
+from quorate.consensus.replica.blob_scrubber import BlobScrubber
 from quorate.consensus.replica.blobs import BlobStore
 from tests.mutation.mutants.replication import always
 from tests.mutation.patch import Patcher
@@ -43,3 +44,8 @@ def keep_unregistered_blob_files(patch: Patcher) -> None:
 def keep_blobs_of_purged_tasks(patch: Patcher) -> None:
     """Keep the references of a purged task until its retention period ends."""
     patch.setattr(retention, "release_history_blobs", always(None))
+
+
+def verify_blobs_only_when_read(patch: Patcher) -> None:
+    """Never start the background check, so that a damaged copy stays until something reads it."""
+    patch.setattr(BlobScrubber, "start", always(None))

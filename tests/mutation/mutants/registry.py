@@ -390,6 +390,7 @@ _ALL = (
     Mutant(blobs.delete_blobs_of_finished_tasks, "", (), (("power", 0),)),
     Mutant(blobs.promote_peer_without_blobs, "", (), (("wiped", 1),)),
     Mutant(blobs.keep_unregistered_blob_files, "", (), (("wiped", 0),)),
+    Mutant(blobs.verify_blobs_only_when_read, "", (), (("damaged-blobs", 0),)),
     Mutant(blobs.keep_blobs_of_purged_tasks, "", (), (("wiped", 0),)),
     Mutant(workflows.append_without_fence_check, "", (), (("workflows", 4),)),
     Mutant(workflows.ignore_divergence, "", (), (("workflows", 2),)),

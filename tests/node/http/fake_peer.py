@@ -176,6 +176,11 @@ class FakeBlobs:
 
     def __init__(self, peer: "FakePeer") -> None:
         self._peer = peer
+        self.damaged: set[str] = set()
+        self.lost: list[str] = []
+
+    def list_lost(self) -> list[str]:
+        return self.lost
 
     def check_unregistered(self, blobs: Sequence[str]) -> Refused | None:
         return None

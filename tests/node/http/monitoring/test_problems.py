@@ -54,12 +54,17 @@ async def parked_task(scene: Scene) -> None:
     scene.site.peer.park(scene.task())
 
 
+async def lost_value(scene: Scene) -> None:
+    scene.site.peer.blobs.lost.append(f"{'0' * 48}-100-{scene.namespace}")
+
+
 @pytest.mark.parametrize(
     ("kind", "create"),
     [
         ("no_suitable_peer", unknown_handler),
         ("paused", paused_queue),
         ("needs_intervention", parked_task),
+        ("values_lost", lost_value),
         ("conflicts_open", conflict),
         ("outbox_undelivered", outbox_entry),
     ],
@@ -73,6 +78,12 @@ async def test_tenant_sees_a_problem_only_in_its_own_namespace(site: Site, kind:
     visible = await problems(site, as_tenant=True)
     assert list(visible) == [kind]
     assert visible != await problems(site)
+
+
+async def test_unrepaired_copy_is_reported_only_to_operators(site: Site) -> None:
+    site.peer.blobs.damaged.add(f"{'0' * 48}-100-{OWN}")
+    assert await problems(site) == {"values_damaged": "Peer a has not yet replaced its copy of 1 large value."}
+    assert await problems(site, as_tenant=True) == {}
 
 
 async def test_problems_end_when_they_are_fixed(site: Site) -> None:
