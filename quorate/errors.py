@@ -237,4 +237,7 @@ _BY_STATUS: dict[int, type[RequestRejectedError]] = {
 
 def make_rejection_error(status: int, problem: Mapping[str, Any], retry_after_s: float = 0.0) -> RequestRejectedError:
     """Create the most specific `RequestRejectedError` for an error response."""
+    if str(problem.get("type", "")).endswith(":unknown_endpoint"):
+        # An older peer that lacks the endpoint has not said that the resource is missing.
+        return RequestRejectedError(status, problem, retry_after_s)
     return _BY_STATUS.get(status, RequestRejectedError)(status, problem, retry_after_s)

@@ -407,7 +407,6 @@ _RANGES = {
             "revert": 0.5,
             "clone": 0.3,
             "bit_rot": 0.3,
-            "blob_rot": 0.3,
             "disk_slow": 0.4,
             "disk_hang": 0.4,
             "restart_alone": 0.2,

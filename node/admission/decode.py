@@ -14,7 +14,7 @@ from quorate.api.schedules import ScheduleRequest
 from quorate.api.tasks import ReadyRequest, TaskBatchRequest, TaskCancelRequest, TaskRequest, WaitRequest
 from quorate.api.workflows import SignalRequest
 from quorate.conversion.plain import NumberOutOfRangeError, parse_exact_number
-from quorate.node.admission.errors import ProblemError, invalid_field
+from quorate.node.admission.errors import UPGRADE_ADVICE, ProblemError, invalid_field
 from quorate.scheduling.model.task import Retry
 
 T = TypeVar("T", bound=msgspec.Struct)
@@ -139,7 +139,8 @@ def _validation_problem(message: str, request_type: type[msgspec.Struct]) -> Pro
     prefix = f"{path}." if path else ""
     if unknown := re.fullmatch(r"Object contains unknown field `(.*)`", detail, re.DOTALL):
         name = unknown[1][:100]
-        return invalid_field(prefix + name, f"unknown field `{name}`; see /openapi.json for the supported fields")
+        detail = f"unknown field `{name}`; see /openapi.json for the supported fields; {UPGRADE_ADVICE}"
+        return invalid_field(prefix + name, detail)
     if missing := re.fullmatch(r"Object missing required field `(.*)`", detail, re.DOTALL):
         return invalid_field(prefix + missing[1], f"the required field `{prefix}{missing[1]}` is missing")
     if named := re.fullmatch(rf"{re.escape(path.rpartition('.')[2])}(\.\w+): (.*)", detail):

@@ -52,6 +52,8 @@ class ProblemError(Exception):
         return ProblemError(self.status, self.kind, self.detail, field=field, retry_after_s=self.retry_after_s)
 
 
+UPGRADE_ADVICE: Final = "if the client is of a newer version, upgrade this peer"
+
 TITLES: Final = {
     "bad_request": "The request is malformed",
     "bad_field": "Invalid field",

@@ -4,7 +4,7 @@ from typing import Any, Final
 
 import msgspec
 
-from quorate.api.locks import AcquireRequest, CampaignRequest, LockRequest, RingRequest, SemaphoreRequest
+from quorate.api.locks import REQUEST_TYPES, AcquireRequest, CampaignRequest, LockRequest, RingRequest, SemaphoreRequest
 from quorate.consensus.fsm.records.coordination import Party
 from quorate.consensus.protocol.commands import Acquire
 from quorate.consensus.protocol.commands.coordination import DATA_BYTES_MAX, EXCLUSIVE, MEMBERS_MAX
@@ -14,15 +14,6 @@ from quorate.scheduling.model.limits import PrimitiveKind
 
 READER_SHARE: Final = 1
 """Number of permits that each holder of a shared (read) lock takes. Locks are stored like semaphores."""
-
-
-REQUEST_TYPES: Final[dict[PrimitiveKind, type[AcquireRequest]]] = {
-    "lock": LockRequest,
-    "semaphore": SemaphoreRequest,
-    "election": CampaignRequest,
-    "membership": CampaignRequest,
-    "ring": RingRequest,
-}
 
 
 def encode_value(value: msgspec.Raw | msgspec.UnsetType) -> bytes:

@@ -17,7 +17,7 @@ import msgspec
 
 from quorate.api.parameters import Query, RecordNumber
 from quorate.api.types import MAX_NAME_LENGTH
-from quorate.node.admission.errors import ProblemError, bad_request, invalid_field
+from quorate.node.admission.errors import UPGRADE_ADVICE, ProblemError, bad_request, invalid_field
 
 QueryT = TypeVar("QueryT", bound=Query)
 T = TypeVar("T")
@@ -36,7 +36,7 @@ def split_query(query_string: str, allowed: Sequence[str]) -> dict[str, str]:
     for name, value in pairs:
         if name not in allowed:
             detail = f"unknown query parameter {name[:100]!r}; supported parameters: {', '.join(allowed) or 'none'}"
-            raise invalid_field(name[:100], detail)
+            raise invalid_field(name[:100], f"{detail}; {UPGRADE_ADVICE}")
         if name in found:
             raise invalid_field(name, "duplicate query parameter; send it only once")
         found[name] = value

@@ -33,6 +33,7 @@ from quorate.consensus.protocol.revocations import is_certificate_revoked
 from quorate.consensus.replica.lookup import HISTORY_INCOMPLETE
 from quorate.consensus.status import ReadinessCheck
 from quorate.node.admission.errors import (
+    UPGRADE_ADVICE,
     ProblemError,
     bad_request,
     forbidden,
@@ -292,10 +293,11 @@ class HttpServer:
         if routes is None and path.startswith("/v1/") and "" in path.split("/")[1:]:
             raise not_found("path", f"{path[:200]!r} has an empty ID or name; supply it, or remove the extra slash")
         if routes is None:
-            raise not_found("path", f"unknown path {path[:200]!r}; see /openapi.json for the available endpoints")
+            detail = f"unknown path {path[:200]!r}; see /openapi.json for the available endpoints; {UPGRADE_ADVICE}"
+            raise ProblemError(404, "unknown_endpoint", detail, field="path")
         if raw.method not in routes:
             allowed = ", ".join(sorted(routes))
-            detail = f"method {raw.method[:20]} is not allowed; use {allowed}"
+            detail = f"method {raw.method[:20]} is not allowed; use {allowed}; {UPGRADE_ADVICE}"
             raise ProblemError(405, "method_not_allowed", detail, headers={"Allow": allowed})
         return routes[raw.method], path, query
 

@@ -45,7 +45,7 @@ Weight = Annotated[int, integer_range(1, MAX_VOTER_WEIGHT)]
 Quorum = Annotated[int, Meta(ge=1, le=MAX_VOTERS * MAX_VOTER_WEIGHT, description="an integer, at least 1")]
 
 
-class BarrierArriveRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class BarrierArriveRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, kw_only=True):
     """The arrival of one party at a barrier.
 
     Attributes:
@@ -70,7 +70,7 @@ class BarrierArriveRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=Tr
     retention: Retention = 10 * MINUTE_S
 
 
-class BarrierLeaveRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class BarrierLeaveRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, kw_only=True):
     """A request to leave a double barrier, at which parties wait for each other both to enter and to leave.
 
     A party that leaves before all parties have arrived is treated as failed.
@@ -84,7 +84,7 @@ class BarrierLeaveRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=Tru
     timeout: Timeout = MINUTE_S
 
 
-class BarrierReleaseRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class BarrierReleaseRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, kw_only=True):
     """An operator's request to end the wait at a barrier before all parties have arrived.
 
     Attributes:
@@ -185,7 +185,7 @@ class BarrierReleaseInfo(msgspec.Struct):
     generation: int
 
 
-class ProposalRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class ProposalRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, kw_only=True):
     """A value to vote on, and the rules of the vote.
 
     Attributes:
@@ -209,7 +209,7 @@ class ProposalRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, k
     retention: Retention = DAY_S
 
 
-class BallotRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class BallotRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, kw_only=True):
     """The ballot of a voter named in the proposal. Each voter can vote once.
 
     Attributes:

@@ -33,7 +33,7 @@ MAX_IDS: Final = 10_000
 BulkAction = Literal["cancel", "retry", "ready", "priority", "purge"]
 
 
-class TaskFilterRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class TaskFilterRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, kw_only=True):
     """Selects the tasks that match all of the given fields.
 
     Attributes:
@@ -83,7 +83,7 @@ class TaskFilterRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True,
         return self == TaskFilterRequest()
 
 
-class BulkRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class BulkRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, kw_only=True):
     """An action to apply to all matching tasks.
 
     Attributes:

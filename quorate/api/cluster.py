@@ -29,7 +29,7 @@ ADDRESS = f"^((\\[[0-9a-fA-F:.]+\\]|[A-Za-z0-9._-]+):{PORT})?{PATTERN_END}"
 DRAIN_S = 60.0
 
 
-class MemberRequest(msgspec.Struct, forbid_unknown_fields=True):
+class MemberRequest(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     """Adds a peer to the cluster, or changes an existing member.
 
     Attributes:
@@ -44,7 +44,7 @@ class MemberRequest(msgspec.Struct, forbid_unknown_fields=True):
     raft: Annotated[str, Meta(pattern=ADDRESS, max_length=260, description="host:port")] = ""
 
 
-class LeaderTransferRequest(msgspec.Struct, forbid_unknown_fields=True):
+class LeaderTransferRequest(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     """The target of a leadership transfer.
 
     Attributes:
@@ -54,7 +54,7 @@ class LeaderTransferRequest(msgspec.Struct, forbid_unknown_fields=True):
     to: str | None = None
 
 
-class DrainRequest(msgspec.Struct, forbid_unknown_fields=True):
+class DrainRequest(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     """Options for draining a peer.
 
     Attributes:
@@ -66,7 +66,7 @@ class DrainRequest(msgspec.Struct, forbid_unknown_fields=True):
     reason: Reason = ""
 
 
-class FeatureLevelRequest(msgspec.Struct, forbid_unknown_fields=True):
+class FeatureLevelRequest(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     """A request to raise the cluster's feature level, which enables new features after an upgrade.
 
     Attributes:

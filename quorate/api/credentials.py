@@ -20,7 +20,7 @@ MAX_EXCHANGED: Final = 128
 """The maximum number of entries that a peer sends to another shard in one request."""
 
 
-class JoinTokenRequest(msgspec.Struct, forbid_unknown_fields=True):
+class JoinTokenRequest(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     """Options for a new join token.
 
     Attributes:
@@ -34,7 +34,7 @@ class JoinTokenRequest(msgspec.Struct, forbid_unknown_fields=True):
     role: Literal["voter", "nonvoter"] = "nonvoter"
 
 
-class JoinRequest(msgspec.Struct, forbid_unknown_fields=True):
+class JoinRequest(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     """A new peer's request to join the cluster.
 
     Attributes:
@@ -135,7 +135,7 @@ class JoinInfo(msgspec.Struct):
     bundle: JoinBundleInfo
 
 
-class RevocationRequest(msgspec.Struct, forbid_unknown_fields=True):
+class RevocationRequest(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     """The credentials to revoke. At least one is required.
 
     Attributes:
@@ -189,7 +189,7 @@ class RevocationListInfo(msgspec.Struct):
     revocations: Sequence[RevocationInfo]
 
 
-class RevocationEntry(msgspec.Struct, forbid_unknown_fields=True):
+class RevocationEntry(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     """A revocation or its deletion, as shards exchange it.
 
     Attributes:
@@ -207,7 +207,7 @@ class RevocationEntry(msgspec.Struct, forbid_unknown_fields=True):
     deleted_ms: _Time
 
 
-class RevocationExchangeRequest(msgspec.Struct, forbid_unknown_fields=True):
+class RevocationExchangeRequest(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     """Entries that the receiving shard may lack.
 
     Attributes:

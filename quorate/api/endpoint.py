@@ -13,6 +13,7 @@ from urllib.parse import quote
 
 import msgspec
 
+from quorate.api.compatibility import decode_response
 from quorate.api.parameters import PATH_PARAMETERS, Query, ReadQuery
 from quorate.errors import InvalidResponseError, OutcomeUnknownError, QuorateError
 
@@ -167,7 +168,7 @@ class Endpoint(Generic[ResponseT]):
         return path
 
     def decode(self, body: bytes) -> ResponseT:
-        """Decode a successful response body, or one line of a stream. Unknown fields are ignored.
+        """Decode a successful response body, or one line of a stream. It may come from a newer release.
 
         Raises:
             InvalidResponseError: The body does not match the response type, and the endpoint is read-only.
@@ -180,7 +181,7 @@ class Endpoint(Generic[ResponseT]):
     def decode_as(self, body: bytes, response: type[T]) -> T:
         """Decode a response body as the given type, for an endpoint that has more than one response type."""
         try:
-            return msgspec.json.decode(body, type=response)
+            return decode_response(body, response)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
             raise self.invalid_response(error) from error
 

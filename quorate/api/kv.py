@@ -14,7 +14,7 @@ from quorate.scheduling.model.effects import COUNTER_MAX
 MAX_TTL_S: Final = 10 * 365 * 24 * 3600
 
 
-class IncrementRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class IncrementRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """An atomic change to a counter. A missing key counts as 0.
 
     Attributes:

@@ -47,7 +47,7 @@ FurtherNames = Annotated[
 Fence = Annotated[int, Meta(ge=1, lt=1 << 53, description="the fencing token returned on acquisition")]
 
 
-class OwnerRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class OwnerRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, kw_only=True):
     """Identifies who holds or requests a lock or other primitive. At least one field is required.
 
     Attributes:
@@ -122,6 +122,16 @@ class RingRequest(AcquireRequest, frozen=True, forbid_unknown_fields=True, kw_on
     hold: Ttl = 10.0
 
 
+REQUEST_TYPES: Final[dict[PrimitiveKind, type[AcquireRequest]]] = {
+    "lock": LockRequest,
+    "semaphore": SemaphoreRequest,
+    "election": CampaignRequest,
+    "membership": CampaignRequest,
+    "ring": RingRequest,
+}
+"""The request that acquires each kind of primitive."""
+
+
 class RenewRequest(OwnerRequest, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """A request to renew the session that holds a lock or other primitive.
 
@@ -159,7 +169,7 @@ class ProclaimRequest(OwnerRequest, frozen=True, forbid_unknown_fields=True, kw_
     value: msgspec.Raw
 
 
-class ForceReleaseRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class ForceReleaseRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, kw_only=True):
     """An operator's request to take a lock or other primitive away from its holders.
 
     Attributes:

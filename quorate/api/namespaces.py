@@ -41,7 +41,7 @@ Interval = Annotated[
 ]
 
 
-class NamespaceRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class NamespaceRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """The complete settings of a namespace. An omitted quota is unlimited.
 
     Attributes:
@@ -149,7 +149,7 @@ class QueueListInfo(MergedListInfo):
     cursor: str | None = None
 
 
-class ConfigRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class ConfigRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, kw_only=True):
     """Defaults for the tasks and workflows that use this config. Values in a submission take precedence.
 
     Attributes:

@@ -14,7 +14,7 @@ from quorate.api.types import Reason
 PauseScope = Literal["cluster", "namespace", "queue", "handler", "peer"]
 
 
-class PauseRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class PauseRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """A request to stop starting tasks in the cluster, a namespace or a queue, or for a handler or peer.
 
     Attributes:
@@ -28,7 +28,7 @@ class PauseRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     reason: Reason = ""
 
 
-class PeerPauseRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class PeerPauseRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """Options for pausing a peer.
 
     Attributes:
@@ -78,7 +78,7 @@ class ResumeQuery(Query, kw_only=True):
     name: str = ""
 
 
-class BreakerResetRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class BreakerResetRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """Identifies a circuit breaker to close. Its counters are cleared.
 
     Attributes:

@@ -14,7 +14,7 @@ from quorate.scheduling.model.limits import ConflictResolution
 ReconciliationPhase = Literal["uploading", "open", "settled"]
 
 
-class ResolveRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class ResolveRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """An operator's decision about a task that has conflicting outcomes after a network partition.
 
     Attributes:

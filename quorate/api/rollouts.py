@@ -15,7 +15,7 @@ from quorate.scheduling.model.rollout import VERSION_DESCRIPTION, VERSION_PATTER
 VariantName = Annotated[str, matching(VERSION_PATTERN.pattern, f"a version or a name: {VERSION_DESCRIPTION}")]
 
 
-class RollbackRuleRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class RollbackRuleRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """Thresholds for automatic rollback.
 
     The rollout is rolled back when the new variant reaches both thresholds and has a higher failure rate than the old
@@ -32,7 +32,7 @@ class RollbackRuleRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=Tru
     window: Annotated[float, seconds_range(1, 86400)] = 600.0
 
 
-class RolloutRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class RolloutRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """A request to start a canary rollout, or to change the settings of one that is in progress.
 
     The request updates the existing rollout if `new` names the version that is already being rolled out.
@@ -58,7 +58,7 @@ class RolloutRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     auto_rollback: RollbackRuleRequest | None = None
 
 
-class RolloutDecisionRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class RolloutDecisionRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """Options for promoting or rolling back a rollout.
 
     Attributes:

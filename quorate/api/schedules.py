@@ -38,7 +38,7 @@ FORBIDDEN_TEMPLATE_FIELDS: Final = (
 )
 
 
-class ScheduleRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class ScheduleRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, kw_only=True):
     """The definition of a schedule.
 
     Attributes:
@@ -73,7 +73,7 @@ class ScheduleRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, k
     deadline_after: Annotated[float, Meta(ge=0, le=MAX_TIMEOUT_S, description="seconds; 0 for no deadline")] = 0.0
 
 
-class TriggerRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class TriggerRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """Options for running a schedule manually.
 
     Attributes:

@@ -32,7 +32,7 @@ MAX_BATCH_SIZE: Final = 1_000
 Ttl = Annotated[float, seconds_range(MIN_TTL_MS // 1000, MAX_TTL_MS // 1000)]
 
 
-class SessionRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class SessionRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """Options for a new session.
 
     Attributes:
@@ -47,7 +47,7 @@ class SessionRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     renew_interval: Annotated[float, Meta(gt=0, le=MAX_TTL_MS / 1000)] | None = None
 
 
-class BatchItemRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class BatchItemRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """A request for one lock or other primitive within a batch.
 
     Attributes:
@@ -65,7 +65,7 @@ class BatchItemRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     namespace: Identifier = "default"
 
 
-class BatchAcquireRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class BatchAcquireRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """Several independent requests for locks or other primitives, all for one session.
 
     Attributes:

@@ -95,7 +95,7 @@ Where = Annotated[
 ]
 
 
-class FailureHandlerRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class FailureHandlerRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """A handler that runs after the task's final failure. The task still ends as `failed`.
 
     Attributes:
@@ -107,7 +107,7 @@ class FailureHandlerRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=T
     args: Arguments = {}
 
 
-class CompensationRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class CompensationRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, kw_only=True):
     """The handler that undoes a task that ran on the minority side of a network partition.
 
     Attributes:
@@ -124,7 +124,7 @@ class CompensationRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=Tru
     timeout: AttemptSeconds | None = None
 
 
-class PartitionRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class PartitionRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, kw_only=True):
     """How a task behaves in a network partition. Omitted fields default to the handler's, then to the queue's.
 
     Attributes:
@@ -143,7 +143,7 @@ class PartitionRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, 
     compensate: CompensationRequest | None = None
 
 
-class ThrottleRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class ThrottleRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """Concurrency and rate limits shared by all tasks in a namespace that use the same key.
 
     Attributes:
@@ -163,7 +163,7 @@ class ThrottleRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 DebounceSeconds = Annotated[float, seconds_range(0.001, MAX_DELAY_S)]
 
 
-class StartSignalRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class StartSignalRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """A signal or update that is sent together with a submission.
 
     Attributes:
@@ -175,7 +175,7 @@ class StartSignalRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True
     value: Any = None
 
 
-class TaskRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class TaskRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, kw_only=True):
     """A task to submit.
 
     The labels, resources and constraints that the handler declares are added to those of the request. Other declared
@@ -266,7 +266,7 @@ class TaskRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     traceparent: Traceparent | None = None
 
 
-class TaskBatchRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class TaskBatchRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """Several tasks to submit atomically.
 
     Attributes:
@@ -276,7 +276,7 @@ class TaskBatchRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     tasks: list[TaskRequest]
 
 
-class WaitRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class WaitRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """The tasks to wait for on one connection.
 
     Attributes:
@@ -288,7 +288,7 @@ class WaitRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     wait: WaitSeconds = 30.0
 
 
-class ReadyRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class ReadyRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """Options for allowing a held task to run.
 
     Attributes:
@@ -303,7 +303,7 @@ class ReadyRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     accept: HandlerName | None = None
 
 
-class TaskCancelRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class TaskCancelRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """Options for cancelling a task.
 
     Attributes:
@@ -317,7 +317,7 @@ class TaskCancelRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True)
     force: bool = False
 
 
-class CheckpointRestoreRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class CheckpointRestoreRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """Selects the checkpoint from which the next attempt resumes.
 
     Attributes:

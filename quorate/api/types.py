@@ -89,7 +89,7 @@ Reason = Annotated[str, Meta(max_length=500, description="at most 500 characters
 ShortText = Annotated[str, Meta(max_length=256, description="at most 256 characters")]
 
 
-class EmptyRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class EmptyRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """The body of an operation that takes no parameters."""
 
 

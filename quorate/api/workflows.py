@@ -13,7 +13,7 @@ from quorate.scheduling.model.journal import UpdateState
 from quorate.scheduling.model.task import TERMINAL_STATES, State
 
 
-class SignalRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class SignalRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """A signal for a workflow.
 
     Attributes:

@@ -27,7 +27,13 @@ from quorate.api import tasks as tasks_api
 from quorate.api.endpoint import JSON, NDJSON
 from quorate.api.tasks import AcceptedLineInfo, RejectedLineInfo, TaskInfo
 from quorate.client.blobs import send_with_blobs
-from quorate.client.protocol.failover import MAX_BACKOFF_S, MIN_ATTEMPT_S, TRANSIENT_STATUSES, UNKNOWN_STATUSES
+from quorate.client.protocol.failover import (
+    MAX_BACKOFF_S,
+    MIN_ATTEMPT_S,
+    TRANSIENT_STATUSES,
+    UNKNOWN_STATUSES,
+    UNSUPPORTED_KINDS,
+)
 from quorate.client.protocol.messages import ClientRequest, build_request, namespace_of
 from quorate.client.protocol.responses import decode_submit_line, decode_wait_line, line_error
 from quorate.client.transport.backend import Backend, BackgroundTask, Signal
@@ -78,6 +84,8 @@ class Submission:
             return
         if self.id:
             self.error = None
+        elif self.is_in_doubt and isinstance(error, RequestRejectedError) and error.kind in UNSUPPORTED_KINDS:
+            self.error = OutcomeUnknownError(f"an earlier attempt may have succeeded; the retry was rejected: {error}")
         elif isinstance(error, OutcomeUnknownError) or (error and (is_permanent(error) or not self.is_in_doubt)):
             self.error = copy.copy(error)  # Each caller adds its own traceback.
         elif self.is_in_doubt or self.error is None:
@@ -187,7 +195,8 @@ class Batch:
     def _on_lines(self, lines: list[bytes]) -> None:
         for line in lines:
             if self._unanswered:
-                self._on_outcome(decode_submit_line(line))
+                if outcome := decode_submit_line(line):
+                    self._on_outcome(outcome)
                 if not self._unanswered:
                     self.on_answered()
             elif isinstance(info := decode_wait_line(line), TaskInfo):

@@ -17,6 +17,7 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
+from quorate.api.tasks import WaitRequest
 from tests.quorate.responses import cluster_info, member_info
 
 ACCEPT_ITERATIONS = 5
@@ -275,7 +276,7 @@ class FakeCluster:
                 "problem": {"type": "x:not_found", "status": 404, **REJECTED, "detail": f"no task {name}"},
             }
             await response.write(json.dumps(missing).encode() + b"\n")
-        until = self._loop.time() + body["wait"]
+        until = self._loop.time() + body.get("wait", WaitRequest([]).wait)
         while True:
             for name in [name for name in left if self.tasks[name]["state"] in ENDED]:
                 del left[name]

@@ -19,6 +19,7 @@ from typing import Final, NamedTuple, TypeVar
 import msgspec
 import structlog
 
+from quorate.api.compatibility import decode_response
 from quorate.api.endpoint import JSON, PROBLEM_TYPE_PREFIX, Endpoint
 from quorate.api.shards import FORWARDED_HEADER, LEADER_HEADER, PRINCIPAL_HEADER, SHARD_HEADER
 from quorate.api.types import ProblemInfo
@@ -80,7 +81,7 @@ class ShardResponse(NamedTuple):
 
     def decode(self, kind: type[T]) -> T:
         try:
-            return msgspec.json.decode(self.body, type=kind)
+            return decode_response(self.body, kind)
         except msgspec.DecodeError:
             raise self.to_problem() from None
 

@@ -26,6 +26,7 @@ from urllib.parse import urlencode
 import msgspec
 from aiohttp import web
 
+from quorate.api.compatibility import decode_response
 from quorate.api.endpoint import Endpoint
 from quorate.api.parameters import PageQuery
 from quorate.api.shards import ShardState
@@ -52,7 +53,7 @@ class _Cursor(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
 
     positions: dict[str, Annotated[int, msgspec.Meta(ge=0, lt=10**15)]]
     """The shards that have more items, and the sequence number below which they continue, or 0."""
-    missing: dict[str, ShardState]
+    missing: dict[str, str]
     after: str = ""
     """In a listing by name, the cursor of all shards."""
 
@@ -202,7 +203,7 @@ class _PageMerger:
         """Merge a shard's page into the rows, and drop those that no longer fit on the page."""
         page = msgspec.json.decode(body, type=dict[str, msgspec.Raw])
         if "counts" in page:
-            self._counts.append(msgspec.json.decode(page["counts"], type=TaskCountsInfo))
+            self._counts.append(decode_response(page["counts"], TaskCountsInfo))
         items = msgspec.json.decode(page[self._listing.field], type=list[msgspec.Raw])
         if not items:
             del self._cursor.positions[tag]

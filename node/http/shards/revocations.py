@@ -171,4 +171,10 @@ def _to_wire(entries: Iterable[Revocation]) -> list[RevocationEntry]:
 
 
 def _from_wire(entries: Iterable[RevocationEntry]) -> list[Revocation]:
-    return [Revocation(*astuple(entry)) for entry in entries]
+    """Convert the entries that this release can store. A newer shard may respond with others."""
+    converted = []
+    for entry in entries:
+        with suppress(msgspec.ValidationError):
+            valid = msgspec.convert(msgspec.to_builtins(entry), RevocationEntry)
+            converted.append(Revocation(*astuple(valid)))
+    return converted

@@ -19,7 +19,7 @@ from quorate.scheduling.model.task import TaskId
 _POSSIBLE_REF: Final = re.compile(rb'"([\w.:-]{1,128})"')
 
 
-class StreamPart(msgspec.Struct, forbid_unknown_fields=True):
+class StreamPart(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     """The first line of a forwarded streaming submission, which says where the other lines were in the original.
 
     Attributes:
@@ -59,7 +59,7 @@ async def forward_lines(
     )
     response = await client.send(shard, outgoing)
     results = [(line, msgspec.json.decode(line, type=LineResult)) for line in response.body.splitlines()]
-    return {result.line: (line, TaskId(result.id)) for line, result in results}
+    return {result.line: (line, TaskId(result.id)) for line, result in results if result.line}
 
 
 async def forward_wait(

@@ -118,6 +118,7 @@ _UNAVAILABLE_HINTS = {
 _STATUS_HINTS = {
     401: "Authenticate with --token or QUORATE_TOKEN, or with --cert and --tls-key.",
     403: "Use a token or certificate that has the required permission.",
+    404: "Nothing was changed. Check the endpoints, and the versions that `quorate member list` shows.",
     413: "Nothing was changed. Send a smaller request.",
     422: "Nothing was changed. Use a new --key, or repeat the original request exactly.",
     429: "Nothing was changed. Try again later.",

@@ -60,7 +60,7 @@ def _read_events(client: "Client", task: str, index: int | None) -> Generator[di
     # The stream starts before the timeline was read, so skip the events that were already printed.
     for event in client.events(f"{index}.{LAST_EVENT_OF_ENTRY}"):
         data = event.data
-        if data.get("task") != task:
+        if event.kind != "task" or data.get("task") != task:
             continue
         if (data["kind"], datetime.fromisoformat(data["at"]), data.get("attempt")) not in seen:
             yield {name: data.get(name) for name in ("kind", "at", "attempt", "peer", "detail")}

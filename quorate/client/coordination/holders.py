@@ -11,7 +11,7 @@ from quorate.api import locks as locks_api
 from quorate.api.events import LockEventInfo
 from quorate.api.locks import HolderInfo
 from quorate.client.protocol.messages import build_request
-from quorate.client.protocol.sse import LAST_EVENT_OF_ENTRY, Event
+from quorate.client.protocol.sse import LAST_EVENT_OF_ENTRY
 from quorate.client.sessions.specs import LockSpec
 from quorate.client.transport.http import HttpTransport
 from quorate.scheduling.model.task import TaskId
@@ -19,6 +19,7 @@ from quorate.scheduling.placement.strategies import affinity
 
 T = TypeVar("T")
 Holders = tuple[HolderInfo, ...]
+_KNOWN_CHANGES = ("granted", "proclaimed", "released", "lost", "broken")
 
 
 def owner_of(key: str, members: Sequence[HolderInfo]) -> HolderInfo | None:
@@ -46,25 +47,29 @@ async def watch_holders(
     """
     endpoint, name = locks_api.GET, spec.names[0]
     filters = {"primitive": spec.kind, "name": name, "namespace": spec.namespace}
+    holders: Holders | None = None
     while True:
         response = await transport.send(build_request(endpoint, name, query=spec.query))
-        holders = tuple(endpoint.decode(response.body).holders)
-        yield select(holders)
+        previous, holders = holders, tuple(endpoint.decode(response.body).holders)
+        if previous is None or _summarize(holders) != _summarize(previous):
+            yield select(holders)
         after = f"{response.headers['Quorate-Index']}.{LAST_EVENT_OF_ENTRY}"
         async with contextlib.aclosing(transport.events(after, filters)) as events:
             async for event in events:
                 if event.kind == "gap":
                     break  # events were missed, so read the current state again
-                previous, holders = holders, _apply_event(_decode_event(event), holders)
+                if event.kind != "lock":
+                    continue
+                change = events_api.STREAM.decode_as(msgspec.json.encode(event.data), LockEventInfo)
+                if change.fence and change.kind not in _KNOWN_CHANGES:
+                    break  # Only the current state shows what this event has done to the holder.
+                previous, holders = holders, _apply_event(change, holders)
                 if holders != previous:
                     yield select(holders)
 
 
-def _decode_event(event: Event) -> LockEventInfo:
-    try:
-        return msgspec.convert(event.data, LockEventInfo)
-    except msgspec.ValidationError as error:
-        raise events_api.STREAM.invalid_response(error) from error
+def _summarize(holders: Holders) -> dict[int | None, Any]:
+    return {holder.fence: holder.value for holder in holders}
 
 
 def _apply_event(event: LockEventInfo, holders: Holders) -> Holders:

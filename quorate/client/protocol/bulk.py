@@ -7,7 +7,9 @@ import msgspec
 
 from quorate.api import bulk as bulk_api
 from quorate.api.bulk import BulkAction, BulkResultInfo, BulkSummaryInfo, BulkTrailerInfo
+from quorate.api.compatibility import is_unknown_line
 from quorate.client.protocol.filters import RecordFilters
+from quorate.errors import QuorateError
 
 DEFAULT_LIMIT = 100_000
 _REQUEST_FIELDS = ("all", "limit", "cursor")
@@ -58,8 +60,11 @@ def build_bulk_request(action: BulkAction, filters: Mapping[str, Any], **argumen
     return {"action": action, "filter": selector, "limit": DEFAULT_LIMIT, **options, **arguments}
 
 
-def decode_bulk_line(line: bytes) -> BulkResultInfo | BulkSummaryInfo:
-    """Decode the result for one task, or the summary that ends the response."""
-    if line.startswith(b'{"summary"'):
-        return bulk_api.APPLY.decode_as(line, BulkTrailerInfo).summary
-    return bulk_api.APPLY.decode(line)
+def decode_bulk_line(line: bytes) -> BulkResultInfo | BulkSummaryInfo | None:
+    """Decode the result for one task, or the final summary. Return None for an unknown kind of line."""
+    try:
+        return bulk_api.APPLY.decode(line)
+    except QuorateError:
+        if not is_unknown_line(line, "id"):
+            raise
+    return None if is_unknown_line(line, "summary") else bulk_api.APPLY.decode_as(line, BulkTrailerInfo).summary

@@ -45,6 +45,8 @@ The peers of other shards may be unreachable, and each of them would delay the r
 """
 TRANSIENT_STATUSES = frozenset({408, 429, 503})
 """HTTP statuses which mean that the request had no effect, and may succeed later or on another peer."""
+UNSUPPORTED_KINDS = frozenset({"bad_field", "unknown_endpoint", "method_not_allowed"})
+"""The problems with which an older peer rejects a request that a newer peer may have applied."""
 UNKNOWN_STATUSES = frozenset({500, 504})
 
 
@@ -221,7 +223,10 @@ class Failover:
         self.pool.mark_healthy(endpoint)
         if response.status in {409, 412} and self.in_doubt and self.request.retry is RetrySafety.NOT_IDEMPOTENT:
             raise self._rejected_retry_error(response)
-        raise response.to_error()
+        error = response.to_error()
+        if self.in_doubt and error.kind in UNSUPPORTED_KINDS:
+            raise self._rejected_retry_error(response)
+        raise error
 
     def closed_error(self) -> QuorateError:
         """Return the error for a request that was interrupted because the client was closed."""

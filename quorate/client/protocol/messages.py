@@ -8,6 +8,7 @@ from urllib.parse import quote, unquote, urlencode
 
 import msgspec
 
+from quorate.api.compatibility import omit_defaults
 from quorate.api.endpoint import JSON, PROBLEM_TYPE_PREFIX, Endpoint, PathParameter, RetrySafety
 from quorate.api.selectors import check_selector
 from quorate.client.protocol.filters import DEFAULT_NAMESPACE
@@ -65,7 +66,7 @@ class RequestOptions(TypedDict, total=False):
     Attributes:
         body: A value to encode as JSON, or bytes to send unchanged.
         content_type: Media type of the body.
-        query: Query parameters. Those with the value None are omitted.
+        query: Query parameters. Those that are None or have their default are omitted.
         headers: Additional headers.
         key: Value of the `Idempotency-Key` header.
         retry: Whether the request is safe to resend, if that differs from the endpoint's default.
@@ -98,15 +99,23 @@ def build_request(
     if endpoint.path.startswith("/v1/tasks/{id}"):
         check_selector(parameter[0] if isinstance(parameter, tuple) else parameter)
     body = options.pop("body", b"{}" if endpoint.requests else b"")
+    if endpoint.requests and not isinstance(body, bytes):
+        body = omit_defaults(type(body) if isinstance(body, msgspec.Struct) else endpoint.requests[0], body)
     fields: dict[str, Any] = {"retry": endpoint.retry, **options}
     fields["body"] = encoded = body if isinstance(body, bytes) else msgspec.json.encode(body)
     if "key" in fields:
         fields["headers"] = {**options.get("headers", {}), "Idempotency-Key": fields.pop("key")}
     if "query" in fields:
-        fields["query"] = {name: str(value) for name, value in options["query"].items() if value is not None}
+        fields["query"] = _encode_query(endpoint, options["query"])
     if "transfer_bytes" not in fields and (len(encoded) > MAX_BODY_BYTES or DOCUMENT_TAG in encoded):
         fields["transfer_bytes"] = value_size(encoded)  # The peer must decode the large values before it can respond.
     return ClientRequest(endpoint.method, endpoint.format_path(parameter), **fields)
+
+
+def _encode_query(endpoint: Endpoint[Any], query: Query) -> dict[str, str]:
+    """Return the parameters that differ from their defaults, and the namespace, which selects the shard."""
+    kept = {"namespace", *omit_defaults(endpoint.query, query)}
+    return {name: str(value) for name, value in query.items() if value is not None and name in kept}
 
 
 def namespace_of(request: Mapping[str, Any]) -> str:

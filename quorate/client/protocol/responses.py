@@ -6,6 +6,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from quorate.api import tasks as tasks_api
+from quorate.api.compatibility import is_unknown_line
 from quorate.api.endpoint import Endpoint
 from quorate.api.tasks import AcceptedLineInfo, MissingTaskInfo, RejectedLineInfo, TaskInfo
 from quorate.conversion.converter import Converter
@@ -42,26 +43,30 @@ def task_result(task: TaskInfo, converter: Converter | None = None) -> Any:
     return decode_untyped(task.result) if converter is None else converter.decode_result(task.result)
 
 
-def decode_wait_line(line: bytes) -> TaskInfo | NotFoundError:
-    """Decode a line of the response to `POST /v1/tasks/wait`."""
-    info = _decode_either(tasks_api.WAIT, line, TaskInfo, MissingTaskInfo)
+def decode_wait_line(line: bytes) -> TaskInfo | NotFoundError | None:
+    """Decode a line of the response to `POST /v1/tasks/wait`. Return None for an unknown kind of line."""
+    info = _decode_either(tasks_api.WAIT, line, "id", TaskInfo, MissingTaskInfo)
     if isinstance(info, MissingTaskInfo):
         return NotFoundError(info.status, {"task": info.id, **msgspec.to_builtins(info.problem)})
     return info
 
 
-def decode_submit_line(line: bytes) -> AcceptedLineInfo | RejectedLineInfo:
-    """Decode a line of the response to a streamed submission."""
-    return _decode_either(tasks_api.SUBMIT, line, AcceptedLineInfo, RejectedLineInfo)
+def decode_submit_line(line: bytes) -> AcceptedLineInfo | RejectedLineInfo | None:
+    """Decode a line of the response to a streamed submission. Return None for an unknown kind of line."""
+    return _decode_either(tasks_api.SUBMIT, line, "line", AcceptedLineInfo, RejectedLineInfo)
 
 
-def _decode_either(endpoint: Endpoint[Any], line: bytes, usual: type[T], alternative: type[U]) -> T | U:
-    """Decode a line as the type `usual`, or else as `alternative`. If both fail, raise the first decoding error."""
+def _decode_either(
+    endpoint: Endpoint[Any], line: bytes, key: str, usual: type[T], alternative: type[U]
+) -> T | U | None:
+    """Decode a line as the type `usual`, or else as `alternative`. Both have the field `key`."""
     try:
         return endpoint.decode_as(line, usual)
     except QuorateError:
         with suppress(QuorateError):
             return endpoint.decode_as(line, alternative)
+        if is_unknown_line(line, key, "status"):
+            return None
         raise
 
 

@@ -129,7 +129,7 @@ class AsyncBulk(AsyncResource):
 
         def on_lines(lines: list[bytes]) -> None:
             nonlocal cursor, progress_at, stopped, is_finished
-            for line in map(decode_bulk_line, lines):
+            for line in filter(None, map(decode_bulk_line, lines)):
                 cursor = line.cursor
                 if isinstance(line, BulkSummaryInfo):
                     stopped, is_finished = line.stopped, cursor is None or line.stopped == "limit"
@@ -148,7 +148,7 @@ class AsyncBulk(AsyncResource):
             await self._backend.sleep(REOPEN_PAUSE_S)
         else:
             stopped = "limit"
-        outcomes = counts["done"], counts["refused"], counts["unknown"]
+        outcomes = counts["done"], counts["refused"], counts.total() - counts["done"] - counts["refused"]
         return BulkReport(counts.total(), *outcomes, tuple(problems), cursor, stopped)
 
 

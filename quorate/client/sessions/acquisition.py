@@ -10,6 +10,7 @@ from functools import partial
 import msgspec
 
 from quorate.api import locks as locks_api
+from quorate.api.compatibility import omit_defaults
 from quorate.api.endpoint import RetrySafety
 from quorate.api.locks import MAX_QUEUE_WAIT_S, ReleaseRequest
 from quorate.api.sessions import BatchItemInfo, BatchItemRequest
@@ -132,7 +133,8 @@ class Acquisition(SessionResource):
         spec = self.spec
         name, *also = spec.names
         wait_s = min(max(0.0, self._deadline - self._sent_at), MAX_QUEUE_WAIT_S)
-        body = {"owner": self.owner, "wait": wait_s, **spec.options, **({"also": also} if also else {})}
+        fields = {"owner": self.owner, "wait": wait_s, **spec.options, **({"also": also} if also else {})}
+        body = omit_defaults(locks_api.REQUEST_TYPES[spec.kind], fields)
         return BatchItemRequest(spec.kind, name, self.key, msgspec.Raw(msgspec.json.encode(body)), spec.namespace)
 
     def on_result(self, result: BatchItemInfo) -> None:

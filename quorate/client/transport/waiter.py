@@ -93,7 +93,7 @@ class TaskWaiter:
 
     async def _poll(self, ids: dict[str, None]) -> None:
         def on_lines(lines: list[bytes]) -> None:
-            for outcome in map(decode_wait_line, lines):
+            for outcome in filter(None, map(decode_wait_line, lines)):
                 if isinstance(outcome, TaskInfo) and not outcome.has_ended:
                     continue
                 task = outcome.id if isinstance(outcome, TaskInfo) else str(outcome.problem["task"])

@@ -28,7 +28,7 @@ def test_cluster_survives_each_fault_kind(do: str) -> None:
     amount = AMOUNTS.get(do)
     on, to = PEERS.get(do, ("b",)), ("c",) if do in TO else ()
     fault = Fault(at=2.5, do=do, on=on, to=to, for_s=1.0, amount=amount)
-    conditions = Conditions(step_delay_s=0.001)
+    conditions = Conditions(step_delay_s=0.001, large_share=0.5 if do == "blob_rot" else 0.0)
     scenario = Scenario(seed=11, seconds=5.0, load=Load(rate=20.0), faults=(fault,), conditions=conditions)
     outcome = play(scenario)
     assert outcome.violation is None

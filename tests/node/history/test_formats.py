@@ -74,7 +74,7 @@ def read_files(directory: Path) -> dict[str, bytes]:
 
 async def append_and_read_all(harness: HistoryHarness, end_seq: int) -> None:
     history = harness.open()
-    history.append(end_seq, [row(end_seq, labels={"team": "a"})])
+    history.append(end_seq, [row(end_seq)])
     history.advance(end_seq)
     await wait_until_durable(history)
     assert len(history.list_ended(TaskFilter(), SeqRange(), 100, NO_FLOOR)) == end_seq

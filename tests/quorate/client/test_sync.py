@@ -62,7 +62,7 @@ def test_names_are_escaped_in_paths(cluster: FakeCluster, client: Client) -> Non
     for name, path in (("..", ".."), ("50%20off", "50%2520off"), ("a/b?", "a%2Fb%3F")):
         with pytest.raises(quorate.NotFoundError):
             client.lock(name).info()
-        assert cluster.peers[0].requests[-1][1] == f"/v1/locks/{path}?namespace=default&kind=lock"
+        assert cluster.peers[0].requests[-1][1] == f"/v1/locks/{path}?namespace=default"
 
 
 def test_task_can_refer_to_task_from_earlier_batch_of_streaming_submission(

@@ -2,10 +2,13 @@
 
 import asyncio
 from collections.abc import AsyncIterator
+from contextlib import aclosing
+from dataclasses import replace
 from datetime import UTC, datetime
 
 import pytest
 
+from quorate.api import locks as locks_api
 from quorate.api.locks import HolderInfo
 from quorate.cli import main
 from quorate.client.aio import AsyncClient
@@ -13,6 +16,7 @@ from quorate.client.coordination.holders import owner_of
 from quorate.client.sync import Client
 from quorate.client.transport import backend
 from quorate.errors import ConflictError, LeaseLostError, RequestRejectedError
+from quorate.node.http import event_info
 from quorate.platforms import boottime_s
 from tests.node.http.conftest import OpenSite, Site
 from tests.polling import eventually_async
@@ -257,6 +261,19 @@ async def test_observe_reports_each_leader_change(client: AsyncClient, other: As
     watching.cancel()
 
 
+async def test_observe_reads_the_leader_again_after_an_unknown_kind_of_event(
+    client: AsyncClient, other: AsyncClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    convert = event_info._convert_fields
+    monkeypatch.setattr(event_info, "_convert_fields", lambda event: convert(event) | {"kind": "added_later"})
+    async with aclosing(other.election("head").observe()) as leaders:
+        async with client.election("head", "host:1") as leadership:
+            assert getattr(await anext(leaders), "value", "") == "host:1"
+            await leadership.proclaim("host:2")
+            assert getattr(await anext(leaders), "value", "") == "host:2"
+        assert await anext(leaders) is None
+
+
 async def test_candidates_in_preferred_regions_are_elected_first(client: AsyncClient) -> None:
     prefer = ["north", "south"]
     order: list[str] = []
@@ -348,3 +365,12 @@ async def test_cli_lists_and_force_releases_locks(
     assert (await run_cli("coord", "lock", "force-release", "door", "--immediate"))[0] == 0
     assert (await run_cli("coord", "lock", "force-release", "door"))[0] == 4
     assert holder_count(site) == 0
+
+
+async def test_endpoint_that_the_peer_lacks_is_not_mistaken_for_a_missing_resource(
+    client: AsyncClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(locks_api, "GET", replace(locks_api.GET, path="/v1/added-later/{name}"))
+    with pytest.raises(RequestRejectedError, match=r"/v1/added-later.*upgrade this peer") as raised:
+        await client.election("head").leader()
+    assert (type(raised.value), raised.value.kind) == (RequestRejectedError, "unknown_endpoint")

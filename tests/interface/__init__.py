@@ -1,0 +1,1 @@
+"""Compatibility of the HTTP interface between releases."""
