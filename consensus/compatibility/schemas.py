@@ -5,8 +5,8 @@ fingerprints are therefore compared at startup and in every handshake, before an
 
 Invariants:
 
-- A fingerprint covers tags and the names, order and types of fields. It does not depend on class names, defaults,
-  bounds, the members of enumerations, or the versions of Python and msgspec.
+- A fingerprint covers tags, the names, order and types of fields, and the defaults that the encoding omits. It does not
+  depend on class names, bounds, the members of enumerations, or the versions of Python and msgspec.
 - The additions of a feature level do not change the fingerprints of lower levels.
 """
 
@@ -98,6 +98,16 @@ def _describe_class(kind: Any, level: int) -> str:
         return _describe(type(next(iter(kind)).value), level)
     if not issubclass(kind, msgspec.Struct):
         return str(kind.__name__)
-    config = kind.__struct_config__
-    fields = ",".join(f"{field.encode_name}:{_describe(field.type, level)}" for field in levels.fields_at(kind, level))
+    config, descriptions = kind.__struct_config__, []
+    always_encoded = [] if config.omit_defaults else levels.fields_at(kind, levels.OLDEST)
+    for position, field in enumerate(levels.fields_at(kind, level)):
+        default = "" if field.required or position < len(always_encoded) else f"={_describe_default(field)}"
+        descriptions.append(f"{field.encode_name}:{_describe(field.type, level)}{default}")
+    fields = ",".join(descriptions)
     return f"{config.tag}[{fields}]" if config.array_like else f"{config.tag}{{{fields}}}"
+
+
+def _describe_default(field: msgspec.structs.FieldInfo) -> str:
+    """Describe an omitted default. Changing it would change the meaning of stored data, but not the state hash."""
+    default = field.default_factory() if callable(field.default_factory) else field.default
+    return "" if default is msgspec.UNSET else levels.canonical(default).hex()

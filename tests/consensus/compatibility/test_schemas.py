@@ -42,6 +42,12 @@ def test_fingerprint_covers_tags_and_the_names_order_and_types_of_nested_fields(
     assert len({fingerprint(define(("inner", kind | None)), 1) for kind in variants}) == len(variants)
 
 
+@pytest.mark.parametrize("omit_defaults", [False, True])
+def test_fingerprint_covers_a_default_only_if_the_encoding_omits_it(omit_defaults: bool) -> None:
+    old, new = (msgspec.defstruct("Record", [("a", int, default)], omit_defaults=omit_defaults) for default in (3, 5))
+    assert (fingerprint(old, 1) != fingerprint(new, 1)) == omit_defaults
+
+
 def test_declared_additions_change_only_the_fingerprint_of_their_level(monkeypatch: pytest.MonkeyPatch) -> None:
     old, new, command = define(("a", int)), define(("a", int), ("b", int, 0)), define(tag="added")
     declared = {2: FeatureLevel((command,), fields={new: ("b",)})}

@@ -14,6 +14,7 @@ import msgspec
 
 from quorate.consensus.admin.backup import BackupStream
 from quorate.consensus.fsm import SeqRange, TaskFilter
+from quorate.consensus.fsm.codec import read_command
 from quorate.consensus.fsm.resources.blobs import blobs_in
 from quorate.consensus.intake.keepalive import KeepaliveBatcher
 from quorate.consensus.intake.tasks import Intake
@@ -538,6 +539,8 @@ class FakePeer:
         self._index += 1
         self._number += 1
         operation = codec.encode_op(ME, 1, self._number, self._number, command, NEWEST)
+        if read_command(codec.decode_op(operation).command) is None:
+            return Refused("malformed", "invalid command")
         elapsed = self.machine.elapsed + elapsed_ms
         expiry = self.leases.expiry(self.machine, elapsed)
         change = self.machine.apply(
