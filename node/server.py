@@ -431,7 +431,7 @@ class Node:
 
     def _log_faults(self) -> None:
         if reason := self.peer.replica.undecodable:
-            hint = "the peers run incompatible builds, so roll back the upgrade"
+            hint = "the peers run incompatible builds of Quorate"
             self._log_once("entry_undecodable", hint, guide="upgrades", reason=reason)
         elif reason := self.peer.replica.divergence.quarantined:
             hint = "this peer is quarantined and serves no requests"

@@ -19,6 +19,7 @@ from quorate.scheduling.model.task import TimelineEvent
 RECORD_RUNS = """
 import hashlib
 from msgspec.structs import replace
+from quorate.consensus.compatibility.schemas import fingerprint_schemas
 from quorate.netsim.runner.play import play
 from quorate.netsim.runner.profiles import PROFILES
 from quorate.netsim.runner.swarm import generate_scenario
@@ -40,6 +41,7 @@ for profile in ("versions", "workflows"):
     result = play(generate_scenario(1, PROFILES[profile]), runtime=serve_scripts)
     assert result.violation is None, result.violation
     print(result.digest, written.hexdigest())
+print(fingerprint_schemas()[LEVEL])
 """.replace("LEVEL", str(levels.NEWEST))
 
 
