@@ -47,7 +47,7 @@ class RefusedEntry(msgspec.Struct, frozen=True):
 
 
 class UndecodableFilter:
-    """Removes the undecodable parts of messages, and passes the rest to `deliver` as a new frame."""
+    """Handles the messages with undecodable contents, and passes what is usable to `deliver` as a new frame."""
 
     def __init__(self, replica: Replica, deliver: Callable[[PeerId, bytes], None]) -> None:
         self._replica = replica
@@ -77,7 +77,8 @@ class UndecodableFilter:
         replica, raft = self._replica, self._replica.raft
         errors = (find_decoding_error(entry) for entry, _, _ in message.entries)
         position, error = next((position, error) for position, error in enumerate(errors) if error)
-        self._deliver(sender, codec.encode_message(replace(message, entries=message.entries[:position])))
+        # The message counts only as a heartbeat, from which Raft decides whether its sender is the leader.
+        self._deliver(sender, codec.encode_message(replace(message, entries=[])))
         if (raft.leader, raft.term) != (sender, message.term):
             return
         _, index, term = message.entries[position]

@@ -5,7 +5,7 @@ fields, look inside encoded data or depend on the receiving peer.
 
 Invariants:
 
-- A rejected message changes nothing. After an `UndecodableError`, `undecodable.py` delivers the rest of the message.
+- A rejected message changes nothing. `undecodable.py` handles those that raise `UndecodableError`.
 - No term above `term_ceiling` is adopted, voted for or stored, whether it is in a message, an entry or a snapshot.
 - The entries of an append are consecutive, and each can be stored and read back at startup.
 - The checks of terms and indexes do not read the Raft state, so they never reject a message for being out of date.
