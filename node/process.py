@@ -27,6 +27,7 @@ from quorate.node.config import ClusterConfig
 from quorate.node.disk.directory import DirectoryInUseError
 from quorate.node.handlers.registry import HandlerModuleError
 from quorate.node.history.database import HistoryError
+from quorate.node.installation import SelfTestError
 from quorate.node.server import Node
 from quorate.node.settings import file_budget
 from quorate.node.system.logs import DEFAULT_LOGGING, LogSettings
@@ -50,6 +51,7 @@ DATA_DIRECTORY_ERRORS = (
     CorruptStateError,
     DirectoryInUseError,
     HistoryError,
+    SelfTestError,
 )
 ENVIRONMENT_ERRORS = (HandlerModuleError, PluginError, UnauditedEngineError, UntrustedCertificateError, OSError)
 

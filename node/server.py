@@ -50,6 +50,7 @@ from quorate.node.history.store import LIST_READERS
 from quorate.node.http import HttpServer, create_server
 from quorate.node.http.monitoring.problems import MAX_LISTED_TASKS
 from quorate.node.http.settings import HostStatus
+from quorate.node.installation import InstallationCheck, SelfTestError
 from quorate.node.settings import (
     http_settings,
     load_plugins,
@@ -149,6 +150,7 @@ class Node:
         self._declarations: dict[str, Declaration] = {}
         """The declarations of this peer's handlers. The HTTP server shares this dictionary."""
         self._bootstrap = bootstrap
+        self._installation = InstallationCheck(self.me.data)
         self._loop = asyncio.get_running_loop()
         self._failure: asyncio.Future[BaseException] = self._loop.create_future()
         self._durable = asyncio.Event()
@@ -176,10 +178,12 @@ class Node:
         try:
             has_data = _has_data(self.me.data)
             contents = self._open_disk() if has_data else None  # An incompatible build must not run any hook.
+            await self._installation.verify(has_data=has_data)
             worker_deadline = self._loop.time() + FIRST_WORKER_WAIT_S
             # A peer that has data loads it and catches up while its first worker starts.
             await self.pool.open(0.0 if has_data and not require_worker else None)
             recovery = self._open_peer(contents if has_data else self._open_disk())
+            self._installation.on_opened()
             on_loaded()
             self._connect_components()
             await self._serve(recovery, worker_deadline)
@@ -352,7 +356,21 @@ class Node:
 
     def on_hello(self, hello: Hello, certificate: Certificate | None) -> str | None:
         self.driver.wake()
-        return self.peer.on_hello(hello, certificate)
+        rejection = self.peer.on_hello(hello, certificate)
+        if rejection is None and hello.build != self.settings.build and self._installation.is_untested:
+            self._installation.forget()
+            self.pool.peer_problem = "the cluster runs another build, so this peer is running its self-test"
+            self._services.callback(self._loop.create_task(self._verify_after_joining()).cancel)
+        return rejection
+
+    async def _verify_after_joining(self) -> None:
+        try:
+            await self._installation.verify(has_data=True)
+        except SelfTestError as error:
+            log.error("self_test_failed", error=str(error))
+            self._fail(error)
+        else:
+            self.pool.peer_problem = ""
 
     def on_rejected(self, peer: str, rejection: HandshakeRejection, certificate: Certificate | None) -> None:
         self.peer.on_lineage(peer, rejection.lineage, certificate)
@@ -411,6 +429,9 @@ class Node:
         self._update_slots()
         self._log_faults()
         self.startup.poll(self._check_workers())
+        if self.startup.is_done and self._installation.is_changed:
+            self._installation.release_diverged(self.peer)
+            self.driver.wake()
         age = self.peer.replica.cluster_time.age()
         if self._tls is not None:  # A joining peer has no certificate yet.
             self._tls.allow_join_requests(self.peer.machine.accepts_joins(age))

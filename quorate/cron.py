@@ -105,7 +105,7 @@ def _declare(handler: str, cron: object, request: RequestBuilder) -> ScheduleDec
             raise ValueError(f"{field} is {getattr(cron, field)!r}, expected one of {', '.join(choices)}")
     window = cron.catch_up_window
     schedule = ScheduleDeclaration(
-        name=_default_name(handler) if cron.name is None else _check_name("name", cron.name),
+        name=derive_schedule_name(handler) if cron.name is None else _check_name("name", cron.name),
         rule=" ".join(cron.rule.split()),
         namespace=_check_name("namespace", cron.namespace),
         zone=cron.zone,
@@ -124,7 +124,7 @@ def _declare(handler: str, cron: object, request: RequestBuilder) -> ScheduleDec
     return schedule
 
 
-def _default_name(handler: str) -> str:
+def derive_schedule_name(handler: str) -> str:
     """Derive a schedule name from a handler name, which can be longer and can contain other characters."""
     if re.match(NAME_PATTERN, handler):
         return handler

@@ -46,7 +46,7 @@ from quorate.consensus.protocol.commands import Command, Op, Refused
 from quorate.consensus.protocol.commands.entry import ClockAdjustments
 from quorate.consensus.protocol.commands.outcomes import rejection_of
 from quorate.scheduling.model.hlc import wall_ms_of
-from quorate.scheduling.model.task import Task, TaskId, UniqueKey
+from quorate.scheduling.model.task import State, Task, TaskId, UniqueKey
 
 TASK_RECORD_BYTES = 200
 """The approximate size of a task in a snapshot, without its arguments and result."""
@@ -258,6 +258,11 @@ class StateMachine:
     def count_parked(self, namespaces: Iterable[str]) -> Counter[str]:
         """Count the tasks of some namespaces that need an operator, by reason."""
         return Counter(reason for name in namespaces for reason in self._store.parked.get(name, {}).values())
+
+    def list_held(self, reason: str) -> list[TaskId]:
+        """List the tasks that wait for an operator for one reason, and are no longer tried again."""
+        parked = [self.tasks[task] for tasks in self._store.parked.values() for task in tasks]
+        return [task.id for task in parked if task.state is State.HELD and task.reason == reason]
 
     def ready_classes(self) -> Iterator[tuple[Task, int]]:
         """Yield the first task and the size of each set of interchangeable ready tasks, except throttled ones."""

@@ -198,7 +198,7 @@ def build_task(
         queue=queue,
         priority=(declared.priority or 0) if request.priority is UNSET else request.priority,
         key=key,
-        digest=context.caller.bind_digest(_compute_digest(request, not_before_ms, deadline_ms)) if key else b"",
+        digest=context.caller.bind_digest(compute_digest(request, not_before_ms, deadline_ms)) if key else b"",
         held=request.held,
         not_before_ms=not_before_ms,
         deadline_ms=deadline_ms,
@@ -442,7 +442,7 @@ def _resolve_result_refs(value: Any, field: str, after: Mapping[str, TaskId]) ->
     return {**value, RESULT: after[name]}
 
 
-def _compute_digest(request: TaskRequest, not_before_ms: int, deadline_ms: int) -> bytes:
+def compute_digest(request: TaskRequest, not_before_ms: int, deadline_ms: int) -> bytes:
     """Hash the request (SHA-256, truncated to 16 bytes), to detect reuse of an idempotency key for a different request.
 
     The hash covers `ref` names instead of the generated task IDs, which differ on every retry. It omits the fields that

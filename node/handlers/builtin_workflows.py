@@ -4,18 +4,20 @@ Invariants:
 - A large input is split among child workflows that run one after another, so that the limits on concurrency and
   failures apply to the whole input and no journal grows beyond a few thousand entries.
 - No task is submitted once the failures exceed the tolerance. A retry can therefore repeat the failed ones.
+- Users cannot patch this code, so the order of its calls is a stored format. `Job` and `Outcome` are not compared in a
+  replay, and may gain fields that have a default.
 """
 
 import asyncio
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
-from inspect import Parameter, signature
-from typing import Annotated, Any, TypedDict, Unpack
+from inspect import Parameter, Signature, signature
+from typing import Annotated, Any, TypedDict, TypeVar, Unpack
 
 from msgspec import Meta, convert
 
-from quorate.conversion.converter import split_arguments
+from quorate.conversion.converter import Converter, split_arguments
 from quorate.errors import TaskCancelledError, find_origin
 from quorate.node.handlers.context import current
 from quorate.node.handlers.effects import build_request
@@ -55,15 +57,18 @@ class Job:
 
 @dataclass
 class Outcome:
-    results: list[Any]
+    results: list[Any] = field(default_factory=list)
     """The successful results in input order, or the combined ones. A sequence keeps only the last."""
-    failed: list[int]
+    failed: list[int] = field(default_factory=list)
     """The positions of the items that failed, in ascending order."""
 
     def to_list(self) -> list[Any]:
         for position in self.failed:
             self.results.insert(position, None)
         return self.results
+
+
+Record = TypeVar("Record", Job, Outcome)
 
 
 async def sequential(*, steps: list[Task], **settings: Unpack[Settings]) -> Any:
@@ -121,18 +126,46 @@ async def _run(job: Job, items: list[Any], share: float = 100) -> Outcome:
     size = BATCH_TASKS // max(1, len(job.stages))
     if len(items) <= size:
         return await run_batch(job, items, share)
-    whole = Outcome([], [])
+    whole = Outcome()
     for start in range(0, len(items), size):
         _report(share, start, len(items), len(whole.failed))
-        batch = {"handler": "builtin.batch", "args": [vars(job), items[start:][:size]]}
         with _reporting_failure(share, start, len(items), len(whole.failed) + job.allowed_failures + 1):
-            part = Outcome(**await _submit(job, batch))
+            batch: Any = current().submit(_BATCH_CALL, job, items[start:][:size])
+            part = _from_fields(Outcome, await batch)
         whole.results += part.results
         whole.failed += [start + position for position in part.failed]
         job.allowed_failures -= len(part.failed)
         job.previous = None if job.previous is None else whole.results[-1:]
     _report(share, len(items), len(items), len(whole.failed))
     return whole
+
+
+class _BatchCall(Converter):
+    """Builds the requests of `builtin.batch`."""
+
+    def request(self, job: Job, items: list[Any]) -> dict[str, Any]:
+        return {"handler": self.name, "args": self.encode_arguments([_to_fields(job, Job()), items])}
+
+    def select_compared(self, arguments: Any) -> Any:
+        """Omit the job. The items are compared, because another split of the input would lose or repeat some."""
+        return arguments[1:]
+
+
+_BATCH_CALL = _BatchCall("builtin.batch", _BatchCall, Signature(), {})
+
+
+async def _serve_batch(job: dict[str, Any], items: list[Any]) -> dict[str, Any]:
+    return _to_fields(await run_batch(_from_fields(Job, job), items), Outcome())
+
+
+def _to_fields(record: Record, default: Record) -> dict[str, Any]:
+    """Omit the fields that have their default, so that a new field does not change the stored form."""
+    return {name: value for name, value in vars(record).items() if value != getattr(default, name)}
+
+
+def _from_fields(kind: type[Record], stored: dict[str, Any]) -> Record:
+    """Ignore the fields that a later release has stored before it was rolled back."""
+    return kind(**{name: value for name, value in stored.items() if name in kind.__dataclass_fields__})
 
 
 async def run_batch(job: Job, items: list[Any], share: float = 100) -> Outcome:
@@ -225,4 +258,4 @@ def ready_made_workflows() -> Iterator[Handler]:
         own = [each for each in parameters if each.name not in ("settings", *Settings.__annotations__)]
         vars(function)["__signature__"] = signature(function).replace(parameters=[*own, *settings])
         yield Handler(f"builtin.{function.__name__}", function, is_workflow=True)
-    yield Handler("builtin.batch", run_batch, is_workflow=True)
+    yield Handler(_BATCH_CALL.name, _serve_batch, is_workflow=True)

@@ -3,6 +3,8 @@
 Usage: python -P -m quorate.node.workers.child SOCKET_FD MEMORY_FD
 
 Invariants:
+- This command line, that of the reaper and the greeting never change, because a running peer starts its workers from
+  whichever release is installed at that time.
 - SIGTERM and SIGINT do not interrupt handlers. The peer decides when the worker stops.
 - A process that a handler forks or starts inherits neither the connection to the peer nor these signal handlers.
 """
@@ -26,12 +28,16 @@ if __name__ == "__main__":
     gc.disable()  # The following imports create little garbage. `main` enables the collector again.
 
 from quorate.connections.callers import EMBEDDED_PEERS, EmbeddedPeer
+
+# Submitting a child needs these modules. If they were imported only then, they could come from another installation.
+from quorate.node.admission import decode, ready_made, tasks  # noqa: F401
 from quorate.node.handlers.registry import HandlerModuleError, HandlerRegistry
 from quorate.node.system.logs import configure_worker_logging
 from quorate.node.system.tuning import start_heap_trimmer
 from quorate.node.workers.import_log import IMPORT_LOG_VARIABLE, ImportLog
 from quorate.node.workers.ipc import (
     DUMP_OFFSET,
+    GREETING_PREFIX,
     FrameReader,
     FromWorker,
     InitWorker,
@@ -71,7 +77,12 @@ class PeerConnection:
         self._has_batch = threading.Event()
 
     def read_init(self) -> InitWorker:
-        """Read the first message. The peer sends no other message until the worker is ready."""
+        """Greet the peer and read its first message. It sends no other message until the worker is ready."""
+        # The build is computed after all other imports, so that it shows an installation that has overlapped them.
+        from quorate.node.system.build import BUILD
+
+        self._frames.append(GREETING_PREFIX + BUILD.encode() + b"\n")
+        self._flush()
         reader = FrameReader(msgspec.msgpack.Decoder(InitWorker))
         while not (messages := reader.feed(self._read())):
             continue
@@ -160,11 +171,12 @@ def main(socket_fd: int, memory_fd: int) -> None:
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(line_buffering=True)  # Buffered lines would be lost if the worker is killed.
     faulthandler.enable(sys.stderr.fileno(), all_threads=False)
-    connection, state = PeerConnection(socket_fd), SharedState(memory_fd)
+    connection = PeerConnection(socket_fd)
+    init = connection.read_init()
+    state = SharedState(memory_fd)
     os.set_inheritable(memory_fd, False)
     os.lseek(memory_fd, DUMP_OFFSET, os.SEEK_SET)
     faulthandler.register(signal.SIGWINCH, memory_fd, all_threads=True)
-    init = connection.read_init()
     sys.path[:] = init.import_path
     del sys.argv[1:]
     EMBEDDED_PEERS.append(EmbeddedPeer(None, init.settings.endpoints, init.settings.ca))

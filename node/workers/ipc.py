@@ -4,6 +4,7 @@ Messages are sent as length-prefixed msgpack. Shared memory holds the facts that
 has crashed, is frozen or holds the GIL, and therefore cannot answer a message.
 
 Invariants:
+- A worker process first sends a greeting with its build. Messages follow only if the peer has the same build.
 - Messages contain only data, never code, and a frame's length is checked before the frame is buffered.
 - Each shared field has one writer while its attempt is with the worker.
 - If `revoke` succeeds, the attempt never starts. Each side writes its own field before it reads the other side's, so at
@@ -40,6 +41,10 @@ NAMESPACE_WORKERS = 4
 """The number of shared workers beyond `max_processes` that may be started to keep namespaces apart."""
 DRAINING_WORKERS = 4
 """The lowest value of `WorkerSettings.max_draining`."""
+
+GREETING_PREFIX = b"quorate-worker "
+"""A greeting is this prefix, the worker's build and a newline. All releases must be able to read it."""
+GREETING_MAX_BYTES = 1_024
 
 T = TypeVar("T")
 

@@ -159,6 +159,8 @@ class WorkerPool:
         self.manifest = HandlerManifest()
         """The handlers of the newest worker. It is empty until a worker has started."""
         self.is_stopping = False
+        self.peer_problem = ""
+        """A reason other than its workers why the peer must not start attempts."""
         self.max_jobs = self.settings.max_threads + self.settings.max_async + 2 * MAX_PREFETCH
         """Hard limit on queued and running attempts. Further attempts are returned to the cluster."""
         self.request_listener: RpcListener = lambda _request, reply: reply(Unknown("the pool has no peer"))
@@ -262,7 +264,7 @@ class WorkerPool:
     @property
     def problem(self) -> str:
         """The reason why the peer cannot run tasks, or "" if it can."""
-        return self.supervisor.problem
+        return self.peer_problem or self.supervisor.problem
 
     @property
     def slots(self) -> int:

@@ -10,6 +10,7 @@ Invariants:
 - A worker process that crashes, hangs during startup, stops responding or has a handler interrupted is replaced.
 - A worker is never killed because of a stopping handler while it runs a healthy attempt.
 - The number of workers is bounded.
+- While new worker processes have another build or cannot import Quorate, the peer claims no task and is not ready.
 """
 
 import asyncio
@@ -120,6 +121,7 @@ class WorkerSupervisor:
         """Whether a failed start prevents the peer from starting."""
         self._start_timeout_s = START_TIMEOUT_S[0]
         self._start_problem = ""
+        self._installation_problem = ""
         self._isolated_start_failed = False
         self._restart_delay_s = 0.0
         self._restart_at = 0.0
@@ -165,6 +167,8 @@ class WorkerSupervisor:
     @property
     def problem(self) -> str:
         """The reason why the peer cannot run tasks, or "" if it can."""
+        if self._installation_problem:
+            return self._installation_problem
         for worker in self.workers:
             if not worker.is_process and len(worker.stopping) > MAX_STUCK_THREADS:
                 stuck = sum([time.monotonic() >= job.stuck_at for job in worker.stopping.values()])
@@ -300,7 +304,7 @@ class WorkerSupervisor:
             if not worker.jobs and not worker.stopping and now - worker.active_at >= worker.idle_timeout_s:
                 worker.retired = True
         self._ensure_shared()
-        if not self.can_isolate:
+        if not self.can_isolate or (shared and self._installation_problem):
             self.request_isolated(1)  # The peer claims no task that would ask for one.
         self._add_shared(now, elapsed_s, waiting_for_core)
 
@@ -381,6 +385,14 @@ class WorkerSupervisor:
                 log.warning("too_many_draining_workers", count=self.draining)
 
     # --- Events from workers ---
+
+    def on_installation_verified(self) -> None:
+        self._installation_problem = ""
+
+    def on_installation_faulty(self, worker: Worker, problem: str) -> None:
+        """Stop claiming tasks. The remaining workers could import modules of the other build while they run one."""
+        self._installation_problem = problem
+        self._abort_start(worker, problem)
 
     def on_messages(self, worker: Worker, messages: list[FromWorker]) -> None:
         for message in messages:

@@ -26,10 +26,13 @@ import msgspec
 
 from quorate.consensus.protocol.telemetry import Progress
 from quorate.node.handlers.registry import HandlerRegistry
+from quorate.node.system.build import BUILD
 from quorate.node.system.host import child_environment, process_cpu_s
 from quorate.node.workers import reaper
 from quorate.node.workers.invocation import copy_variables
 from quorate.node.workers.ipc import (
+    GREETING_MAX_BYTES,
+    GREETING_PREFIX,
     SLOTS,
     FrameReader,
     FromWorker,
@@ -311,6 +314,8 @@ class ProcessWorker(Worker, asyncio.Protocol):
             self._reaper = _spawn(worker_end.fileno(), memory_fd)
             on_error.pop_all()
         self._init = init
+        self._greeting: bytes | None = b""
+        """The part of the greeting that has arrived, or None once the greeting has been accepted."""
         self._reader = FrameReader[FromWorker](msgspec.msgpack.Decoder(FromWorker))
         self._transport: asyncio.Transport | None = None
         self._congested = False
@@ -323,7 +328,6 @@ class ProcessWorker(Worker, asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
         self._transport.set_write_buffer_limits(SEND_BUFFER_BYTES)
-        self._transport.write(encode_frame(self._init))
 
     def pause_writing(self) -> None:
         self._congested = True
@@ -333,6 +337,9 @@ class ProcessWorker(Worker, asyncio.Protocol):
         self._supervisor.on_messages(self, [])
 
     def data_received(self, data: bytes) -> None:
+        if self._greeting is not None:
+            self._read_greeting(self._greeting + data)
+            return
         try:
             messages = self._reader.feed(data)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
@@ -341,6 +348,23 @@ class ProcessWorker(Worker, asyncio.Protocol):
             self._transport.abort()
         else:
             self._supervisor.on_messages(self, messages)
+
+    def _read_greeting(self, received: bytes) -> None:
+        assert self._transport is not None
+        self._greeting = received
+        has_prefix = GREETING_PREFIX.startswith(received[: len(GREETING_PREFIX)])
+        line, newline, _ = received[:GREETING_MAX_BYTES].partition(b"\n")
+        if has_prefix and not newline and len(line) < GREETING_MAX_BYTES:
+            return
+        build = line.removeprefix(GREETING_PREFIX).decode(errors="replace") if has_prefix else "an unknown build"
+        if build == BUILD:
+            self._greeting = None
+            self._transport.write(encode_frame(self._init))
+            self._supervisor.on_installation_verified()
+            return
+        problem = f"this peer runs Quorate {BUILD}, but {build} has been installed over it; restart the peer"
+        self._supervisor.on_installation_faulty(self, problem)
+        self._transport.abort()
 
     def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 - the exit code says more
         # The reaper keeps the socket open, so the worker and its descendants have normally exited by now.
@@ -359,6 +383,10 @@ class ProcessWorker(Worker, asyncio.Protocol):
             with contextlib.suppress(OSError):
                 os.killpg(self._reaper.pid, signal.SIGKILL)
         description = f"was killed because {self.kill_reason}" if self.kill_reason else _describe_exit(code)
+        if self._greeting is not None and not self.kill_reason and 0 <= code < reaper.SIGNAL_EXIT_BASE:
+            advice = "see its output in the peer's log, repair the installation and restart the peer"
+            problem = f"the worker process {description} before it had imported Quorate; {advice}"
+            self._supervisor.on_installation_faulty(self, problem)
         self._supervisor.on_exit(self, description)
         self.state.close()
 

@@ -107,6 +107,7 @@ class JournalEntryInfo(msgspec.Struct, omit_defaults=True):
         error_type: The type of the error with which the function ended, or "" after a cancellation.
         seed: The bytes that determine the IDs of the calls and the random values.
         limits: The journal's limits in entries and bytes when it started.
+        runtime: The version of the rules by which the journal is replayed, which is the feature level at its start.
     """
 
     number: int
@@ -147,6 +148,7 @@ class JournalEntryInfo(msgspec.Struct, omit_defaults=True):
     error_type: str = ""
     seed: bytes | None = None
     limits: tuple[int, int] | None = None
+    runtime: int | None = None
 
 
 class JournalInfo(msgspec.Struct):

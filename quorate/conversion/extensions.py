@@ -179,7 +179,9 @@ def _sort_sets(value: Any, data: Any) -> None:
         parts = value.values() if isinstance(value, Mapping) else value
         pairs = zip(parts, data.values() if isinstance(data, dict) else data, strict=False)
     elif isinstance(data, dict):
-        fields = getattr(type(value), "__pydantic_fields__", {})
+        # Before Pydantic 2.10, only a dataclass has `__pydantic_fields__`.
+        is_model = hasattr(value, "__pydantic_fields_set__")
+        fields = getattr(type(value), "model_fields" if is_model else "__pydantic_fields__", {})
         aliases = {name: field.serialization_alias or field.alias for name, field in fields.items()}
         pairs = [(part, data.get(aliases.get(key), data.get(key))) for key, part in (list_parts(value) or {}).items()]
     for part, item in pairs:

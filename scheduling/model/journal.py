@@ -44,6 +44,11 @@ class Started(_Event, frozen=True, tag="started"):
     seed: bytes
     limits: tuple[Count, Count] = (20_000, 16 * 1024 * 1024)
     """The journal's limits in entries and bytes at the start, to which `Context.journal_used` refers."""
+    runtime: Count = 1
+    """The version of the rules by which the whole journal is written and replayed.
+
+    It is the cluster's feature level at the start, so every release to which the cluster can be rolled back knows it.
+    """
 
 
 class Called(_Event, frozen=True, tag="called"):
@@ -218,6 +223,8 @@ class JournalPage(msgspec.Struct, frozen=True, array_like=True, tag="journal"):
     """Whether the peer is draining or stopping, so that the workflow should start nothing more on it."""
     awaited: SignalNames = ()
     """The signals for which the cluster believes the body to be waiting."""
+    problem: str = ""
+    """Why the peer cannot decode the requested entries, in which case the page has none."""
 
 
 class WorkflowStatus(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):

@@ -118,6 +118,8 @@ class Replay:
         self.position = 0
         """The same, but including the entry whose timestamp is firing timers."""
         self.now_ms, self.seed = 0, b""
+        self.runtime = 0
+        """`Started.runtime`. A later release keeps its earlier behavior for the journals of earlier versions."""
         self.calls: dict[TaskId, Call] = {}
         self.outbox: deque[Record] = deque()
         self.observations = Observations(self.outbox.append)
@@ -196,7 +198,7 @@ class Replay:
                     if event.result is not None:
                         self._succeeded.add(event.call)
                 case Started():
-                    self.seed, self._limits = event.seed, event.limits
+                    self.seed, self._limits, self.runtime = event.seed, event.limits, event.runtime
                 case CallCancelled():
                     self._cancelled.add(event.call)
                 case Patched():

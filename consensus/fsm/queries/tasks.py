@@ -316,7 +316,11 @@ class WorkflowQueries:
         store, record = self._store, self.get(task) or WorkflowRecord(task)
         is_full = journals.used_fraction(store, record) >= 1
         room = 0 if is_full else store.bounds.journal_entries - record.length + record.signals + record.observations
-        entries = tuple(journals.read(store, record, start, limit_bytes))
+        try:
+            entries = tuple(journals.read(store, record, start, limit_bytes))
+        except msgspec.DecodeError as error:
+            problem = f"this release of Quorate cannot decode the journal ({error}); use the release that wrote it"
+            return JournalPage((), record.length, room, record.seen, start, record.size_bytes, problem=problem)
         return JournalPage(entries, record.length, room, record.seen, start, record.size_bytes, awaited=record.awaited)
 
     def wakeable(self, task: TaskId) -> Task | None:

@@ -74,7 +74,8 @@ def start(store: Store, task: Task) -> WorkflowRecord:
         # The sequence number tells a task from an earlier one with the same ID.
         source = f"{task.id}/{task.seq}/{record.restarts}".encode()
         seed = blake2b(store.now.id_key + source, digest_size=16, person=b"workflow").digest()
-        journals.append(store, record, Started(seed, (store.bounds.journal_entries, store.bounds.journal_bytes)))
+        limits = (store.bounds.journal_entries, store.bounds.journal_bytes)
+        journals.append(store, record, Started(seed, limits, store.now.level))
     return record
 
 

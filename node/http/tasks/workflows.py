@@ -11,7 +11,7 @@ from quorate.api.workflows import JournalEntryInfo, JournalInfo, PublishedInfo, 
 from quorate.consensus.fsm.queries.tasks import PAGE_BYTES
 from quorate.consensus.protocol.commands import SendSignal
 from quorate.consensus.protocol.commands.outcomes import reject
-from quorate.node.admission.errors import problem_from_outcome
+from quorate.node.admission.errors import ProblemError, problem_from_outcome
 from quorate.node.http.parameters import decode_number_cursor
 from quorate.node.http.request import HttpRequest, scoped_idempotency_key
 from quorate.node.http.route import route
@@ -70,6 +70,8 @@ def _read_published(service: HttpService, request: HttpRequest, selected: str | 
 async def get_journal(service: HttpService, request: HttpRequest, query: PageQuery) -> JournalInfo:
     limit, cursor = query.limit, decode_number_cursor(query.cursor) or 0
     page = service.peer.machine.workflows.read(service.require_task(request).id, cursor)
+    if page.problem:
+        raise ProblemError(409, "journal_unreadable", page.problem)
     entries = [render_entry(number, entry) for number, entry in enumerate(page.entries[:limit], cursor)]
     entries = _add_replies(service, request.task_id, entries)
     for entry in entries:

@@ -20,6 +20,8 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Itera
 from random import Random, SystemRandom
 from typing import TYPE_CHECKING, Any, Literal, NoReturn
 
+import msgspec
+
 from quorate.api.selectors import AddressText, check_selector
 from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration, to_seconds
@@ -53,9 +55,10 @@ from quorate.scheduling.model.journal import (
     CallKind,
     Released,
     Replied,
+    Suspend,
 )
 from quorate.scheduling.model.outcomes import Cancelled, RestartRequested
-from quorate.scheduling.model.task import NO_ROOM, AttemptOutcome, Failed
+from quorate.scheduling.model.task import NO_ROOM, AttemptOutcome
 from quorate.scheduling.model.types import TaskError, TaskId
 from quorate.scheduling.workflows.arguments import CallArguments
 from quorate.scheduling.workflows.replay import Call, DivergenceError, Trigger, describe_call
@@ -359,7 +362,7 @@ class Body:
             self.execution.unwind(stall("value_lost", f"a recorded value is unavailable: {error}"))
         # The function must not handle an error that its journal does not have.
         except Exception as error:  # noqa: BLE001
-            self.execution.unwind(Failed(to_task_error(error), retry_override="fail"))
+            self.execution.unwind(describe_runtime_error(error))
         finally:
             self.is_in_body = was_in_body
 
@@ -499,7 +502,10 @@ class Body:
         self.check_active()
         if self.loop is not None and not compensates:
             self.loop.branches.check_due()
-        call = self.replay.request(kind, name, arguments, line, compensates=compensates)
+        try:
+            call = self.replay.request(kind, name, arguments, line, compensates=compensates)
+        except msgspec.DecodeError as error:  # The fingerprint of a recorded call has another format.
+            self.execution.unwind(describe_runtime_error(error))
         if kind == "detached":
             return call
         for calls in () if compensates else SAGAS.get():
@@ -772,6 +778,12 @@ class Body:
                     break
                 yield (call := self.replay.repeat(call))
         self._check_cancellation()  # It would otherwise interrupt the cleanup that follows.
+
+
+def describe_runtime_error(exception: Exception) -> Suspend:
+    """Hold a workflow after an error in Quorate's own code, because another peer or release may still continue it."""
+    error = to_task_error(exception)
+    return stall("diverged", f"the workflow runtime cannot continue the journal: {error.type}: {error.message}")
 
 
 def _find_address(request: Mapping[str, Any]) -> str:

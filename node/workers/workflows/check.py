@@ -56,7 +56,7 @@ class DryRun:
     """The signals that the workflow may still read, by position."""
 
 
-class _MemoryFiles(DetachedFiles):
+class MemoryFiles(DetachedFiles):
     """Keeps what is written, because a replay reads back the values that it records."""
 
     def read(self, blob: BlobId, offset: int = 0, size: int = -1) -> bytes:
@@ -137,7 +137,7 @@ class _DryBody(Body):
 def create_context(attempt: Attempt, blobs: Mapping[BlobId, bytes], registry: HandlerRegistry) -> Context:
     """Create the context of an attempt that has no peer."""
     context = Context(attempt, DEFAULT_STAGING)
-    context.blob_files, context.find_handler, context.is_dry_run = _MemoryFiles(blobs), registry.get, True
+    context.blob_files, context.find_handler, context.is_dry_run = MemoryFiles(blobs), registry.get, True
     return context
 
 

@@ -18,6 +18,7 @@ from quorate.consensus.protocol.commands.workflows import AppendJournal, Outgoin
 from quorate.consensus.protocol.handler_rpc import ForwardRequest, ReadJournal, RpcResponse
 from quorate.node.handlers.context import Context
 from quorate.node.handlers.rpc import OperationTimeoutError, to_error
+from quorate.node.workers.arguments import stall
 from quorate.node.workers.workflows.actions import Action, EndAttempt, Send, Wait
 from quorate.scheduling.model.effects import Effect
 from quorate.scheduling.model.journal import Called, Hold, JournalPage, Record, Suspend, WorkflowStatus
@@ -104,6 +105,9 @@ class JournalClient:
         entries = self._replay.entries
         while self._pages:
             page = self._pages.popleft()
+            if page.problem:
+                self._failure = EndAttempt(stall("diverged", page.problem))
+                return self._failure
             if page.start <= len(entries):
                 self._replay.load(page.entries[len(entries) - page.start :])
         if len(entries) < self.page.length:

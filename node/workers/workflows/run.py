@@ -13,6 +13,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from quorate.consensus.protocol import levels
 from quorate.conversion.converter import split_arguments
 from quorate.conversion.plain import decode_exact
 from quorate.node.handlers.context import Context, set_current
@@ -22,7 +23,7 @@ from quorate.node.workers.errors import flatten_group, pass_on_error, skip_own_f
 from quorate.node.workers.interruption import call_interruptibly
 from quorate.node.workers.invocation import log_failure
 from quorate.node.workers.workflows.actions import Wait
-from quorate.node.workers.workflows.body import Body, find_causes, find_restart
+from quorate.node.workers.workflows.body import Body, describe_runtime_error, find_causes, find_restart
 from quorate.node.workers.workflows.execution import Execution, Host, Main
 from quorate.node.workers.workflows.loop import install_guards
 from quorate.node.workers.workflows.unwinding import Unwind, release_frames
@@ -69,11 +70,16 @@ def _describe_crash(context: Context, exception: BaseException) -> AttemptOutcom
     if isinstance(exception, NoRoomError):
         return NO_ROOM
     log_failure(context, error := to_task_error(exception), exception)
+    if isinstance(exception, Exception):  # The errors of the function itself end in `_conclude`.
+        return describe_runtime_error(exception)
     return Failed(error, context.elapsed_ms, "fail")
 
 
 def _run(body: Body, context: Context) -> Main:
     yield from body.execution.await_driver()  # This loads the journal.
+    if not 1 <= body.replay.runtime <= levels.NEWEST:
+        versions = f"version {body.replay.runtime}, but this release of Quorate knows those up to {levels.NEWEST}"
+        return stall("diverged", f"the journal has the runtime {versions}; use the release that wrote it")
     body.replay.start()
     problem = _read_arguments(body, context)
     if isinstance(problem, TaskError):

@@ -71,7 +71,7 @@ def ignore_the_header_key(patch: Patch) -> None:
 
 def use_constant_digest(patch: Patch) -> None:
     """Inject a bug: give all requests the same hash, so an idempotency key can be reused with another body."""
-    patch.setattr(tasks, "_compute_digest", lambda *_: b"." * 16)
+    patch.setattr(tasks, "compute_digest", lambda *_: b"." * 16)
 
 
 def digest_raw_json(patch: Patch) -> None:

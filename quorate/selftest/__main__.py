@@ -1,0 +1,12 @@
+"""Print each sample whose stored form has changed, and exit with code 7 if there is one."""
+
+import sys
+
+try:
+    from quorate.selftest.digests import find_changes
+
+    changes = find_changes()
+except Exception as error:  # noqa: BLE001 - the application's workflows would meet the same error
+    changes = [f"the sample workflows raised {error!r}"]
+sys.stdout.writelines([f"{change}\n" for change in changes])
+sys.exit(7 if changes else 0)

@@ -1,0 +1,110 @@
+"""The digests of what the samples store, and their comparison with this installation.
+
+Invariant: a released digest never changes. New behavior needs a new feature level, applies only to the journals with
+that `Started.runtime`, and adds its own digests.
+"""
+
+import contextvars
+from collections.abc import Callable
+from functools import partial
+from hashlib import blake2b
+from typing import Any
+
+import msgspec
+
+from quorate.api.tasks import TaskRequest
+from quorate.conversion.blobs import pack
+from quorate.conversion.plain import encode_json
+from quorate.conversion.requests import normalize_request
+from quorate.cron import derive_schedule_name
+from quorate.node.admission.decode import decode
+from quorate.node.admission.tasks import compute_digest
+from quorate.node.handlers.builtin_workflows import ready_made_workflows
+from quorate.node.handlers.registry import HandlerRegistry
+from quorate.node.workers.workflows.check import MemoryFiles
+from quorate.scheduling.model import ulid
+from quorate.scheduling.model.task import TaskId
+from quorate.selftest.recorder import Recorder, SampleError
+from quorate.selftest.values import NUMBERS
+from quorate.selftest.workflows import HANDLERS, Sample, echo, list_samples
+
+DIGESTS: dict[int, dict[str, str]] = {
+    1: {
+        "encoding of scalars": "435936c45388bd6f",
+        "encoding of formats": "1dc76700f08e8635",
+        "encoding of collections": "b3506ba63c81b340",
+        "encoding of records": "7051890da56d0611",
+        "encoding of attrs": "ee16b14dd543c820",
+        "encoding of pydantic": "8cf188ef209f986d",
+        "order of calls": "20d3cb9778174389",
+        "order of branches": "e99ab1648a323ad1",
+        "order of races": "4fa2a8ee6d33e0f8",
+        "order of compensations": "0e1da721af6ad7d2",
+        "order of async compensations": "22a291c786e6c606",
+        "random values": "a1d21ddd58d0e03b",
+        "signals and updates": "60480d326eb64fc5",
+        "builtin.sequential": "ee34231018ecb927",
+        "builtin.parallel": "b5b49c75ef703b98",
+        "builtin.pipelined": "e2ae18ae51045c31",
+        "builtin.worker_pool": "2308d4ddcebf8b32",
+        "builtin.map_reduce": "a461acafcf2d28a4",
+        "builtin.batch": "c37c7803804ef8b8",
+        "idempotency keys": "4ffd21f715299427",
+        "derived names": "bb060281694f617a",
+    },
+}
+"""The digest of each sample, by runtime version."""
+
+TASK = TaskId("01HF7YAT000000000000000000")
+
+
+def find_changes() -> list[str]:
+    """Describe the samples that this installation stores differently."""
+    changes = []
+    for runtime, expected in DIGESTS.items():
+        differing = [name for name, digest in compute_digests(runtime).items() if digest != expected.get(name)]
+        if differing:
+            changes.append(f"these samples of runtime version {runtime} have changed: {', '.join(differing)}")
+    return changes
+
+
+def compute_digests(runtime: int) -> dict[str, str]:
+    """Return the digest of each sample, or the reason why it has none."""
+    registry = HandlerRegistry([*ready_made_workflows(), *HANDLERS])
+    sources: dict[str, Callable[[], Any]] = {
+        **{name: partial(_record, registry, runtime, sample) for name, sample in list_samples().items()},
+        "idempotency keys": _list_request_digests,
+        "derived names": _list_derived_names,
+    }
+    digests = {}
+    for name, source in sources.items():
+        try:
+            transcript = contextvars.Context().run(source)
+        except SampleError as error:
+            digests[name] = str(error)
+        else:
+            digests[name] = blake2b(msgspec.json.encode(transcript), digest_size=8).hexdigest()
+    return digests
+
+
+def _record(registry: HandlerRegistry, runtime: int, sample: Sample) -> list[Any]:
+    request = normalize_request(sample.request)
+    recorder = Recorder(registry, runtime, TASK, request["handler"], encode_json(request.get("args", {})))
+    recorder.messages.extend(sample.messages)
+    recorder.run()
+    return recorder.transcript
+
+
+def _list_request_digests() -> list[bytes]:
+    """If these changed, the repetition of a submission would be rejected as another use of its key."""
+    configured = echo.options(key="a", unique_key="b", priority=2, delay=1.5, timeout=60, labels={"z": "1", "a": "2"})
+    requests = [echo.request(), configured.request({"z": 1.0, "a": NUMBERS}, unit="é")]
+    bodies = [encode_json(normalize_request(request)) for request in requests]
+    return [compute_digest(decode(body, TaskRequest), 0, 0) for body in bodies]
+
+
+def _list_derived_names() -> list[Any]:
+    """If these changed, a schedule or a staged task would exist twice, or a large argument would differ from itself."""
+    large = pack([bytes(1_000_000), "text " * 200_000], partial(MemoryFiles().write, "default"), is_arguments=True)
+    schedules = [derive_schedule_name(handler) for handler in ("shop.report", "shop:daily/" + "report" * 20)]
+    return [large, schedules, ulid.derive(TASK, 1, b"sample")]

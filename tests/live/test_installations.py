@@ -1,0 +1,162 @@
+"""Real peers whose installation of Quorate is replaced, either while they run or between two starts."""
+
+import os
+import shutil
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+import quorate
+from tests.live.processes import ROOT, LiveCluster
+from tests.polling import eventually
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+
+PATIENCE_S = 120.0
+APPLICATION = """
+import os, quorate
+
+go = quorate.Signal("go")
+
+@quorate.task("app.pid")
+def pid(value=None):
+    return os.getpid()
+
+@quorate.task("app.alone", isolation="process")
+def alone():
+    return "done"
+
+@quorate.workflow("app.wait")
+def wait():
+    pid(4711)
+    go.get()
+    return "done"
+"""
+
+
+class Site:
+    """One peer that runs from a copy of the package."""
+
+    def __init__(self, directory: Path) -> None:
+        self.tree = directory / "installed"
+        shutil.copytree(ROOT / "quorate", self.tree / "quorate", ignore=shutil.ignore_patterns("*.pyc.*"))
+        (directory / "app.py").write_text(APPLICATION)
+        self.cluster = LiveCluster(directory, "a", "modules: [app]\n")
+        self.client = quorate.Client(self.cluster.url("a"), timeout=PATIENCE_S)
+
+    def install(self, module: str, addition: str = "") -> None:
+        """Install the original code of a module, followed by `addition`."""
+        staged = self.tree / "staged"
+        staged.write_bytes((ROOT / "quorate" / module).read_bytes() + addition.encode())
+        staged.replace(self.tree / "quorate" / module)
+
+    def start(self) -> None:
+        self.cluster.start_from(self.tree, "a")
+        self.cluster.wait_until_ready()
+
+    def stop(self) -> None:
+        self.cluster.signal("a", signal.SIGTERM)
+        assert self.cluster.wait_for_exit("a", PATIENCE_S) == 0
+
+    def start_workflow(self) -> quorate.Handle[str]:
+        handle = self.client.submit("app.wait")
+        eventually(lambda: "signal go" in str(handle.info().workflow), PATIENCE_S, "the workflow waits")
+        return handle
+
+    def wait_until_unready(self, reason: str) -> None:
+        def is_unready() -> bool:
+            status, report = self.cluster.request("a", "GET", "/readyz?verbose")
+            return status == 503 and reason in str(report)
+
+        eventually(is_unready, PATIENCE_S, f"the peer reports {reason!r}")
+
+    def read_data(self) -> dict[Path, bytes]:
+        return {path: path.read_bytes() for path in (self.cluster.directory / "data").rglob("*") if path.is_file()}
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Iterator[Site]:
+    site = Site(tmp_path)
+    try:
+        with site.client:
+            yield site
+    finally:
+        site.cluster.stop()
+
+
+def test_peer_claims_nothing_until_it_is_restarted_on_the_build_of_its_workers(site: Site) -> None:
+    site.start()
+    workflow = site.start_workflow()
+    worker, attempt = site.client.run("app.pid"), workflow.info().attempt
+    site.install("node/workers/ipc.py", "_HEADER_BYTES = 8\n")
+    os.kill(worker, signal.SIGKILL)
+    site.wait_until_unready("has been installed over it; restart the peer")
+    workflow.signal("go")
+    isolated = site.client.submit("app.alone")
+    failures = site.cluster.log("a").count("worker_start_failed")
+    eventually(lambda: site.cluster.log("a").count("worker_start_failed") > failures, PATIENCE_S, "it has tried again")
+    assert (workflow.info().attempt, isolated.info().attempt) == (attempt, 0)
+    site.stop()
+    site.start()
+    assert workflow.result(PATIENCE_S) == isolated.result(PATIENCE_S) == "done"
+
+
+@pytest.mark.parametrize(
+    ("addition", "reason"),
+    [("# patched\n", "has been installed over it"), ("import not_installed\n", "before it had imported Quorate")],
+)
+def test_isolated_worker_of_another_installation_makes_the_peer_unready(site: Site, addition: str, reason: str) -> None:
+    site.start()
+    site.install("node/workers/runner.py", addition)
+    handle = site.client.options(retry=quorate.Retry(max=0)).submit("app.alone")
+    site.wait_until_unready(reason)
+    site.install("node/workers/runner.py")
+    assert handle.result(PATIENCE_S) == "done"
+    site.cluster.wait_until_ready()
+
+
+def test_release_with_another_encoding_does_not_start_and_changes_no_file(site: Site) -> None:
+    site.start()
+    workflow = site.start_workflow()
+    site.stop()
+    before = site.read_data()
+    site.install("conversion/extensions.py", "def _sort_sets(value, data): pass\n")
+    site.cluster.start_from(site.tree, "a")
+    assert site.cluster.wait_for_exit("a", PATIENCE_S) != 0
+    assert "have changed: encoding of pydantic. Roll back to Quorate" in site.cluster.log("a")
+    assert site.read_data() == before
+    site.install("conversion/extensions.py")
+    site.start()
+    workflow.signal("go")
+    assert workflow.result(PATIENCE_S) == "done"
+
+
+def test_new_peer_with_another_encoding_stops_when_it_meets_the_cluster(site: Site, tmp_path: Path) -> None:
+    site.cluster = cluster = LiveCluster(tmp_path, "ab")
+    site.install("conversion/extensions.py", "def _sort_sets(value, data): pass\n")
+    cluster.start("b")
+    cluster.start_from(site.tree, "a")
+    assert cluster.wait_for_exit("a", PATIENCE_S) != 0
+    assert "have changed: encoding of pydantic" in cluster.log("a")
+    site.install("conversion/extensions.py", "# corrected\n")
+    site.start()
+
+
+def test_rollback_releases_a_workflow_that_an_undetected_change_has_held(site: Site) -> None:
+    site.install("consensus/fsm/tasks/workflows.py", "DIVERGENCE_PATIENCE_MS = 0\n")
+    site.start()
+    workflow = site.start_workflow()
+    site.stop()
+    change = "_digest = lambda data, digest=_digest: digest(0 if data == 4711 else data)\n"
+    site.install("scheduling/workflows/arguments.py", change)
+    site.start()
+    eventually(lambda: "installation_changed" in site.cluster.log("a"), PATIENCE_S, "the upgrade is recorded")
+    workflow.signal("go")
+    eventually(lambda: workflow.info().state == "held", PATIENCE_S, "the workflow is held")
+    site.stop()
+    site.install("scheduling/workflows/arguments.py")
+    site.start()
+    assert workflow.result(PATIENCE_S) == "done"
+    assert len(list(site.client.tasks(handler="app.pid"))) == 1
