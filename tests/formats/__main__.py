@@ -10,10 +10,10 @@ import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.formats import directories, files
+from tests.formats import directories, files, journals
 
 UNRELEASED = "unreleased"
-RECORDERS = (files.write, directories.write)
+RECORDERS = (files.write, directories.write, journals.write)
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
