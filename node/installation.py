@@ -47,7 +47,7 @@ class InstallationCheck:
         self.is_changed = False
         """Whether another installation has used the data directory, and its held workflows remain to be released."""
         self.is_untested = False
-        """Whether the data directory is new, so that the self-test is needed only if the peer meets another build."""
+        """Whether the data directory is new, so that the self-test is needed only if the peer joins another build."""
         self._path = directory / FILE_NAME
         self._current = _describe_installation()
         self._unreleased: set[TaskId] | None = None

@@ -357,7 +357,8 @@ class Node:
     def on_hello(self, hello: Hello, certificate: Certificate | None) -> str | None:
         self.driver.wake()
         rejection = self.peer.on_hello(hello, certificate)
-        if rejection is None and hello.build != self.settings.build and self._installation.is_untested:
+        is_joining = rejection is None and self._installation.is_untested and not self.startup.is_done
+        if is_joining and hello.build != self.settings.build:
             self._installation.forget()
             self.pool.peer_problem = "the cluster runs another build, so this peer is running its self-test"
             self._services.callback(self._loop.create_task(self._verify_after_joining()).cancel)

@@ -16,8 +16,8 @@ pytestmark = pytest.mark.slow
 
 CHANGED_RULE = """
 from msgspec.structs import replace
-from quorate.node.system import build
-build.BUILD += ".changed"
+from quorate.node import settings
+settings.BUILD += ".changed"
 from quorate.consensus.fsm import dispatch
 from quorate.consensus.protocol.commands import Submit
 

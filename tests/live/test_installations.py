@@ -144,6 +144,18 @@ def test_new_peer_with_another_encoding_stops_when_it_meets_the_cluster(site: Si
     site.start()
 
 
+def test_running_peer_does_not_pause_for_a_self_test_when_another_is_upgraded(site: Site, tmp_path: Path) -> None:
+    site.cluster = cluster = LiveCluster(tmp_path, "ab")
+    with cluster.running():
+        eventually(lambda: "serving" in cluster.log("b"), PATIENCE_S, "b has started")
+        record = tmp_path / "data" / "b" / "installation"
+        written_at = record.stat().st_mtime_ns
+        site.stop()
+        site.install("conversion/extensions.py", "# upgraded\n")
+        site.start()
+        assert record.stat().st_mtime_ns == written_at
+
+
 def test_rollback_releases_a_workflow_that_an_undetected_change_has_held(site: Site) -> None:
     site.install("consensus/fsm/tasks/workflows.py", "DIVERGENCE_PATIENCE_MS = 0\n")
     site.start()

@@ -23,14 +23,14 @@ pytestmark = pytest.mark.slow
 FAULTY_BUILD = """
 from quorate.consensus.fsm import dispatch
 from quorate.consensus.protocol.commands import Submit
-from quorate.node.system import build
+from quorate.node import settings
 
 def submit(store, command, original=dispatch.APPLY[Submit]):
     store.next_ticket()
     return original(store, command)
 
 dispatch.APPLY[Submit] = submit
-build.BUILD = "0.1.0+faulty"
+settings.BUILD = "0.1.0+faulty"
 """
 
 
