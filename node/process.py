@@ -3,7 +3,7 @@
 Invariants:
 - A startup failure produces a readable error and leaves the data unchanged.
 - The first SIGTERM or SIGINT causes a graceful shutdown with exit code 0, even during startup. A second signal
-  terminates the process immediately.
+  terminates the process immediately, and so does one that arrives before the peer has opened or started anything.
 """
 
 import asyncio
@@ -33,6 +33,7 @@ from quorate.node.settings import file_budget
 from quorate.node.system.logs import DEFAULT_LOGGING, LogSettings
 from quorate.node.system.plugins import PluginError
 from quorate.node.system.tuning import collect_replaced_state, start_heap_trimmer, tune_gc
+from quorate.termination import ensure_sigterm_exits
 
 EXIT_FATAL = 70
 """Exit code (EX_SOFTWARE) after a fatal error. The first error in the log is the cause."""
@@ -94,6 +95,8 @@ def run(
         if isinstance(error, HandlerModuleError):
             hint += f" The cluster file is {Path(config.source.file).absolute()}."
         raise StartupError(peer_id, _format_error(error), hint) from error
+    finally:
+        ensure_sigterm_exits()  # Closing the loop has removed its handlers.
 
 
 async def _run(create_node: Callable[[], Node], on_loaded: Callable[[], None], *, require_worker: bool) -> int:
@@ -122,9 +125,10 @@ async def _wait_for_stop_signal() -> None:
     for signum in signals:
         loop.add_signal_handler(signum, stop_requested.set)
     await stop_requested.wait()
-    log.info("stopping", hint="send the signal again to exit immediately; acknowledged writes are safe")
     for signum in signals:
         loop.remove_signal_handler(signum)
+    ensure_sigterm_exits()
+    log.info("stopping", hint="send the signal again to exit immediately; acknowledged writes are safe")
 
 
 def _raise_open_file_limit(config: ClusterConfig, peer_id: str) -> None:

@@ -7,6 +7,8 @@ loads the consensus engine, and a module that only declares handlers never loads
 # The aliases mark the names as exported. The import sorter would give each one a statement of its own.
 # ruff: noqa: I001
 
+from quorate import termination as _termination  # noqa: F401 - it must precede the slow imports
+
 import importlib
 from typing import TYPE_CHECKING
 

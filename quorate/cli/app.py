@@ -14,6 +14,7 @@ from quorate.cli.common.help import LazyGroup
 from quorate.cli.common.options import with_options
 from quorate.cli.common.output import warn
 from quorate.platforms.streams import open_closed_streams
+from quorate.termination import ensure_sigterm_exits
 
 SECTIONS = {
     "Run peers": ("cluster.init", "cluster.dev", "cluster.up", "cluster.peer"),
@@ -62,6 +63,7 @@ def quorate(**_options: Any) -> None:
 
 def main(args: Sequence[str] | None = None) -> int:
     """Run the command line and return its exit code."""
+    ensure_sigterm_exits()
     open_closed_streams()
     if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.errors in ("strict", "surrogateescape"):
         # On Windows, a pipe uses a legacy code page that lacks most characters.
