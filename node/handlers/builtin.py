@@ -85,7 +85,7 @@ def run_command(command: str) -> dict[str, Any]:
         )
         try:
             while (code := process.poll()) is None:
-                if context.stop_reason:
+                if context.cancelled:
                     raise InterruptedError(f"interrupted: {context.stop_reason}")
                 with suppress(subprocess.TimeoutExpired):
                     process.wait(SHELL_POLL_S)

@@ -172,7 +172,7 @@ def _read_body(context: Context, response: "http.client.HTTPResponse") -> bytes:
         body += chunk
         if len(body) > BODY_MAX_BYTES:
             raise ResponseTooLargeError(f"the response body exceeds {BODY_MAX_BYTES} bytes")
-        if context.stop_reason or context.deadline.remaining_s == 0:
+        if context.cancelled or context.deadline.remaining_s == 0:
             raise TimeoutError("the attempt timed out or was cancelled while reading the response")
     return bytes(body)
 

@@ -14,7 +14,7 @@ import contextvars
 import copy
 import os
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextvars import ContextVar
 from datetime import UTC, datetime
 from numbers import Real
@@ -29,6 +29,7 @@ from quorate.consensus.protocol.handler_rpc import GetValue, ValueReply
 from quorate.consensus.protocol.ports import Clock
 from quorate.consensus.protocol.rejections import expand_message
 from quorate.consensus.protocol.telemetry import MAX_PROGRESS, MAX_PROGRESS_MESSAGE_CHARS, Progress
+from quorate.conversion.blobs import BlobId, find_blobs
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.conversion.untyped import decode_untyped
 from quorate.errors import QuorateError
@@ -44,8 +45,8 @@ from quorate.node.handlers.effects import (
 )
 from quorate.node.handlers.locks import AttemptLock, HeldLock, LockOptions, SemaphoreOptions, build_attempt_acquire
 from quorate.node.handlers.rpc import NullChannel, OperationTimeoutError, RpcChannel, expect_success, to_error
-from quorate.node.handlers.signals import CancellationSignal, Deadline, SignalNotifier
-from quorate.node.handlers.values import NO_FILES, ValueFiles, ValueLostError, ValueStore
+from quorate.node.handlers.signals import LEASE_POLL_S, CancellationSignal, Deadline, SignalNotifier
+from quorate.node.handlers.values import NO_FILES, TRANSFER_TRIES, ValueFiles, ValueLostError, ValueStore
 from quorate.node.system.clock import BOOT_CLOCK, THREAD_CLOCK
 from quorate.node.system.logs import get_structured_logger
 from quorate.scheduling.model.effects import DeleteValue, Effect, PutValue, checksum_of
@@ -155,6 +156,10 @@ class Context:
     """Internal runtime of the workflow whose body has this context."""
     origin: "Context | None" = None
     """Internal link from the context of an inline step to that of its workflow."""
+    has_lease: Callable[[], bool] | None = None
+    """Internal check of the peer's lease, which unlike `lost` reflects a renewal. Without it, a loss is final."""
+    unreadable_blobs: Mapping[BlobId, ValueLostError] | None = None
+    """Internal record of the blobs for which an async attempt has already waited in vain."""
     is_dry_run = False
     """Internal mark of an attempt that only checks new code, whose failures are therefore not reported."""
     _deadline: Deadline | None = None
@@ -368,20 +373,44 @@ class Context:
     def stop_reason(self) -> str:
         """The reason why the handler should stop, or "" if it may continue.
 
-        If the peer's lease expires, for example during a network partition, the handler is asked to stop only if the
-        task's `on_partition` option is "stop".
+        It is "lost" if it is read while the peer has no lease, for example during a network partition, and the task's
+        `on_partition` option is "stop". Once the handler has read a reason, the value never becomes empty again.
         """
         self.notifier.is_watched = True
+        if self.awaits_lease:
+            self.notifier.has_given_up = True
         return self.find_stop_reason()
 
     def find_stop_reason(self) -> str:
-        """Internal form of `stop_reason`, which does not count as the handler watching its signals."""
-        return self.cancelled.reason or (self.lost.reason if self.assignment.on_partition == "stop" else "")
+        """Internal form of `stop_reason`, which allows an expired lease its grace period and has no side effects."""
+        is_lost = self.awaits_lease if self.has_lease is None else self.notifier.has_given_up
+        return self.cancelled.reason or ("lost" if is_lost else "")
+
+    def peek_stop_reason(self) -> str:
+        """Return `stop_reason` without telling the handler. Nothing may start while it is set. For internal use."""
+        return self.find_stop_reason() or ("lost" if self.awaits_lease else "")
+
+    @property
+    def awaits_lease(self) -> bool:
+        """Whether the attempt must start nothing new until its peer's lease is renewed. For internal use."""
+        return self._is_lease_expired() and self.assignment.on_partition == "stop"
+
+    def _is_lease_expired(self) -> bool:
+        return self.lost.reason != "" and (self.has_lease is None or not self.has_lease())
+
+    def give_up_if_lost(self) -> None:
+        """Stop the attempt if an expired lease may be why its handler has raised an exception. For internal use."""
+        may_have_seen_loss = self.notifier.is_watched and self.lost.reason != ""
+        if self.awaits_lease or (may_have_seen_loss and self.assignment.on_partition == "stop"):
+            self.notifier.has_given_up = True
 
     def sleep(self, seconds: Duration) -> bool:
         """Sleep, but wake up early if the handler should stop.
 
         This call blocks. In an `async def` handler, use `asyncio.sleep`, which is cancelled instead.
+
+        If the peer has no lease when the time is over, the call lasts until the lease is renewed or the attempt is
+        stopped, which takes at most three seconds.
 
         Args:
             seconds: Time to sleep.
@@ -392,7 +421,13 @@ class Context:
         if self.workflow is not None:
             self.workflow.sleep(seconds)
             return True
-        return not self.notifier.wait_until(lambda: self.stop_reason != "", to_seconds(seconds))
+        self.notifier.is_watched = True
+        wait_s = to_seconds(seconds)
+        while not self.notifier.wait_until(lambda: self.find_stop_reason() != "", wait_s):
+            if not self.awaits_lease:
+                return True
+            wait_s = LEASE_POLL_S
+        return False
 
     @overload
     def submit(self, handler: TaskRequestBuilder[P], /, *args: P.args, **kwargs: P.kwargs) -> StagedHandle: ...
@@ -580,6 +615,9 @@ class Context:
     def checkpoint(self, state: Any, *, final: bool = False) -> int:
         """Save the task's progress so that a later attempt can resume from it.
 
+        This call blocks until a majority has the state. In an `async def` handler, use
+        `await asyncio.to_thread(context.checkpoint, state)`.
+
         Args:
             state: Any value that an unannotated parameter accepts, such as JSON data, a UUID or a datetime.
             final: Stage the checkpoint with the result. By default, it is saved immediately and survives a failure of
@@ -599,9 +637,20 @@ class Context:
         if final:
             self._effect_buffer().stage(checkpoint, "state", len(checkpoint.state))
             return 0
-        (number,) = expect_success(self.channel.call(SaveCheckpoint(self.task, self.raw_fence, checkpoint)))
+        (number,) = self._save_checkpoint(SaveCheckpoint(self.task, self.raw_fence, checkpoint))
         self._saved_at = self._clock.monotonic()
         return int(number)
+
+    def _save_checkpoint(self, request: SaveCheckpoint) -> Sequence[str]:
+        # Copying a large state over a slow link can outlast several requests.
+        tries_left = TRANSFER_TRIES if find_blobs(request.checkpoint.state) else 1
+        while True:
+            tries_left -= 1
+            try:
+                return expect_success(self.channel.call(request))
+            except OperationTimeoutError:
+                if not tries_left or self.find_stop_reason() or self._is_lease_expired():
+                    raise
 
     @property
     def checkpoint_due(self) -> bool:
@@ -666,7 +715,9 @@ class Context:
 
     def open_values(self) -> ValueStore:
         """Return the store that reads and writes this attempt's values. For internal use."""
-        return ValueStore(self.blob_files, self.namespace, self.channel.call, self.find_stop_reason)
+        return ValueStore(
+            self.blob_files, self.namespace, self.channel.call, self.find_stop_reason, self.unreadable_blobs
+        )
 
     def create_buffer(self) -> EffectBuffer:
         """Create an empty buffer, whose task IDs derive from `call_id`. For internal use."""

@@ -16,6 +16,10 @@ from quorate.conversion.durations import Duration, to_seconds
 from quorate.scheduling.model.task import Attempt
 
 NO_LIMIT_S = float("inf")
+LOST_GRACE_S = 3.0
+"""A handler is stopped when its worker has run without a lease for this long. An election takes less."""
+LEASE_POLL_S = 0.05
+"""Interval at which an attempt that waits for the renewal of an expired lease checks it."""
 
 
 class Deadline:
@@ -49,12 +53,14 @@ class SignalNotifier:
     The condition variable is created on first use.
     """
 
-    __slots__ = ("_condition", "_listeners", "is_interrupted", "is_watched", "lock")
+    __slots__ = ("_condition", "_listeners", "has_given_up", "is_interrupted", "is_watched", "lock")
 
     def __init__(self) -> None:
         self.lock = threading.Lock()
         self.is_watched = False
         """Whether the handler has looked at a signal, and is therefore expected to stop by itself."""
+        self.has_given_up = False
+        """Whether the handler has acted on an expired lease, so that the attempt ends even if the lease is renewed."""
         self.is_interrupted = False
         """Whether the handler was sent `Interrupted` or, if it is async, a cancellation."""
         self._condition: threading.Condition | None = None

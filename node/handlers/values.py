@@ -6,8 +6,8 @@ Invariants:
 - A value that a handler produces refers only to the blobs that were written for it.
 """
 
-import contextlib
-from collections.abc import Callable, Iterable
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Protocol
@@ -22,8 +22,8 @@ from quorate.conversion.plain import ConversionError, encode_json
 from quorate.errors import QuorateError
 from quorate.node.handlers.rpc import OperationFailedError, OperationTimeoutError, to_error
 
-FETCH_TRIES = 30
-"""The number of requests for a blob, each of which waits up to `RPC_TIMEOUT_S` for a peer that has it."""
+TRANSFER_TRIES = 30
+"""The number of requests for a blob, each of which waits up to `RPC_TIMEOUT_S` for its transfer."""
 ITEM_BYTES = 64
 OBJECT_BYTES = 384
 """The memory that decoding adds for each item of an array or object, and for an object that may become a model."""
@@ -69,6 +69,8 @@ class ValueStore:
     namespace: str
     call_peer: Callable[[RpcRequest], RpcResponse]
     find_stop_reason: Callable[[], str]
+    unreadable: Mapping[BlobId, ValueLostError] | None = None
+    """The result of `prefetch`. Reading one of these blobs fails at once."""
     is_measured = False
     loaded_bytes = 0
     """If `is_measured`, an estimate of the memory of all values that have been loaded."""
@@ -98,29 +100,56 @@ class ValueStore:
     def _read(self, blob: BlobId) -> bytes:
         if self._latest[0] == blob:
             return self._latest[1]
-        error = OperationFailedError("unreadable", "this worker cannot read the peer's copy")
-        for _ in range(FETCH_TRIES):
-            with contextlib.suppress(OSError):
-                if blobs.is_intact(blob, [data := self.files.read(blob)]):
-                    self._latest = blob, data
-                    self.loaded_bytes += len(data)
-                    return data
-            if not isinstance(response := self.call_peer(FetchBlob(blob)), Done):
-                error = to_error(response)
-                if not isinstance(error, OperationTimeoutError) or self.find_stop_reason():
-                    break
+        if self.unreadable and blob in self.unreadable:
+            raise self.unreadable[blob]
+        tries = 0
+        while (data := self._read_local(blob)) is None:
+            tries += 1
+            self._check_fetch(blob, self.call_peer(FetchBlob(blob)), tries)
+        self._latest = blob, data
+        self.loaded_bytes += len(data)
+        return data
+
+    def _read_local(self, blob: BlobId) -> bytes | None:
+        """Return the peer's copy of a blob, or None if it is missing or corrupt."""
+        try:
+            data = self.files.read(blob)
+        except OSError:
+            return None
+        return data if blobs.is_intact(blob, [data]) else None
+
+    def _has_local(self, blob: BlobId) -> bool:
+        return self._read_local(blob) is not None
+
+    def _check_fetch(self, blob: BlobId, response: RpcResponse, tries: int) -> None:
+        """Raise `ValueLostError` unless it is worth reading a blob again after this response to `FetchBlob`."""
+        if isinstance(response, Done):
+            error = OperationFailedError("unreadable", "this worker cannot read the peer's copy")
+            may_retry = True
+        else:
+            error = to_error(response)
+            may_retry = isinstance(error, OperationTimeoutError) and not self.find_stop_reason()
+        if may_retry and tries < TRANSFER_TRIES:
+            return
         error_type = NoRoomError if error.reason == "disk_full" else ValueLostError
         lost = error_type(f"cannot read a value of {blobs.size_of(blob):,} bytes: {error}")
         lost.is_final = error.reason in ("blob_lost", "unknown_blob")
         raise lost
 
-    def prefetch(self, values: Iterable[bytes]) -> None:
-        """Wait for the blobs that the peer lacks, so that `load` does not block an event loop for as long."""
-        for blob in {blob for stored in values for blob in blobs.find_blobs(stored)}:
+    async def prefetch(
+        self, wanted: Iterable[BlobId], call_peer: Callable[[RpcRequest], Awaitable[RpcResponse]]
+    ) -> dict[BlobId, ValueLostError]:
+        """Wait, without holding a thread, until the peer has intact copies. Return the errors of the other blobs."""
+        errors = {}
+        for blob in dict.fromkeys(wanted):
+            tries = 0
             try:
-                self.files.read(blob, 0, 0)
-            except OSError:
-                self.call_peer(FetchBlob(blob))
+                while not await asyncio.to_thread(self._has_local, blob):
+                    tries += 1
+                    self._check_fetch(blob, await call_peer(FetchBlob(blob)), tries)
+            except ValueLostError as error:
+                errors[blob] = error
+        return errors
 
     def dump(
         self, data: Any, max_bytes: int, *, is_arguments: bool = False, inline_bytes: int = blobs.INLINE_BYTES

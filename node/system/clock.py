@@ -3,13 +3,17 @@
 Invariant: a peer gets time and randomness only from here. The layers below `node` never read them from the OS.
 """
 
+import math
 import os
 import random
 import time
+from collections.abc import Callable
 
 from quorate.platforms import boottime_s
 
 ENTROPY_BLOCK_BYTES = 4096
+TICK_LATENESS_S = 0.25
+"""A tick of a `RunningClock` that is later than this shows that the process was paused."""
 
 
 class BootClock:
@@ -32,6 +36,40 @@ class ThreadClock:
     def wall_ms(self) -> int:
         """Return Unix time in milliseconds. It may jump in either direction."""
         return time.time_ns() // 1_000_000
+
+
+class RunningClock:
+    """Measures the time in which this process could run, so that a pause of its host uses up no grace period.
+
+    The clock stands still while a tick is overdue. It must never measure a lease. One thread calls `tick`, and any
+    thread may read the time.
+    """
+
+    def __init__(self, monotonic: Callable[[], float] = time.monotonic) -> None:
+        self._monotonic = monotonic
+        self._state = 0.0, math.inf
+        """The total length of all pauses, and the monotonic time after which the next tick is overdue."""
+        self.resumed_at = -math.inf
+        """The monotonic time at which the latest pause ended."""
+
+    def now(self) -> float:
+        paused_s, overdue_at = self._state
+        return min(self._monotonic(), overdue_at) - paused_s
+
+    @property
+    def paused_s(self) -> float:
+        """The total length of all pauses, including one that no tick has ended yet."""
+        paused_s, overdue_at = self._state
+        return paused_s + max(0.0, self._monotonic() - overdue_at)
+
+    def tick(self, next_in_s: float) -> None:
+        """Record that the process is running, and when the next tick is due."""
+        paused_s, overdue_at = self._state
+        now = self._monotonic()
+        if now > overdue_at:
+            paused_s += now - overdue_at
+            self.resumed_at = now
+        self._state = paused_s, now + next_in_s + TICK_LATENESS_S
 
 
 BOOT_CLOCK = BootClock()

@@ -61,6 +61,7 @@ def prepare_arguments(
     try:
         context.args = _decode_arguments(attempt, handler, values, context.find_handler, read)
     except ValueLostError as error:
+        context.give_up_if_lost()
         is_durable = handler.is_workflow or attempt.has_recorded_arguments or attempt.types_digest
         if not is_durable or isinstance(error, NoRoomError) or context.find_stop_reason():
             raise

@@ -71,7 +71,7 @@ def invoke_handler(handler: Handler, context: Context, run: CoroutineRunner | No
             value = call_interruptibly(context, handler.function, *split_arguments(context.args))
             # A decorator without `functools.wraps` hides that the function is async until it is called.
             if value is not None and inspect.isawaitable(value):
-                value = _run(_await_until_stopped(value, context), context, run)
+                value = _run(await_until_stopped(value, context), context, run)
         return _succeed(value, handler, context)
     # Also catch SystemExit and similar exceptions, because the worker must survive.
     except BaseException as exception:  # noqa: BLE001
@@ -91,7 +91,7 @@ async def invoke_async_handler(handler: Handler, context: Context) -> AttemptOut
             return _fail(problem, context) if isinstance(problem, TaskError) else problem
         call = _call_async(handler, context)
         # The steps of a workflow share its signals, and the workflow cancels them.
-        value = await (await_interruptibly(context, call) if context.origin else _await_until_stopped(call, context))
+        value = await (await_interruptibly(context, call) if context.origin else await_until_stopped(call, context))
         return _succeed(value, handler, context)
     except GeneratorExit:
         raise
@@ -176,7 +176,7 @@ def _run(coroutine: Coroutine[Any, Any, Any], context: Context, run: CoroutineRu
         return runner.run(coroutine)
 
 
-async def _await_until_stopped(awaitable: Awaitable[Any], context: Context) -> Any:
+async def await_until_stopped(awaitable: Awaitable[Any], context: Context) -> Any:
     """Await an object, and cancel the current task once if the attempt is asked to stop."""
     loop, task = asyncio.get_running_loop(), asyncio.current_task()
 
@@ -215,6 +215,7 @@ def _fail(error: TaskError, context: Context, retry_override: RetryOverride = ""
 
 def _outcome_from_exception(exception: BaseException, context: Context) -> AttemptOutcome:
     """Map `Snooze`, `Fail` and `RetryAfter` to their outcomes. Other exceptions follow the retry policy."""
+    context.give_up_if_lost()
     if context.find_stop_reason():
         return Returned(context.find_stop_reason())
     if isinstance(exception, NoRoomError):

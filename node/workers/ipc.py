@@ -372,5 +372,8 @@ class SharedState:
         """Publish the time, on the host's boot clock, until which the peer can rely on its lease."""
         self._values[_LEASE] = valid_until
 
+    def has_lease(self) -> bool:
+        return self.lease_remaining_s() > 0
+
     def lease_remaining_s(self) -> float:
         return self._values[_LEASE] - BOOT_CLOCK.monotonic()

@@ -40,6 +40,7 @@ from quorate.consensus.protocol.ports import ISOLATED_TASK
 from quorate.consensus.protocol.telemetry import Progress
 from quorate.node.handlers.effects import verify_child_effects, verify_child_request
 from quorate.node.handlers.registry import HandlerManifest, HandlerSources, HandlerTraits
+from quorate.node.system.clock import RunningClock
 from quorate.node.system.housekeeping import IDLE_INTERVAL_S, idle_delay_s
 from quorate.node.task_logs.files import LogId
 from quorate.node.workers.interruption import CLEANUP_S, join_stack, timeout_error
@@ -171,6 +172,8 @@ class WorkerPool:
         """Called when a worker has created or extended the log of an attempt."""
         self.activity_listener: Callable[[], None] = lambda: None
         """Called when the pool stops being idle."""
+        self.clock = RunningClock()
+        """Measures the time that handlers and workers have to stop."""
         self.supervisor = WorkerSupervisor(self)
         self.workflows = CachedWorkflows(self.settings)
         self._loop = asyncio.get_running_loop()
@@ -253,7 +256,7 @@ class WorkerPool:
     def _signal(self, job: WorkerJob, *, cancelled: str = "", lost: bool = False) -> None:
         job.cancelled, job.lost = job.cancelled or cancelled, job.lost or lost
         if job.cancelled:
-            job.stopped_at = min(job.stopped_at, time.monotonic())
+            job.stopped_at = min(job.stopped_at, self.clock.now())
             job.stuck_at = job.stopped_at + CLEANUP_S
         if job.worker is not None:
             job.worker.send(SignalAttempt(job.slot, job.cancelled, job.lost))
@@ -498,12 +501,12 @@ class WorkerPool:
             case ProgressUpdate(task, fence) if (job := self._jobs.get((task, fence))) and job.worker is worker:
                 job.progress = message.progress
             case AttemptStack(slot, reason, stack) if job := worker.jobs.get(slot):
-                job.cancelled, job.stack, job.stuck_at = job.cancelled or reason, stack, time.monotonic() + CLEANUP_S
+                job.cancelled, job.stack, job.stuck_at = job.cancelled or reason, stack, self.clock.now() + CLEANUP_S
                 self._report_stopping(worker, job)
             case AttemptInterrupted(slot):
                 self.supervisor.drain(worker, "a handler was interrupted")
                 if job := worker.jobs.get(slot) or worker.stopping.get(slot):
-                    job.stuck_at = time.monotonic() + CLEANUP_S
+                    job.stuck_at = self.clock.now() + CLEANUP_S
                 for waiting in list(worker.jobs.values()) if worker.is_draining else ():
                     self._take_back(waiting)
 
@@ -609,6 +612,7 @@ class WorkerPool:
             if self._check_interval_s == IDLE_INTERVAL_S:
                 self.activity_listener()
             self._check_interval_s = delay_s = BUSY_CHECK_S if self._jobs else RECOVERY_CHECK_S
+        self.clock.tick(delay_s)
         self._check_timer = self._loop.call_later(delay_s, self._check)
 
     def _check(self) -> None:
@@ -638,7 +642,7 @@ class WorkerPool:
                 elif _has_waited_too_long(job, now):
                     self._return_waiting([job], "no_free_thread")
             elif job.cancelled:
-                if now - job.stopped_at >= STACK_WAIT_S:
+                if self.clock.now() - job.stopped_at >= STACK_WAIT_S:
                     self._stop_without_answer(worker, job, now)
             elif job.attempt.timeout_ms and (now - started_at) * 1000 >= job.attempt.timeout_ms:
                 self._signal(job, cancelled="timeout")

@@ -9,7 +9,9 @@ Invariants:
 - A thread or asyncio task that a handler starts inherits its context, but may serve other attempts. What it logs
   reaches the attempt's log only while the attempt runs, and only if the process has seen no other namespace.
 - The stack of a handler is sent to the peer before the handler learns that it must stop.
-- The heartbeat stops while a thread holds the GIL, or while async attempts wait for a blocked event loop.
+- The heartbeat stops while a thread holds the GIL, or while async attempts wait for a blocked event loop. A loop
+  that waits for the transfer of a large value does not count as blocked.
+- A pause of the process counts against its lease, but against no grace period.
 """
 
 import asyncio
@@ -36,15 +38,25 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import msgspec
 
 from quorate.connections.callers import RETURN_HOOKS, TASK_FINDERS
-from quorate.consensus.protocol.commands import Refused, Unknown
-from quorate.consensus.protocol.handler_rpc import RPC_TIMEOUT_S, DefaultsReply, GetDefaults, RpcRequest, RpcResponse
+from quorate.consensus.protocol.commands import Refused, SaveCheckpoint, Unknown
+from quorate.consensus.protocol.handler_rpc import (
+    RPC_TIMEOUT_S,
+    DefaultsReply,
+    FetchBlob,
+    GetDefaults,
+    GetValue,
+    RpcRequest,
+    RpcResponse,
+)
 from quorate.consensus.protocol.telemetry import LineLevel, Progress
 from quorate.conversion.blobs import REFERENCE_MARKER, find_blobs
 from quorate.node.disk.blobs import AttemptFiles, BlobDirectory
 from quorate.node.handlers.context import Context, current_or_none, set_current
 from quorate.node.handlers.registry import HandlerModuleError, HandlerRegistry
-from quorate.node.handlers.signals import LeaseSignal
+from quorate.node.handlers.rpc import OperationTimeoutError, to_error
+from quorate.node.handlers.signals import LOST_GRACE_S, LeaseSignal
 from quorate.node.handlers.threads import find_submitting_context, start_worker_thread, track_handler_threads
+from quorate.node.system.clock import RunningClock
 from quorate.node.task_logs.files import OFFLINE, LogId, LogWriter
 from quorate.node.workers.event_loop import HandlerLoop
 from quorate.node.workers.interruption import (
@@ -56,6 +68,7 @@ from quorate.node.workers.interruption import (
     grace_s,
 )
 from quorate.node.workers.invocation import (
+    await_until_stopped,
     capture_variables,
     copy_variables,
     invoke_async_handler,
@@ -100,8 +113,6 @@ IDLE_HEARTBEAT_S = 0.8
 """The interval without attempts. An idle peer expects a heartbeat every second."""
 STOP_POLL_S = 0.02
 """Interval between tries to interrupt a handler that was asked to stop."""
-LOST_GRACE_S = 3.0
-"""A handler in a shared worker is stopped when the lease has been lost for this long. An election takes less."""
 BLOCKED_LOOP_S = 0.5
 DEFAULTS_MAX = 256
 RPC_GRACE_S = 2.0
@@ -161,6 +172,8 @@ class AttemptChannel:
 
     def call(self, request: RpcRequest) -> RpcResponse:
         """Send a handler's request to the peer and wait for the response."""
+        if isinstance(request, GetValue | SaveCheckpoint):
+            return self._call_across_pause(request)
         if self.workflow is None or not isinstance(request, GetDefaults):
             return self._call(request)
         # A workflow has an attempt for each child in a sequence, and would ask for the same defaults every time.
@@ -172,18 +185,37 @@ class AttemptChannel:
             known[key] = response
         return response
 
+    async def call_async(self, request: RpcRequest) -> RpcResponse:
+        """Send a request from the event loop, and wait for the response or a cancellation."""
+        response = Future[RpcResponse]()
+        response.set_running_or_notify_cancel()  # The response may still arrive after a cancellation.
+        self.send(request, response.set_result)
+        return await asyncio.wrap_future(response)
+
+    def _call_across_pause(self, request: GetValue | SaveCheckpoint) -> RpcResponse:
+        """Send a request that is safe to repeat, and repeat it if a pause of the host has used up its timeout."""
+        clock = self._runner.clock
+        paused_s = clock.paused_s
+        response = self._call(request)
+        return self._call(request) if _is_timeout(response) and clock.paused_s > paused_s else response
+
     def _call(self, request: RpcRequest) -> RpcResponse:
         runner, response = self._runner, Future[RpcResponse]()
         if runner.is_forked:
             return Refused("forked", "the context cannot reach the cluster from a forked process; use it in the parent")
         number = self.send(request, response.set_result)
         runner.workflows.threads.hand_over()
+        holds_loop = threading.get_ident() == runner.loop.thread and _is_transfer(request)
         try:
+            if holds_loop:
+                runner.loop_awaits_transfer = True
             return response.result(RPC_TIMEOUT_S + RPC_GRACE_S)
         except TimeoutError:
             runner.requests.pop(number, None)
             return Unknown("the peer did not respond in time to the handler's request, which may still be applied")
         finally:
+            if holds_loop:
+                runner.loop_awaits_transfer = False
             self.interrupt_on_return()
 
     def interrupt_on_return(self) -> None:
@@ -242,12 +274,28 @@ def _interrupt_client_caller() -> None:
 RETURN_HOOKS.append(_interrupt_client_caller)
 
 
-async def _prefetch(attempt: Attempt, context: Context) -> None:
-    """Wait in a thread for large values, because the other async handlers share the event loop."""
-    values = [attempt.args, *[result for task, result in attempt.results.items() if task.encode() in attempt.args]]
-    if any(map(find_blobs, values)):
-        with contextlib.suppress(asyncio.CancelledError):  # The attempt must still report its outcome.
-            await asyncio.to_thread(context.open_values().prefetch, values)
+def _is_transfer(request: RpcRequest) -> bool:
+    """Return whether the response to a request waits for a large value to cross the network."""
+    if isinstance(request, SaveCheckpoint):
+        return bool(find_blobs(request.checkpoint.state))
+    return isinstance(request, FetchBlob)
+
+
+def _is_timeout(response: RpcResponse) -> bool:
+    return isinstance(response, Refused | Unknown) and isinstance(to_error(response), OperationTimeoutError)
+
+
+async def _prefetch(context: Context, channel: AttemptChannel) -> None:
+    """Wait for every large value that an async handler can read, because it would block the shared loop to do so."""
+    attempt = context.assignment
+    values = [attempt.args, *attempt.results.values(), *[checkpoint.state for checkpoint in attempt.checkpoints]]
+    wanted = [blob for stored in values for blob in find_blobs(stored)]
+    if not wanted:
+        return
+    # The attempt must report an outcome even if it is cancelled, or if the host refuses a thread.
+    with contextlib.suppress(asyncio.CancelledError, RuntimeError):
+        fetching = context.open_values().prefetch(wanted, channel.call_async)
+        context.unreadable_blobs = await await_until_stopped(fetching, context)
 
 
 @dataclass(eq=False, repr=False)
@@ -267,6 +315,10 @@ class AttemptRunner:
         track_handler_threads()
         settings = self.settings
         self.is_draining = False
+        self.clock = RunningClock()
+        """Measures the grace periods. The monitor makes it tick."""
+        self.loop_awaits_transfer = False
+        """Whether a blocking call of an async handler waits for a large value. A new worker would be no faster."""
         self._stopping: dict[int, ActiveAttempt] = {}
         """The attempts that are still to be interrupted, by slot."""
         self._wake_monitor = threading.Event()
@@ -278,7 +330,7 @@ class AttemptRunner:
         monkey = sys.modules.get("gevent.monkey")
         self._gevent = sys.modules["gevent"] if monkey is not None and monkey.is_module_patched("threading") else None
         self._pid = os.getpid()
-        self.workflows = WorkflowHosts(may_interrupt=self._may_interrupt)
+        self.workflows = WorkflowHosts(self.clock, may_interrupt=self._may_interrupt)
         self.threads = ThreadPool[Callable[[], None]](operator.call, settings.min, start_threads=not self.isolated)
         self.loop = HandlerLoop(settings.max_threads, uses_greenlets=self._gevent is not None)
         self._active: dict[int, ActiveAttempt] = {}
@@ -405,6 +457,7 @@ class AttemptRunner:
         context.find_handler = self.registry.get
         if attempt.fence:  # An attempt without a fencing token started without a lease.
             context.lost = LeaseSignal(context.notifier, self.state.lease_remaining_s)
+            context.has_lease = self.state.has_lease
         active = self._active[slot] = ActiveAttempt(slot, handler, context, channel)
         self._is_idle = False
         if self._monitor_is_idle:
@@ -463,8 +516,12 @@ class AttemptRunner:
         slot, handler, context, channel = active
         if self._begin(active):
             channel.task = asyncio.current_task()
-            if REFERENCE_MARKER in context.assignment.args or context.assignment.results:
-                await _prefetch(context.assignment, context)
+            attempt = context.assignment
+            if REFERENCE_MARKER in attempt.args or attempt.results or attempt.checkpoints:
+                await _prefetch(context, channel)
+                if reason := context.peek_stop_reason():
+                    self.finish(AttemptFinished(slot, Returned(reason)), True)
+                    return
             outcome = await invoke_async_handler(handler, context)
             # Cancelling `asyncio.to_thread` does not stop its thread, which is still a part of the attempt.
             while context.cancelled.reason and self.loop.executor.has_calls(context):
@@ -475,7 +532,7 @@ class AttemptRunner:
 
     def _begin(self, active: ActiveAttempt) -> bool:
         """Start an attempt, or return it to the peer if it was revoked or stopped while it was queued."""
-        reason = active.context.find_stop_reason() or (
+        reason = active.context.peek_stop_reason() or (
             "" if not self.is_draining and self.state.begin(active.slot) else "no_free_thread"
         )
         if reason:
@@ -509,7 +566,7 @@ class AttemptRunner:
         slot, handler, context, channel = active
         if channel.stopped_at:
             return
-        channel.stopped_at = time.monotonic()
+        channel.stopped_at = self.clock.now()
         threads = find_threads(context, channel.greenlet, self.workflows.blocked_threads)
         frames = threads.get(channel.thread or self.loop.thread or 0) or next(iter(threads.values()), [])
         frames = frames or find_child_frames(context, self.loop.thread)
@@ -537,7 +594,7 @@ class AttemptRunner:
         return time.monotonic() - self._loop_beat_at > BLOCKED_LOOP_S
 
     def _interrupt_overdue(self) -> None:
-        now = time.monotonic()
+        now = self.clock.now()
         for slot, active in list(self._stopping.items()):
             context, channel = active.context, active.channel
             if self._active.get(slot) is not active or (channel.is_announced and context.notifier.is_interrupted):
@@ -573,7 +630,7 @@ class AttemptRunner:
     # --- Heartbeat and lease ---
 
     def _monitor(self) -> None:
-        retire_reason, valid_at = "", time.monotonic()
+        retire_reason, lost_at = "", math.inf
         while not self._stopped.is_set():
             self._wake_monitor.clear()
             if not retire_reason and (retire_reason := self._find_retire_reason()):
@@ -582,21 +639,23 @@ class AttemptRunner:
             remaining_s = self.state.lease_remaining_s()
             progress = {key: self.unsent_progress.pop(key) for key in list(self.unsent_progress)}
             if remaining_s > 0:
-                valid_at = time.monotonic()
+                lost_at = math.inf
                 for key, value in progress.items():  # Without a lease, the peer may be frozen and not read them.
                     self.send(ProgressUpdate(*key, value), True)
             else:
-                self._signal_lost_lease(is_overdue=self.isolated or time.monotonic() - valid_at >= LOST_GRACE_S)
+                lost_at = min(lost_at, self.clock.now())
+                self._signal_lost_lease(is_overdue=self.clock.now() - lost_at >= LOST_GRACE_S)
             self._interrupt_overdue()
             self._retry_refused_threads()
             self.workflows.check()
             self.state.beat_from_thread()
-            if not self._async_slots:
+            if not self._async_slots or self.loop_awaits_transfer:
                 self.state.beat()
             elif self._loop_beat_at == math.inf:
                 self._loop_beat_at = time.monotonic()
                 self.loop.call_soon(self._beat_on_loop)
             wait_s = self._next_heartbeat_s()
+            self.clock.tick(wait_s)
             if not self._stopped.is_set():
                 self._wake_monitor.wait(remaining_s if 0 < remaining_s < wait_s else wait_s)
 

@@ -111,6 +111,7 @@ class WorkerSupervisor:
         self.restarts = dict.fromkeys(RESTART_REASONS, 0)
         """The number of workers that had to be replaced since the peer started, by reason."""
         self._pool = pool
+        self._clock = pool.clock
         self._settings = pool.settings
         self._max_shared = pool.settings.max_processes if pool.load_local is None else 1
         self._max_draining = pool.settings.max_draining
@@ -151,7 +152,7 @@ class WorkerSupervisor:
             if not worker.ready or (worker.is_process and (worker.jobs or worker.stopping)):
                 worker.kill("the peer is stopping")
             elif worker.stop_deadline is None:
-                worker.stop(time.monotonic() + timeout_s)
+                worker.stop(self._clock.now() + timeout_s)
         await wait_until(self._changed, lambda: not self.workers, timeout_s)
         for worker in self.workers:
             self._kill(worker, "its stop hooks or other threads did not finish in time")
@@ -171,7 +172,7 @@ class WorkerSupervisor:
             return self._installation_problem
         for worker in self.workers:
             if not worker.is_process and len(worker.stopping) > MAX_STUCK_THREADS:
-                stuck = sum([time.monotonic() >= job.stuck_at for job in worker.stopping.values()])
+                stuck = sum([self._clock.now() >= job.stuck_at for job in worker.stopping.values()])
                 if stuck > MAX_STUCK_THREADS:
                     return f"{stuck} handlers are still running after a timeout or cancellation"
             if worker.serving and not worker.isolated:
@@ -295,7 +296,7 @@ class WorkerSupervisor:
                 self._check_start(worker, now, elapsed_s)
             elif worker.is_process and worker.stop_deadline is None:
                 self._check_process(worker, now, elapsed_s)
-            elif worker.is_process and now >= (worker.stop_deadline or now):
+            elif worker.is_process and self._clock.now() >= (worker.stop_deadline or 0.0):
                 self._kill(worker, "its stop hooks or other threads did not finish in time")
         shared = self.serving(isolated=False)
         if shared or self.is_backed_up:
@@ -325,20 +326,20 @@ class WorkerSupervisor:
 
     def _abort_start(self, worker: Worker, problem: str, *, is_hung: bool = False) -> None:
         self._on_start_failed(problem, isolated=worker.isolated, is_hung=is_hung)
-        worker.stop_deadline = time.monotonic()  # The exit that follows is not another failure.
+        worker.stop_deadline = self._clock.now()  # The exit that follows is not another failure.
         worker.kill("it failed to start")
 
     def _check_process(self, worker: Worker, now: float, elapsed_s: float) -> None:
         worker.sample(now, elapsed_s)
         self._check_memory(worker)
-        if stuck := [job for job in worker.stopping.values() if now >= job.stuck_at]:
+        if stuck := [job for job in worker.stopping.values() if self._clock.now() >= job.stuck_at]:
             self.drain(worker, reason := f"the handler of task {stuck[0].attempt.task} did not stop")
             if not worker.jobs and len(stuck) == len(worker.stopping):
                 self._kill(worker, reason)
         if self._is_unresponsive(worker):
             self._kill(worker, f"it did not respond for {worker.silent_s:.0f} s")
         elif worker.retired and not worker.jobs and not worker.stopping:
-            worker.stop(now + STOP_TIMEOUT_S)
+            worker.stop(self._clock.now() + STOP_TIMEOUT_S)
 
     def _is_unresponsive(self, worker: Worker) -> bool:
         """Return whether the worker has been silent for so long that it must be killed.
@@ -348,7 +349,8 @@ class WorkerSupervisor:
         if worker.silent_s < self._settings.unresponsive_s:
             return False
         running = worker.running_jobs
-        if time.monotonic() - worker.state.thread_beat_at < STALL_S and any(not job.is_async for job in running):
+        threads_silent_s = time.monotonic() - max(worker.state.thread_beat_at, self._clock.resumed_at)
+        if threads_silent_s < STALL_S and any(not job.is_async for job in running):
             return False  # Only the event loop is blocked, which does not affect synchronous handlers.
         return len(running) != 1 or bool(worker.stopping) or is_process_stopped(worker.pid)
 

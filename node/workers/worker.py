@@ -95,7 +95,7 @@ class WorkerJob:
     lost: bool = False
     progress: Progress | None = None
     stopped_at: float = math.inf
-    """The monotonic time at which the attempt was asked to stop."""
+    """The time on the pool's `RunningClock` at which the attempt was asked to stop."""
     stuck_at: float = math.inf
     """The time after which the handler is no longer expected to stop."""
     timeout: Failed | None = None

@@ -18,6 +18,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from quorate.consensus.protocol.handler_rpc import RpcRequest, RpcResponse
+from quorate.node.system.clock import RunningClock
 from quorate.node.workers.body_threads import MAX_IDLE_THREADS, BodyThreads
 from quorate.node.workers.interruption import Interruption, find_threads, format_stack
 from quorate.node.workers.ipc import AttemptFinished, WorkflowReport
@@ -59,7 +60,8 @@ log = logging.getLogger("quorate.worker")
 class WorkflowHosts:
     """The workflows in the memory of one worker."""
 
-    def __init__(self, *, may_interrupt: bool) -> None:
+    def __init__(self, clock: RunningClock, *, may_interrupt: bool) -> None:
+        self.clock = clock
         self.threads = BodyThreads()
         self.blocked_threads: set[int] = set()
         """The threads of the functions that wait in a synchronous call. A search for running code skips them."""
@@ -102,6 +104,7 @@ class WorkflowHosts:
         """After `close`, wait for the functions to end, because their `finally` blocks may need the application."""
         deadline = time.monotonic() + CLOSE_S
         while self.unwinding and time.monotonic() < deadline:
+            self.clock.tick(CLOSE_POLL_S)  # The monitor has stopped.
             self._stop_overdue(CLOSE_S / 2)
             time.sleep(CLOSE_POLL_S)
 
@@ -123,7 +126,7 @@ class WorkflowHosts:
             self.threads.put(self._collect_garbage)  # The application's finalizers may block.
 
     def _stop_overdue(self, limit_s: float) -> None:
-        started_before = time.monotonic() - limit_s
+        started_before = self.clock.now() - limit_s
         for host, since in self.unwinding.copy().items():
             if since < started_before and host.stop_unwinding(may_interrupt=self._may_interrupt):
                 self.has_stuck_function = True
@@ -166,7 +169,7 @@ class WorkflowHost:
         self.execution.resume()
 
     def evict(self) -> None:
-        self._hosts.unwinding[self] = time.monotonic()
+        self._hosts.unwinding[self] = self._hosts.clock.now()
         self.execution.evict()
 
     def stop_unwinding(self, *, may_interrupt: bool) -> bool:

@@ -23,6 +23,7 @@ from quorate.netsim.world.clock import ContinuousClock
 from quorate.netsim.world.cluster import SimProcess
 from quorate.netsim.world.workers import SLOTS
 from quorate.node.handlers.registry import HandlerRegistry
+from quorate.node.handlers.signals import LEASE_POLL_S, LOST_GRACE_S
 from quorate.node.workers.interruption import CLEANUP_S, find_threads, format_stack, grace_s, timeout_error
 from quorate.node.workers.invocation import copy_variables, invoke_handler
 from quorate.node.workers.output import capture_log_records, copy_printed_lines
@@ -117,7 +118,7 @@ class LockstepWorkers:
 
     def notify_lease_lost(self) -> None:
         for run in list(self.runs.values()):
-            run.context.lost.set("lost")
+            run.on_lease_lost()
 
     def kill_all(self) -> None:
         """Stop every running handler with `PeerDied`. Raise `HandlerStuckError` if one does not stop."""
@@ -144,6 +145,7 @@ class _Run(VirtualAttempt):
         super().__init__(attempt, self._host.id, ContinuousClock(self._host.clock))
         context, registry = self.context, pool.registry
         context.blob_files, context.hooks, context.find_handler = self._host.blobs, registry.hooks, registry.get
+        context.has_lease = lambda: self._host.has_lease
         self._schedule_start()
 
     def _schedule_start(self) -> None:
@@ -171,7 +173,7 @@ class _Run(VirtualAttempt):
     def _continue(self, pause: int) -> None:
         if pause != self.pause_count or self.ended:
             return
-        if not self.has_started and (reason := self.context.find_stop_reason()):
+        if not self.has_started and (reason := self.context.peek_stop_reason()):
             self._finish(Returned(reason))
             return
         self.has_started = True
@@ -196,6 +198,20 @@ class _Run(VirtualAttempt):
     def _crashes_at(self, where: str) -> bool:
         """Pass a crash point, and return whether this peer process has died."""
         return not self._process.is_running or self._pool.crashes.reach(self.peer, where)
+
+    def on_lease_lost(self) -> None:
+        self.context.lost.set("lost")
+        if self.attempt.fence:
+            self._await_lease(LOST_GRACE_S)
+
+    def _await_lease(self, left_s: float) -> None:
+        """Stop the attempt unless the lease is renewed in time. A freeze counts as a single interval."""
+        if not self.context.awaits_lease:
+            return
+        if left_s <= 0:
+            self.stop("lost")
+        else:
+            self._after(LEASE_POLL_S, partial(self._await_lease, left_s - LEASE_POLL_S))
 
     def stop(self, reason: str) -> None:
         if self.context.cancelled.reason:

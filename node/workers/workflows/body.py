@@ -358,6 +358,7 @@ class Body:
         except NoRoomError:
             self.execution.unwind(NO_ROOM)
         except ValueLostError as error:
+            self.execution.context.give_up_if_lost()
             self.execution.check_active()
             self.execution.unwind(stall("value_lost", f"a recorded value is unavailable: {error}"))
         # The function must not handle an error that its journal does not have.

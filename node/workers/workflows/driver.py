@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from quorate.node.handlers.context import Context
+from quorate.node.handlers.signals import LEASE_POLL_S
 from quorate.node.workers.workflows.actions import (
     Action,
     Answered,
@@ -146,6 +147,8 @@ class Driver:
         replay = self._replay
         if reason := self._context.find_stop_reason():
             return EndAttempt(Returned(reason))
+        if self._context.awaits_lease:
+            return Wait(LEASE_POLL_S)
         if self._final_records is not None:
             replay.finish("")
             return self._start_work() if replay.children else self._write_final_records(self._final_records)

@@ -65,6 +65,7 @@ def run_function(execution: Execution) -> Main:
 
 
 def _describe_crash(context: Context, exception: BaseException) -> AttemptOutcome:
+    context.give_up_if_lost()
     if reason := context.find_stop_reason():
         return Returned(reason)
     if isinstance(exception, NoRoomError):

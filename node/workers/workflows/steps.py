@@ -116,7 +116,7 @@ class StepScheduler:
         left_ms = self._synchronous_at_ms + patience_ms - context.elapsed_ms
         is_cancelling = any(isinstance(entry.event, CancelRequested) for entry in replay.entries[replay.cursor :])
         is_overdue = patience_ms > 0 and left_ms <= 0
-        if is_cancelling or is_overdue or self._journal.page.is_draining or context.find_stop_reason():
+        if is_cancelling or is_overdue or self._journal.page.is_draining or context.peek_stop_reason():
             self._cancelled.add(call)
             return CancelSteps([call])
         return Wait(left_ms / 1000 if patience_ms else None)

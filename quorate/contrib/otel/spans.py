@@ -144,7 +144,7 @@ def trace_attempt(context: Context) -> Iterator[None]:
     finally:
         otel_context.detach(token)
         if context.workflow is None:
-            _record_outcome(span, context.stop_reason, error)
+            _record_outcome(span, context.peek_stop_reason(), error)
         else:
             _record_workflow_outcome(span, context.workflow.attempt_outcome)
         span.end()

@@ -201,6 +201,7 @@ async def test_handlers_are_notified_of_lease_loss_and_their_results_are_still_r
             assert value_of(await harness.outcome(attempt)) == "finished all the same"
 
 
+@pytest.mark.slow  # The async handler has a grace period.
 async def test_worker_detects_lease_expiry_without_a_message(open_pool: OpenPool) -> None:
     async with open_pool() as harness:
         leased, waiting = harness.start("t.wait_lost"), harness.start("t.async_wait")
