@@ -347,6 +347,11 @@ class Raft(RaftCore):
             self.bootstrap.step(now)
         self.gate.flush()
 
+    def _tick_leader(self, now: float) -> None:
+        self.engine.tick_leader(self.replication.countable_matches())
+        if not self.leading:
+            self.leader_transfer.on_quorum_lost(now)
+
     def _step_member(self, now: float) -> None:
         """Step the components that have work. The idle checks are inline because this is the hot path."""
         replication, follower, roster = self.replication, self.follower, self.roster
@@ -354,7 +359,7 @@ class Raft(RaftCore):
             matched = max(self.engine.match_index.values(), default=0) if roster.majority > 1 else inf
             is_due = self.committed < min(self.flushed_index, matched) or now >= replication.heartbeat_at
             if is_due and not (now < self._deferred_until and self._is_quorum_late(now)):
-                self.engine.tick_leader(replication.countable_matches())
+                self._tick_leader(now)
         elif now > self.election_at and not self._postpone_election(now) and self.elections.run_pre_vote(now):
             self.engine.tick_follower()
         if self.applied_index < self.commit_index and not self.applier.is_halted:

@@ -1,7 +1,7 @@
 """Leadership transfer (Raft thesis, section 3.10).
 
-Invariant: the target receives `TimeoutNow` only once it has the whole log. Proposals pause for at most one election
-timeout so that it can catch up.
+Invariant: the target of a transfer receives `TimeoutNow` only once it has the whole log. Proposals pause for at most
+one election timeout so that it can catch up.
 """
 
 from math import inf
@@ -46,6 +46,21 @@ class LeadershipTransfer(RaftComponent):
         elif self._replication.progress[self.target].match == self._state.last_index:
             self._failpoints.hit("transfer.send")
             self._wire.send(self.target, TimeoutNow(self._state.term))
+
+    def on_quorum_lost(self, now: float) -> None:
+        """Ask a silent voter to campaign, after check-quorum has made this leader step down.
+
+        If only the responses are lost, the followers have received heartbeats until now, and would wait for another
+        election timeout. A voter that still responds may be cut off together with this peer.
+        """
+        progress, heard_at = self._replication.progress, self._engine.response_times
+        silent = [
+            peer
+            for peer in self._roster.others
+            if self._replication.counts(peer) and now - heard_at[peer] > self._settings.election_min_s
+        ]
+        if len(silent) >= self._roster.majority:
+            self._wire.send(max(silent, key=lambda peer: progress[peer].match), TimeoutNow(self._state.term))
 
     def wake_at(self) -> float:
         return inf if self.target is None else self._deadline

@@ -45,8 +45,8 @@ CRITICAL_OPERATIONS: Final = frozenset(
     {
         # Monitoring
         *("livez", "readyz", "metrics", "cluster", "peers"),
-        # Keepalives
-        *("session_renew", "lock_renew", "election_renew"),
+        # Keepalives, and the read with which a client checks a peer after a keepalive has failed
+        *("session", "session_renew", "lock_renew", "election_renew"),
         # Operations that free resources
         *("session_close", "lock_release", "election_resign"),
         "cancel",

@@ -144,6 +144,10 @@ class Failover:
     _reached = False
     _last_error: QuorateError | None = None
 
+    @property
+    def is_retrying(self) -> bool:
+        return bool(self._failures)
+
     def next_attempt(self, now: float) -> RequestAttempt:
         """Return which peer to try next and when, or raise an error if there is no time left to retry."""
         order = self._candidates(now) if self.pool.direct else self.pool.order

@@ -41,6 +41,7 @@ class ClientRequest(NamedTuple):
     transfer_bytes: int = 0
     deadline: float = math.inf
     """The time at which to give up, if that is earlier than the client's timeout allows."""
+    probe: "ClientRequest | None" = None
 
     def __repr__(self) -> str:
         """Omit the headers and the body, because error trackers record local variables."""
@@ -76,6 +77,7 @@ class RequestOptions(TypedDict, total=False):
         identifier: A task ID in the body, by which the client chooses a shard.
         shard: The shard for a request without a namespace or ID, instead of the one in the client's settings.
         transfer_bytes: Size of the large values that the peer must receive, send or check before it has responded.
+        probe: A request to which a peer must respond successfully before this one is retried there.
     """
 
     body: msgspec.Struct | Mapping[str, Any] | bytes
@@ -90,6 +92,7 @@ class RequestOptions(TypedDict, total=False):
     identifier: str
     shard: str
     transfer_bytes: int
+    probe: ClientRequest
 
 
 def build_request(

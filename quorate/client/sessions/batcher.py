@@ -22,11 +22,12 @@ if TYPE_CHECKING:
     from quorate.client.sessions.acquisition import Acquisition
     from quorate.client.sessions.session import KeepaliveSession
 
-POLL_TTL_FRACTION = 1 / 2
+POLL_TTL_FRACTION = 1 / 3
 """The duration of one long poll for a lock, as a fraction of the session TTL.
 
-The client gives up on a silent peer after twice this duration, which is one TTL. A dead holder's lock also takes about
-one TTL to expire, so a waiter reaches a working peer in time even if the holder and the peer fail together.
+The client gives up on a silent peer after twice this duration, and may first complete one poll on a peer that has lost
+its quorum. That adds up to one TTL. A dead holder's lock also takes about one TTL to expire, so a waiter reaches a
+working peer in time even if the holder and the peer fail together.
 """
 STATUS_HELD = 200
 STATUS_WAITING = 202

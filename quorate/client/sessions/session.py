@@ -8,6 +8,8 @@ Invariants:
   happens when a request reaches the cluster after the caller has given up on it.
 - A keepalive never extends the lease of a lock that an operator has revoked. The lock stays attached until the
   application releases it, which tells the cluster that the holder has stopped.
+- After a keepalive has failed, the next one is sent only once a peer has answered a read of the session. A client that
+  can send but not receive would otherwise keep extending a lease that it cannot use.
 - A forked child never renews, uses or closes a session of its parent.
 """
 
@@ -23,7 +25,7 @@ from quorate.api.endpoint import Endpoint
 from quorate.api.locks import ReleaseRequest
 from quorate.api.sessions import SessionInfo, SessionRequest
 from quorate.client.protocol.filters import DEFAULT_NAMESPACE
-from quorate.client.protocol.messages import RequestOptions
+from quorate.client.protocol.messages import RequestOptions, build_request
 from quorate.client.sessions.batcher import AcquireBatcher
 from quorate.client.sessions.specs import LockSpec, Slot
 from quorate.client.transport.backend import BackgroundTask
@@ -77,6 +79,11 @@ class KeepaliveSession:
         """The session ID, which is empty until the session has been opened."""
         self.ttl_s = ttl_s
         self._renew_interval_s = renew_interval_s
+        # A short per-peer timeout leaves time to try three peers before the lease expires.
+        min_s, max_s = PEER_TIMEOUT_RANGE_S
+        self._peer_timeout_s = max(min_s, min(max_s, ttl_s * RENEWAL_TTL_FRACTION))
+        self._is_unconfirmed = False
+        """Whether the latest keepalive has not succeeded."""
         self._namespace = namespace
         self.foreign_namespaces: set[str] = set()
         """The namespaces for which the cluster has rejected this session, although the client's map allowed them."""
@@ -232,8 +239,13 @@ class KeepaliveSession:
                     await self.renew()
 
     async def _renew(self) -> None:
+        probe = build_request(sessions_api.GET, self.id, peer_timeout_s=self._peer_timeout_s)
         try:
-            count = await self._send_keepalive(sessions_api.RENEW)
+            if self._is_unconfirmed:
+                await self.transport.send(probe)
+            self._is_unconfirmed = True
+            count = await self._send_keepalive(sessions_api.RENEW, probe=probe)
+            self._is_unconfirmed = False
         except NotFoundError:
             self.mark_ended()
             raise
@@ -242,9 +254,7 @@ class KeepaliveSession:
 
     async def _send_keepalive(self, endpoint: Endpoint[SessionInfo], **options: Unpack[RequestOptions]) -> int:
         """Extend the lease, and return the number of locks that the session holds or awaits."""
-        # A short per-peer timeout leaves time to try three peers before the lease expires.
-        min_s, max_s = PEER_TIMEOUT_RANGE_S
-        options["peer_timeout_s"] = max(min_s, min(max_s, self.ttl_s * RENEWAL_TTL_FRACTION))
+        options["peer_timeout_s"] = self._peer_timeout_s
         sent_at = self._backend.lease_time()
         info = await self.transport.call(endpoint, self.id, **options)
         self.id = info.id

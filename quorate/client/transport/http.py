@@ -215,6 +215,8 @@ class HttpTransport:
                 await self.backend.sleep(pause_s)
             routed, sent_at = request._replace(shard=shard) if shard else request, now()
             attempt = partial(self._send_to, endpoint, routed, timeout_s, is_streamed, failover.pool)
+            if request.probe is not None and failover.is_retrying:
+                attempt = partial(self._send_after_probe, endpoint, request.probe, routed, timeout_s)
             if request.transfer_bytes:
                 probe = partial(self._send_to, endpoint, build_request(LIVEZ))
                 patience_s = timeout_s - request.wait_s
@@ -239,6 +241,14 @@ class HttpTransport:
                     return result._replace(follows_unanswered=True) if failover.in_doubt else result
             router.on_failure(shard, endpoint)
         raise failover.closed_error()
+
+    async def _send_after_probe(
+        self, endpoint: str, probe: ClientRequest, request: ClientRequest, timeout_s: float
+    ) -> ClientResponse:
+        """Send a request to one peer if that peer responds to a probe. Otherwise, the probe's failure is returned."""
+        probe = probe._replace(headers=request.headers, shard=request.shard)
+        response = await self._send_to(endpoint, probe, timeout_s)
+        return await self._send_to(endpoint, request, timeout_s) if response.is_success else response
 
     async def _send_to(
         self,
