@@ -3,7 +3,7 @@
 Invariants:
 - A missing database is recreated, so an operator can repair a corrupt one by deleting it.
 - A database that cannot be opened, is incompatible or belongs to another application is rejected and never replaced.
-- An older database is migrated in place, in one transaction.
+- An older database is migrated in place, in one transaction, provided that its release can use the result.
 - A newer database is used as it is if its last migration declares that this release can use it.
 - Nothing is written outside the data directory.
 """
@@ -247,6 +247,12 @@ def _check_format(connection: sqlite3.Connection, path: Path) -> None:
         raise HistoryError(
             f"{path} has unsupported format {stored} (this version of Quorate uses format {current_format()}); "
             "the file is unchanged, so start the peer with the version that wrote it"
+        )
+    oldest = MIGRATIONS[current_format()].oldest_format if MIGRATIONS else 1
+    if stored < oldest and _query_int(connection, "SELECT count(*) FROM span"):  # A new database starts at format 1.
+        raise HistoryError(
+            f"{path} has format {stored}, and its migration to format {current_format()} could not be rolled back; "
+            "the file is unchanged, so start the previous version again and upgrade one minor release at a time"
         )
 
 

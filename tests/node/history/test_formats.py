@@ -96,6 +96,28 @@ async def test_history_survives_an_upgrade_a_rollback_and_another_upgrade(harnes
     assert query(harness.file, "SELECT count(size_bytes) FROM ended") == [(3,)]
 
 
+@pytest.mark.slow
+async def test_migration_that_would_prevent_a_rollback_is_rejected(harness: HistoryHarness) -> None:
+    await append_and_read_all(harness, 1)
+    before = read_files(harness.directory)
+    with later_release(TRIAL, INCOMPATIBLE), pytest.raises(HistoryError, match="could not be rolled back"):
+        open_for_writing(harness.file)
+    assert read_files(harness.directory) == before
+    with later_release(TRIAL):
+        open_for_writing(harness.file).close()
+    with later_release(TRIAL, INCOMPATIBLE):
+        open_for_writing(harness.file).close()
+        assert format_of(harness.file) == current_format()
+
+
+def test_schema_changes_only_through_migrations(tmp_path: Path) -> None:
+    migrated, created = Path(shutil.copy(FILES[-1], tmp_path)), tmp_path / "history.sqlite"
+    for path in (migrated, created):
+        open_for_writing(path).close()
+    schema = "SELECT sql FROM sqlite_master ORDER BY name"
+    assert query(migrated, schema) == query(created, schema)
+
+
 def test_migration_and_backfill_are_not_repeated_at_the_next_start(tmp_path: Path) -> None:
     path = tmp_path / "history.sqlite"
     with later_release(Migration(("CREATE TABLE runs (n)",), 1, ("INSERT INTO runs VALUES (1)",))):
