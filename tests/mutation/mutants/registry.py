@@ -415,6 +415,7 @@ _ALL = (
     Mutant(workflows.release_throttle_while_waiting, "", ("workflows_share_a_throttle",)),
     Mutant(workflows.release_throttle_before_cleanup, "", ("workflows_share_a_throttle",)),
     Mutant(workflows.ignore_throttle_deadlocks, "", ("workflows_share_a_throttle",)),
+    Mutant(workflows.exceed_throttle_without_deploy, "", ("workflow_needs_its_own_throttle",)),
     Mutant(workflows.fire_timers_early, "", (), (("workflows", 0),)),
     Mutant(workflows.compensate_in_order_of_registration, "", (), (("workflows", 0),)),
     Mutant(workflows.publish_replayed_values, "", (), (("workflows", 0),)),

@@ -340,6 +340,11 @@ def ignore_throttle_deadlocks(patch: Patcher) -> None:
     patch.setattr(deadlocks, "_end_deadlock", lambda _store, _knot: None)
 
 
+def exceed_throttle_without_deploy(patch: Patcher) -> None:
+    """End every deadlock by starting a task beyond the limit, although no deploy has caused it."""
+    patch.setattr(deadlocks, "_find_last_change", lambda store, _knot: store.now.seq)
+
+
 def keep_cancellation_on_retry(patch: Patcher) -> None:
     """Remember the cancellation of a workflow that is retried, so that the next one is ignored."""
     reopen = workflows.reopen

@@ -85,6 +85,23 @@ def workflows_share_a_throttle() -> None:
     play_or_raise(SHARED_THROTTLE)
 
 
+OWN_THROTTLE = Scenario(
+    name="a workflow calls a child with its own throttle",
+    seconds=4.0,
+    conditions=Conditions(workflows=True),
+    operations=(
+        Operation(
+            at=2.0, do="run_workflow", key="holder", params=WorkflowParams(actions=("deadlock",), throttle="web")
+        ),
+    ),
+)
+
+
+def workflow_needs_its_own_throttle() -> None:
+    """No deploy has declared the throttle, so the child must fail instead of starting beyond the limit."""
+    play_or_raise(OWN_THROTTLE)
+
+
 SIGNALLED_CHILDREN = Scenario(
     name="a workflow signals its children",
     seconds=4.0,

@@ -61,7 +61,7 @@ from tests.mutation.mutants import (
     workflows,
 )
 from tests.mutation.scenarios.disks import HUNG_FOLLOWER, HUNG_LEADER, RESTART_AFTER_PAUSE
-from tests.mutation.scenarios.scheduler import SHARED_THROTTLE, SIGNALLED_CHILDREN
+from tests.mutation.scenarios.scheduler import OWN_THROTTLE, SHARED_THROTTLE, SIGNALLED_CHILDREN
 from tests.netsim.checkers import bugs
 
 
@@ -577,6 +577,7 @@ INJECTED_BUGS = [
     InjectedBug("workflows_take_turns", workflows.release_throttle_while_waiting, SHARED_THROTTLE),
     InjectedBug("workflows_take_turns", workflows.release_throttle_before_cleanup, SHARED_THROTTLE),
     InjectedBug("workflows_continue", workflows.ignore_throttle_deadlocks, SHARED_THROTTLE),
+    InjectedBug("throttles_enforced", workflows.exceed_throttle_without_deploy, OWN_THROTTLE),
     InjectedBug("published_in_order", workflows.publish_replayed_values, PUBLISHES),
     InjectedBug("published_in_order", workflows.keep_published_moments_on_restart, PUBLISHES),
     InjectedBug("scripts_followed", workflows.fire_timers_early, SLEEPS),
