@@ -59,7 +59,17 @@ def check_tasks(client: quorate.Client, manifest: Manifest, deposits: list[int])
 def test_archive_has_every_kind_of_stored_file(archive: Path) -> None:
     with zipfile.ZipFile(archive) as opened:
         names = opened.namelist()
-    kinds = ("identity", "wal-*", "snapshot-*", "history.sqlite", "blobs/*", "outbox-*", "island-*", "*logs/*")
+    kinds = (
+        "identity",
+        "installation",
+        "wal-*",
+        "snapshot-*",
+        "history.sqlite",
+        "blobs/*",
+        "outbox-*",
+        "island-*",
+        "*logs/*",
+    )
     assert [kind for kind in kinds if not any(fnmatch(name, f"data/?/{kind}") for name in names)] == []
 
 

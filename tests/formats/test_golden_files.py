@@ -46,6 +46,7 @@ def test_golden_log_replays_to_same_state(path: Path) -> None:
     assert read_log(path).find_divergence() is None
 
 
+@pytest.mark.slow
 def test_golden_logs_cover_every_table_and_command() -> None:
     covered = set().union(*[find_coverage(read_log(path).entries) for path in LOGS])
     assert TABLES_AND_COMMANDS - covered == set(), "run `make formats` to record them"

@@ -1,0 +1,84 @@
+"""The changes that the tests plant in the newer wheel."""
+
+from quorate.consensus.protocol.levels import NEWEST
+from tests.upgrades.bank import SAVINGS
+from tests.upgrades.wheels import Patch
+
+NEXT_LEVEL = NEWEST + 1
+ORIGIN = "newer wheel"
+
+
+def _insert_before(path: str, anchor: str, text: str) -> Patch:
+    return Patch(path, anchor, text + anchor)
+
+
+def _limit_unread_signals(limit: int) -> list[Patch]:
+    rule = (
+        f"    if record is not None and record.unread_signals >= {limit}:\n"
+        '        raise Rejection("journal_full", task=task.id)\n'
+    )
+    anchor = "    store.check_live_bytes(len(command.value))\n"
+    return [_insert_before("consensus/fsm/tasks/workflows.py", anchor, rule)]
+
+
+def _sort_sets_by(key: str) -> list[Patch]:
+    return [Patch("quorate/conversion/containers.py", "sorted(data, key=encode_json)", f"sorted(data, key={key})")]
+
+
+def add_command_field() -> list[Patch]:
+    """Send an origin with every write to the key-value store."""
+    command = "ChangeValue(change, request.principal"
+    return [
+        _insert_before(
+            "consensus/protocol/commands/resources.py", "\n\nclass SaveCheckpoint(", '    origin: str = ""\n'
+        ),
+        Patch("node/http/resources/kv.py", command, f"{command}, {ORIGIN!r}"),
+    ]
+
+
+def add_record_field() -> list[Patch]:
+    """Give every entry of the key-value store an origin."""
+    return [
+        _insert_before("consensus/fsm/records/kv.py", "\n    @property\n    def address(", '    origin: str = ""\n')
+    ]
+
+
+def change_used_rule() -> list[Patch]:
+    """Reject signals that the cluster has already acknowledged."""
+    return _limit_unread_signals(len(SAVINGS) - 2)
+
+
+def change_unused_rule() -> list[Patch]:
+    """Reject the next signal to the sleeping workflow, but none in the existing log."""
+    return _limit_unread_signals(len(SAVINGS))
+
+
+def change_argument_encoding() -> list[Patch]:
+    """Encode the set `{7, 4711}` as `[7, 4711]` instead of `[4711, 7]`."""
+    return _sort_sets_by("lambda item: (len(encode_json(item)), encode_json(item))")
+
+
+def change_rare_argument_encoding() -> list[Patch]:
+    """Change the encoding of a set that only the application uses, so that no sample of the self-test can show it."""
+    return _sort_sets_by("None if value == {7, 4711} else encode_json")
+
+
+def declare_feature_level() -> list[Patch]:
+    """Add both fields under a new feature level. A read shows the stored origin as the entry's principal."""
+    level = 'FeatureLevel(hints={commands.ChangeValue: ("origin",)}, fields={"KvRecord": ("origin",)})'
+    return [
+        *add_command_field(),
+        *add_record_field(),
+        _insert_before("consensus/protocol/levels.py", "OLDEST, NEWEST = ", f"LEVELS |= {{{NEXT_LEVEL}: {level}}}\n"),
+        _insert_before(
+            "consensus/fsm/resources/kv.py",
+            '    apply_changes(store, changes, "", command.principal)\n',
+            "    for written in filter(None, changes.after.values()):\n        written.origin = command.origin\n",
+        ),
+        Patch(
+            "node/http/resources/kv.py",
+            "    return _render_entry(found)\n",
+            "    from msgspec.structs import replace\n"
+            "    return replace(_render_entry(found), principal=found.origin or found.principal)\n",
+        ),
+    ]
