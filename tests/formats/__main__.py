@@ -4,6 +4,7 @@ Without a version, it replaces the files named "unreleased". Those of a release 
 """
 
 import argparse
+import logging
 import re
 import shutil
 import tempfile
@@ -37,4 +38,5 @@ def main(arguments: Sequence[str] | None = None) -> None:
 
 
 if __name__ == "__main__":
+    logging.getLogger().addHandler(logging.NullHandler())  # Some sample workflows log their deliberate failures.
     main()
