@@ -3,6 +3,8 @@ SHELL := /bin/sh
 .DEFAULT_GOAL := help
 .PHONY: help venv upgrade check test test-fast test-slow docs docs-serve bench bench-rivals demo explore shops up soak fuzz mutants mutate-raft stock formats clean
 
+.PHONY: api
+
 BIN := .venv/bin
 RIVALS := build/rivals
 RUNTIME_ENV := .venv/.installed-runtime
@@ -103,6 +105,9 @@ stock: venv ## compare unmodified PySyncObj with Quorate on the same simulator s
 
 formats: venv ## record the file formats as test fixtures; for a release, pass RELEASE=x.y.z
 	@$(BIN)/python -m tests.formats $(RELEASE) $(ARGS)
+
+api: venv ## record the names and signatures of the public Python API
+	@$(BIN)/python -m tests.release.public_api
 
 clean: ## remove caches and build output, but keep .venv and data directories
 	@rm -rf build dist .import_linter_cache .mypy_cache .pytest_cache .ruff_cache .hypothesis

@@ -135,5 +135,6 @@ nav:
       - reference/http.md
       - reference/configuration.md
       - reference/metrics.md
+      - reference/compatibility.md
       - features.md
       - dependencies.md

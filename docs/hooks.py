@@ -142,7 +142,7 @@ def _api_structs() -> dict[str, type[msgspec.Struct]]:
 def _type_sections() -> Iterator[str]:
     for name, struct in sorted(_api_structs().items()):
         if name.endswith("Info"):
-            yield f"::: {struct.__module__}.{name}"
+            yield f"::: {struct.__module__}.{name}\n    options:\n      show_root_full_path: false"
 
 
 def _schema_name(schema: dict[str, Any]) -> str:

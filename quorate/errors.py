@@ -13,6 +13,27 @@ The errors of `quorate.context`, `quorate.guards` and `quorate.testing` also der
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
+__all__ = [
+    "ConflictError",
+    "ConnectError",
+    "IncompleteListWarning",
+    "InvalidResponseError",
+    "LeaseLostError",
+    "NoQuorumError",
+    "NotFoundError",
+    "OutcomeUnknownError",
+    "PipelineError",
+    "QuorateError",
+    "ReplyExpiredError",
+    "RequestRejectedError",
+    "TaskCancelledError",
+    "TaskFailedError",
+    "ThrottleDeadlockError",
+    "UpdateRejectedError",
+    "UpdateUnansweredError",
+    "UpdateUnreadError",
+]
+
 ORIGIN = "__quorate_origin__"
 """The key of the `ErrorOrigin` in the `__dict__` of a task's error."""
 

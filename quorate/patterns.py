@@ -20,6 +20,8 @@ from quorate.conversion.untyped import AnyCodec
 from quorate.scheduling.model.handler import Handler
 from quorate.tasks import RESERVED_PREFIX, ConfiguredTask, find_workflow
 
+__all__ = ["Settings", "map_reduce", "parallel", "pipelined", "sequential", "worker_pool"]
+
 R = TypeVar("R")
 Task = ConfiguredTask[..., Any] | Mapping[str, Any] | str
 

@@ -8,7 +8,7 @@ A package registers it as an entry point in its pyproject.toml:
 
 from collections.abc import Iterable, Sequence
 
-from quorate.scheduling.placement.score import Candidate, PlacementRequest, Weights, score_candidates
+from quorate.plugins import Candidate, PlacementRequest, Weights, score_candidates
 
 
 def warm_cache(request: PlacementRequest, candidates: Sequence[Candidate], weights: Weights) -> Iterable[str]:

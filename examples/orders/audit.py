@@ -16,7 +16,7 @@ from statistics import median
 from examples.orders.partners import ROBOT_ACTIONS, UNDOES, Outcome, Partners, Record, total_payments
 from examples.orders.shop import ROBOTS, SIGNATURE_CENTS, Order
 from quorate import TaskInfo
-from quorate.platforms.launcher import remove_attempt_failures
+from quorate.testing.processes import remove_attempt_failures
 
 MIN_INTERRUPTED = 5
 MAX_FAILOVER_S = 2.0

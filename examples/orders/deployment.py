@@ -16,9 +16,8 @@ import quorate
 from examples.orders import shop
 from examples.orders.partners import SIGNATURE, Partners
 from examples.orders.services import PEER_VARIABLE, URL_VARIABLE
-from quorate.api.tasks import TaskListInfo
-from quorate.netsim.live.network.ports import free_ports
-from quorate.platforms.launcher import ProcessLauncher, peer_command, python_path
+from quorate import TaskListInfo
+from quorate.testing.processes import ProcessLauncher, free_ports, peer_command, python_path
 
 ROOT = Path(__file__).resolve().parents[2]
 PEERS = ("a", "b", "c")

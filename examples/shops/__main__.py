@@ -15,7 +15,7 @@ from examples.shops.checks import Evidence, ShopEvidence, check
 from examples.shops.deployment import Deployment
 from examples.shops.network import Wan
 from quorate.guards import FenceRejectedError
-from quorate.platforms.launcher import ProcessLauncher
+from quorate.testing.processes import ProcessLauncher
 
 SHOPS = ("north", "south")
 TILLS = 2

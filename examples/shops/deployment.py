@@ -11,8 +11,7 @@ import yaml
 
 import quorate
 from examples.shops.network import LAN_HOST, WAN_HOST
-from quorate.netsim.live.network.ports import free_ports
-from quorate.platforms.launcher import ProcessLauncher, peer_command, python_path
+from quorate.testing.processes import ProcessLauncher, free_ports, peer_command, python_path
 
 EXAMPLE = Path(__file__).resolve().parent
 

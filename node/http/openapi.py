@@ -56,7 +56,7 @@ _HEADERS: Final = {
         default="include",
     ),
     "Quorate-Shard": _header(
-        "In a sharded cluster, the shard of an operation that names no namespace, task or session."
+        "Experimental. In a sharded cluster, the shard of an operation that names no namespace, task or session."
     ),
     "traceparent": _header("W3C trace context."),
     "Last-Event-ID": _header("Resume after this event ID.", pattern=json_schema(EventId)["pattern"]),
@@ -64,16 +64,18 @@ _HEADERS: Final = {
 _RESPONSE_HEADERS: Final = {
     "Quorate-Peer": _header("ID of the peer that responded."),
     "Quorate-Members": _header("Version of the member list.", type="integer"),
-    "Quorate-Island": _header("Comma-separated peers on this side of a network partition. Sent only without a quorum."),
-    "Quorate-Shard": _header("The shard that served the request, in a sharded cluster."),
-    "Quorate-Shard-Map": _header("Version of the contacted peer's shard map."),
+    "Quorate-Island": _header(
+        "Experimental. Comma-separated peers on this side of a network partition. Sent only without a quorum."
+    ),
+    "Quorate-Shard": _header("Experimental. The shard that served the request, in a sharded cluster."),
+    "Quorate-Shard-Map": _header("Experimental. Version of the contacted peer's shard map."),
     "Quorate-Leader": _header("The leader of the shard that served the request, if known."),
     "Quorate-Preferred-Peer": _header(
         "ID of the leader, if it is another peer in the same region. It accepts tasks at a lower cost."
     ),
-    "Quorate-Forwarded-By": _header("The peer that forwarded the request to another shard."),
+    "Quorate-Forwarded-By": _header("Experimental. The peer that forwarded the request to another shard."),
     "Quorate-Peer-Key": _header("Hash of the key that identifies a peer without TLS."),
-    "Quorate-Shard-Group": _header("The Raft group of the shard that a peer asked about."),
+    "Quorate-Shard-Group": _header("Experimental. The Raft group of the shard that a peer asked about."),
     "Quorate-Index": _header("Log index of the state that the response reflects.", type="integer"),
     "Quorate-Stale-Seconds": _header(
         "Age of the state in a stale read, in seconds. `inf` if the peer cannot tell.",
@@ -98,6 +100,7 @@ _COMMON_RESPONSE_HEADERS: Final = (
     "Quorate-Leader",
     "Quorate-Forwarded-By",
 )
+_EXPERIMENTAL_PATHS: Final = ("/v1/shards", "/v1/reconciliations", "/v1/conflicts")
 _ERRORS: Final = {
     400: "The request is invalid",
     401: "The credentials are missing or invalid",
@@ -282,6 +285,9 @@ def _operation(endpoint: Endpoint[Any]) -> dict[str, Any]:
         "parameters": list(_parameters(endpoint)),
         "responses": _responses(endpoint),
     }
+    if endpoint.path.startswith(_EXPERIMENTAL_PATHS):
+        operation["description"] += " This operation is experimental, and may change in any minor release."
+        operation["x-experimental"] = True
     if endpoint.requests or endpoint.accepts_any_json:
         content = {JSON: {"schema": _schema(endpoint.requests)}}
         if endpoint.accepts_binary:

@@ -216,7 +216,7 @@ class TaskRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_
         on_failure: Handler to run after the final failure.
         labels: User-defined labels for filtering.
         on_dependency_failure: Whether the task fails or still runs when a dependency fails or is cancelled.
-        partition: How the task behaves in a network partition.
+        partition: How the task behaves in a network partition (experimental).
         requires: Resources that each attempt reserves on its peer. Peers are never overcommitted.
         where: Placement constraints. The task runs only on peers that satisfy all of them.
         prefer: Placement preferences. Peers that satisfy more of them rank higher.
@@ -558,7 +558,7 @@ class TaskInfo(msgspec.Struct):
         schedule: Schedule that created the task, as `namespace/name`.
         occurrence: Scheduled time of the task. Null if it was triggered manually.
         throttle: Concurrency and rate limits shared with other tasks.
-        partition: How the task behaves in a network partition. Omitted if every option has its default value.
+        partition: How the task behaves in a network partition (experimental). Omitted if every option is the default.
         config: The task config that was applied, as `name@version`.
         version: Handler version that a rollout selected for the latest attempt.
         unique_key: Key that prevents duplicates of the task while it is unfinished.

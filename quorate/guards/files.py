@@ -14,6 +14,8 @@ from pathlib import Path
 from quorate.guards.fence import FenceRejectedError, require_fence
 from quorate.platforms import flush_directory, flush_file, require_posix
 
+__all__ = ["fenced", "replace"]
+
 WAIT_S = 10.0
 POLL_INTERVAL_S = 0.01
 DIGITS = 20

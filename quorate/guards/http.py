@@ -8,6 +8,8 @@ from typing import NamedTuple
 
 from quorate.guards.fence import FenceRejectedError, parse_fence
 
+__all__ = ["HEADER", "MISSING", "STALE", "FenceErrorResponse", "error_response", "parse_header"]
+
 HEADER = "Quorate-Fence"
 MISSING = 428
 STALE = 412

@@ -10,6 +10,8 @@ from typing import Any, Literal, Protocol
 
 from quorate.guards.fence import FenceRejectedError, require_fence
 
+__all__ = ["SELECT_FENCE", "TABLE", "UPSERT_FENCE", "DbConnection", "ParamStyle", "check_fence"]
+
 TABLE = "CREATE TABLE IF NOT EXISTS quorate_fences (resource VARCHAR(255) PRIMARY KEY, fence BIGINT NOT NULL)"
 """The statement that creates the token table. Run it once, with the rest of the schema."""
 UPSERT_FENCE = (

@@ -90,3 +90,7 @@ def window_totals(buckets: list[WindowBucket], rule: BreakerRule, elapsed: int) 
 def should_trip(rule: BreakerRule, totals: WindowTotals) -> bool:
     total = totals.succeeded + totals.failed
     return totals.failed >= rule.failures and totals.failed * 100 >= rule.percent * total
+
+
+Breaker = BreakerRule
+"""The public name of the rule."""

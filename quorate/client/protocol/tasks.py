@@ -87,7 +87,7 @@ class SharedOptions(TypedDict, total=False):
         strategy: Name of the placement strategy.
         throttle: Limits on concurrent attempts (`running`) and on the start rate (`starts` and `per`). The tasks of a
             namespace share them if they have the same `key`, which defaults to the handler's name.
-        partition: How the task behaves in a network partition.
+        partition: How the task behaves in a network partition (experimental).
     """
 
     queue: str
