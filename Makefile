@@ -3,7 +3,7 @@ SHELL := /bin/sh
 .DEFAULT_GOAL := help
 .PHONY: help venv upgrade check test test-fast test-slow docs docs-serve bench bench-rivals demo explore shops up soak fuzz mutants mutate-raft stock formats clean
 
-.PHONY: api
+.PHONY: api test-lowest test-pythons release-check
 
 BIN := .venv/bin
 RIVALS := build/rivals
@@ -105,6 +105,15 @@ stock: venv ## compare unmodified PySyncObj with Quorate on the same simulator s
 
 formats: venv ## record the file formats as test fixtures; for a release, pass RELEASE=x.y.z
 	@$(BIN)/python -m tests.formats $(RELEASE) $(ARGS)
+
+test-lowest: venv ## test the lowest declared version of each dependency, and the pytest plugin with old versions of pytest
+	@$(BIN)/python -m tests.release.matrix --jobs $(JOBS) lowest
+
+test-pythons: venv ## run the workflow, interruption and client tests on the other supported Pythons (PYTHONS=... selects them)
+	@$(BIN)/python -m tests.release.matrix --jobs $(JOBS) pythons $(PYTHONS)
+
+release-check: venv ## check the release checklist and build the distributions; before a release, pass TAG=vx.y.z
+	@$(BIN)/python -m tests.release.checklist --tag "$(TAG)"
 
 api: venv ## record the names and signatures of the public Python API
 	@$(BIN)/python -m tests.release.public_api

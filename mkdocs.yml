@@ -110,6 +110,7 @@ nav:
   - Operations:
       - operations/index.md
       - operations/deployment.md
+      - operations/offline.md
       - operations/dashboard.md
       - operations/monitoring.md
       - operations/capacity.md
@@ -138,3 +139,4 @@ nav:
       - reference/compatibility.md
       - features.md
       - dependencies.md
+      - releasing.md

@@ -5,8 +5,10 @@ serially, so that clusters do not compete for CPU.
 """
 
 import gc
+import importlib
 import resource
 import signal
+import subprocess
 import sys
 from collections.abc import Generator
 from importlib.util import find_spec
@@ -15,6 +17,12 @@ from pathlib import Path
 import pytest
 import structlog
 from hypothesis import HealthCheck, settings
+
+TESTS = Path(__file__).parent
+
+if not (TESTS.parent / "quorate/node").exists():  # This is an unpacked source distribution.
+    subprocess.run(["sh", TESTS.parent / ".ci/links"], check=True)
+    importlib.invalidate_caches()
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # Shells ignore SIGINT in background jobs and their children, but some tests need to send it.
@@ -48,7 +56,6 @@ structlog.configure(logger_factory=lambda *_: structlog.PrintLogger(sys.stderr))
 STARTS_PEERS = {"LiveCluster", "demo_command", "write_cluster"}
 """A test module starts real peers if it defines or imports one of these names."""
 
-TESTS = Path(__file__).parent
 NEEDS_PACKAGE = {
     TESTS / "agents": "pydantic_ai",
     TESTS / "browser": "playwright",
