@@ -59,6 +59,9 @@ async def test_alerts_reference_only_exported_metrics(site: Site) -> None:
         families = set(re.findall(r"^# TYPE (\w+)", await response.text(), re.MULTILINE))
     referenced = {name for rule in rules() for name in METRIC.findall(str(rule["expr"]))}
     exported = families | {f"{name}_{part}" for name in families for part in ("total", "bucket")}
-    exported |= {"quorate_worker_restarts_total", "quorate_certificate_expiry_timestamp_seconds"}  # Need a real peer.
+    # Only a real peer exports these. tests/deploy/test_prometheus.py queries them there.
+    exported |= {"quorate_worker_restarts_total", "quorate_certificate_expiry_timestamp_seconds"}
+    exported |= {"quorate_blobs_corrupt_total", "quorate_blobs_damaged", "quorate_blobs_lost"}
+    exported |= {"quorate_disk_free_bytes", "quorate_disk_reserved_bytes"}
     assert referenced
     assert referenced <= exported, referenced - exported
