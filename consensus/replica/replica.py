@@ -42,6 +42,7 @@ from quorate.consensus.replica.settings import PeerSettings
 from quorate.consensus.replica.ticker import Ticker
 from quorate.consensus.replica.waiters import CoordinationWaiters
 from quorate.consensus.storage.snapshot import InvalidSnapshotError, SnapshotHeader
+from quorate.consensus.storage.wal_format import StateDigest
 from quorate.scheduling.model import hlc, ulid
 from quorate.scheduling.model.task import TERMINAL_STATES, Task, TaskId
 from quorate.scheduling.model.types import Count, FencingToken
@@ -138,7 +139,7 @@ class Replica:
         if self.raft.eligibility.identity.quarantine is not None:
             # This replaces the digests of the wrong state before the replay can end the quarantine.
             self.raft.log.wal.save_commit(self.raft.committed, self.digests.take(self.machine))
-        self.raft.log.take_digest = lambda: self.digests.take_if_advanced(self.machine)
+        self.raft.log.take_digest = self._take_digest
         self.proposer = Proposer(settings.me, recovery.incarnation, settings.pending_ops, lambda: self.machine.level)
         self.propose, self.propose_reserved = self.proposer.propose, self.proposer.propose_reserved
         self.divergence.quarantine.prepare_replay()
@@ -151,6 +152,10 @@ class Replica:
         self.raft.applier.on_halted = self._halt
         self.raft.when_members_change(self.ticker.request_tick)
         return recovery
+
+    def _take_digest(self) -> StateDigest | None:
+        """Withhold the digest of a wrong state, which would block a rollback if a crash lost the quarantine record."""
+        return None if self.divergence.quarantine.is_active else self.digests.take_if_advanced(self.machine)
 
     def send(self, to: PeerId, message: Message) -> bool:
         """Send a message, or handle it at once if it is for this peer. Return False if it was dropped."""

@@ -172,3 +172,13 @@ def test_log_of_quarantined_peer_is_bounded(cluster: Cluster, monkeypatch: pytes
     assert running(cluster.world, "c").raft.last_index < 30 < cluster.machine("a").index
     cluster.install("c", CURRENT_RELEASE)
     cluster.assert_healthy()
+
+
+def test_peer_can_be_rolled_back_if_a_crash_has_lost_its_quarantine_record(cluster: Cluster) -> None:
+    cluster.install("c", NEXT_RELEASE)
+    cluster.is_faulty = True
+    cluster.write("a")
+    running(cluster.world, "c").raft.eligibility.update(quarantine=None)
+    cluster.world.run(1.0)
+    cluster.install("c", CURRENT_RELEASE)
+    cluster.assert_healthy()

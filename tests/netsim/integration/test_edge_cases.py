@@ -36,11 +36,14 @@ def test_leader_accepts_writes_while_writing_snapshot() -> None:
         assert wait_for_reply(
             world, submit_tasks(world, leader, [held_task(peer, args=b'"%s"' % (b"x" * 200_000)) for _ in range(9)])
         )
+    world.run(2.0)  # Let the snapshot that these writes have triggered finish.
+    assert wait_for_reply(world, submit_tasks(world, leader, [held_task(peer)]))
     world.hosts[leader].disk.flush_s = (0.02, 0.02)
     taken = peer.raft.counters.snapshots_taken
     peer.raft.compaction.request_snapshot()
     world.wake(leader)
     world.run(0.1)
+    assert peer.raft.compaction.in_progress is not None
     reply = submit_tasks(world, leader, [held_task(peer)])
     assert world.run_until(lambda: reply.answered, 0.3)
     assert peer.raft.counters.snapshots_taken == taken, "invalid test setup: the snapshot finished too early"
