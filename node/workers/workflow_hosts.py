@@ -66,8 +66,8 @@ class WorkflowHosts:
         self.blocked_threads: set[int] = set()
         """The threads of the functions that wait in a synchronous call. A search for running code skips them."""
         self.parked: dict[TaskId, WorkflowHost] = {}
-        self.unwinding: dict[WorkflowHost, float] = {}
-        """The evicted workflows that have not ended yet, each with the time since which it is expected to end."""
+        self.unwinding: set[WorkflowHost] = set()
+        """The evicted workflows that have not ended yet."""
         self.has_stuck_function = self.is_closed = False
         self.thread_refused_at: float | None = None
         """Set while the worker is short of threads."""
@@ -126,9 +126,12 @@ class WorkflowHosts:
             self.threads.put(self._collect_garbage)  # The application's finalizers may block.
 
     def _stop_overdue(self, limit_s: float) -> None:
-        started_before = self.clock.now() - limit_s
-        for host, since in self.unwinding.copy().items():
-            if since < started_before and host.stop_unwinding(may_interrupt=self._may_interrupt):
+        now = self.clock.now()
+        for host in self.unwinding.copy():
+            if host.execution.thread is None:
+                continue  # In a busy worker, it can wait for its turn for longer than the limit.
+            host.unwinding_since = min(host.unwinding_since, now)
+            if now - host.unwinding_since > limit_s and host.stop_unwinding(may_interrupt=self._may_interrupt):
                 self.has_stuck_function = True
 
     def _collect_garbage(self) -> None:
@@ -144,6 +147,8 @@ class WorkflowHost:
         self.handler = active.handler
         self.fence = active.context.raw_fence
         """The fencing token of the latest attempt."""
+        self.unwinding_since = math.inf
+        """When the function was first seen running after its eviction."""
         self._runner = runner
         self._hosts = runner.workflows
         self._active = active
@@ -169,7 +174,7 @@ class WorkflowHost:
         self.execution.resume()
 
     def evict(self) -> None:
-        self._hosts.unwinding[self] = self._hosts.clock.now()
+        self._hosts.unwinding.add(self)
         self.execution.evict()
 
     def stop_unwinding(self, *, may_interrupt: bool) -> bool:
@@ -213,7 +218,8 @@ class WorkflowHost:
         self._runner.note_thread(self._active)
         wait = self.execution.run()
         if wait is None:
-            was_evicted = self._hosts.unwinding.pop(self, None) is not None
+            was_evicted = self in self._hosts.unwinding
+            self._hosts.unwinding.discard(self)
             self._hosts.garbage_bytes += self.execution.size_bytes if was_evicted else self.execution.values_bytes
             return
         if wait.timeout_s is not None and (at := time.monotonic() + wait.timeout_s) < self._timer_at:

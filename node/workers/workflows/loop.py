@@ -218,8 +218,9 @@ def _create_set(items: Iterable[Any] = ()) -> Collection[Any]:
     return set(items)
 
 
-def _reject_io(event: str, _arguments: object) -> None:
-    if event not in _IO_EVENTS or (context := current_or_none()) is None or context.workflow is None:
+def _reject_io(event: str, _arguments: object, io_events: frozenset[str] = _IO_EVENTS) -> None:
+    # The default outlives this module's globals, which Python clears at exit while the hook is still installed.
+    if event not in io_events or (context := current_or_none()) is None or context.workflow is None:
         return
     modules = {_package_of(frame) for frame, _ in traceback.walk_stack(sys._getframe())}
     if context.workflow.is_in_body and modules.isdisjoint({"logging", "structlog", "importlib"}):
