@@ -533,7 +533,7 @@ def declare_handler(
         check_function(function, caller, decorator)
         if is_workflow:
             _warn_of_blocking_sleep(function)
-        handler_name = name if isinstance(name, str) else derive_schedule_name(function)
+        handler_name = name if isinstance(name, str) else _default_name(function)
         if handler_name.startswith(RESERVED_PREFIX):
             raise ValueError(f"handler name {handler_name!r}: the prefix {RESERVED_PREFIX!r} is reserved")
         partition, task_options, labels = _parse_request_options(handler_name, given)
@@ -648,7 +648,7 @@ def _warn_of_blocking_sleep(function: Callable[..., object]) -> None:
             warnings.warn_explicit(message, RuntimeWarning, code.co_filename, code.co_firstlineno)
 
 
-def derive_schedule_name(function: Callable[..., object]) -> str:
+def _default_name(function: Callable[..., object]) -> str:
     """Return `module.function`. A script gets the name under which a peer would import it."""
     name, module = getattr(function, "__name__", ""), getattr(function, "__module__", None)
     if module in ("__main__", "__mp_main__"):

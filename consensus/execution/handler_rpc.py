@@ -12,9 +12,8 @@ from collections.abc import Callable
 from math import inf
 from typing import NamedTuple
 
-import msgspec
-
 from quorate.consensus.execution.journals import JournalService
+from quorate.consensus.fsm.codec import decode_retry
 from quorate.consensus.protocol.commands import AppendJournal, Done, Refused
 from quorate.consensus.protocol.handler_rpc import (
     GRANT_POLL_S,
@@ -36,7 +35,6 @@ from quorate.consensus.replica.lookup import HISTORY_INCOMPLETE, find_addressed
 from quorate.consensus.replica.replica import Replica
 from quorate.consensus.replica.waiters import WaitResult
 from quorate.scheduling.model.addresses import Address
-from quorate.scheduling.model.task import Retry
 from quorate.scheduling.model.types import TaskId
 
 
@@ -114,7 +112,7 @@ class HandlerRpcService:
     def _get_defaults(self, request: GetDefaults) -> DefaultsReply:
         machine = self._replica.machine
         handler, namespace = machine.handlers.get(request.handler), machine.namespaces.get(request.namespace)
-        retry = _retry(namespace.retry) if namespace is not None and namespace.retry else None
+        retry = decode_retry(namespace.retry) if namespace is not None and namespace.retry else None
         declared = None if handler is None else handler.declared
         return DefaultsReply(declared, retry, machine.configs.get(request.config))
 
@@ -150,6 +148,5 @@ def _delay_forwarding(_request: ForwardRequest, reply: Callable[[RpcResponse], N
     reply(Refused("delayed", "this peer has no connection to the other shards"))
 
 
-_retry = msgspec.msgpack.Decoder(Retry).decode
 _STILL_WAITING = Done()
 _NO_QUORUM = Refused("no_quorum", "no quorum before the timeout; retry the request")

@@ -8,6 +8,7 @@ from zlib import crc32
 import msgspec
 
 from quorate.consensus.protocol.codec import DECODE_ERRORS
+from quorate.consensus.protocol.levels import pack
 from quorate.consensus.protocol.ports import Create, DiskOp, Rename, Sync, Write
 
 T = TypeVar("T")
@@ -27,7 +28,7 @@ def write_atomically(name: str, data: bytes) -> list[DiskOp]:
 
 def encode_checked(magic: bytes, value: object) -> bytes:
     """Encode a value as `magic`, a checksum and msgpack."""
-    payload = msgspec.msgpack.encode(value)
+    payload = pack(value)
     return magic + crc32(payload).to_bytes(4, "little") + payload
 
 
