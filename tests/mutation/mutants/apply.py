@@ -35,7 +35,7 @@ def discard_wal_on_startup(patch: Patcher) -> None:
 
     def mutated(*args: Any) -> Any:
         log = recover(*args)
-        log.entries = []
+        log.entries, log.digests = [], []
         return log
 
     patch.setattr(recovery, "recover", mutated)

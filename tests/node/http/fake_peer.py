@@ -329,6 +329,7 @@ class FakePeer:
         self.leases = FakeLeases()
         self.keepalives = FakeKeepalives(self)
         self.proposer = SimpleNamespace(incarnation=1)
+        self.handler_rpc = SimpleNamespace()
         self.cluster_time = ClusterTime(lambda: self.machine, self.now, 2_000)
         self.renewals = ClientRenewals(lambda: self.machine)
         self.peer_loads: dict[str, PeerLoad] = {}

@@ -132,7 +132,8 @@ def test_a_task_resumes_from_its_last_checkpoint_on_another_peer(cluster: Cluste
 def test_attempt_that_lost_its_lease_cannot_save_checkpoint(cluster: Cluster) -> None:
     raised: list[str] = []
 
-    @quorate.task("t.hold", timeout=0)
+    # By default, the handler would be interrupted before the cluster could reject its checkpoint.
+    @quorate.task("t.hold", timeout=0, partition=quorate.Partition(on_partition="finish"))
     def hold() -> str:
         context = quorate.current()
         if context.attempt > 1:
