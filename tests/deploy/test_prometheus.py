@@ -48,7 +48,6 @@ def crash():
 def fetch():
     raise ConnectionError("the service is down")
 """
-ROUNDS = 2
 WAIT_S = 60
 
 
@@ -119,7 +118,9 @@ def prometheus(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Prometheus]
         prometheus.wait_for("sum(up) == 3")
         cluster.submit("a", "builtin.noop", queue="stuck", where={"region": "nowhere"})
         cluster.wait_for_tasks("a", [cluster.submit("a", "shop.crash"), cluster.submit("a", "shop.fetch")])
-        for finished in range(1, ROUNDS + 1):  # A rate needs two samples of a series that differ.
+        # A rate needs two samples of a series that differ, and a peer has no series of its attempts until it runs one.
+        # With more rounds than peers, some peer runs tasks in two rounds, wherever the tasks are placed.
+        for finished in range(1, len(cluster.ids) + 2):
             for peer in cluster.ids:
                 cluster.wait_for_task(peer, cluster.submit(peer, "builtin.noop"))
             prometheus.wait_for(f'min(quorate_tasks_finished_total{{state="succeeded"}}) == {3 * finished}')
