@@ -327,6 +327,14 @@ LOCKED = Scenario(
     load=Load(rate=4.0, controls={"locks": 4.0, "barriers": 1.0, "counters": 3.0}),
     faults=repeat_fault("kill", "leader", (3.0,), 1.0),
 )
+# Every client has given up its session by the end of this outage, so an early expiry cannot violate mutual exclusion.
+LOCKED_OUTAGE = replace(
+    LOCKED,
+    name="locks during an outage that outlasts every session",
+    seed=1,
+    seconds=9.0,
+    faults=repeat_fault("kill", "all", (3.0,), 4.0),
+)
 ONE_LOCK = Scenario(
     name="holders of one lock freeze before they write",
     seed=1,
@@ -391,6 +399,7 @@ SCENARIOS = (
     THROTTLED,
     SHARED_THROTTLE,
     SIGNALLED_CHILDREN,
+    LOCKED_OUTAGE,
     FLOODED,
     CALENDAR,
     DEPLOYS,
@@ -538,7 +547,7 @@ INJECTED_BUGS = [
     InjectedBug("idempotent_increments", coordination.skip_idempotency_record, LOCKED),
     InjectedBug("loss_reported_once", coordination.emit_lock_loss_twice, ONE_LOCK),
     InjectedBug("loss_reported_once", coordination.keep_locks_of_expired_sessions, ONE_LOCK),
-    InjectedBug("sessions_survive_outage", leases.skip_client_renewal_after_election, replace(LOCKED, seed=1)),
+    InjectedBug("sessions_survive_outage", leases.skip_client_renewal_after_election, LOCKED_OUTAGE),
     InjectedBug("atomic_acquire", coordination.report_partial_multi_lock_grant, MULTI_LOCK),
     InjectedBug("token_rotation", coordination.pass_ring_token_by_priority, COORDINATION),
     InjectedBug("atomic_barriers", coordination.open_barrier_exit_early, COORDINATION),
