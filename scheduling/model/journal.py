@@ -110,7 +110,10 @@ class Signalled(_Event, frozen=True, tag="signalled"):
     update: Count = 0
     """The number of the update whose caller waits for a reply, or 0 for a plain signal."""
     start: bytes = b""
-    """For a signal with start, the encoded `NewTask` of its request. It starts the next run, if one is needed."""
+    """For a signal with start, the encoded `NewTask` of its request, with the handler's `types_digest` at that time.
+
+    It starts the next run, if one is needed.
+    """
 
 
 class SignalsWithdrawn(_Event, frozen=True, tag="signals_withdrawn"):

@@ -111,6 +111,28 @@ def test_next_run_receives_the_unread_signals_and_the_arguments_of_the_oldest(cl
     assert list_runs(cluster)[0].workflow.unread_signals == 1 + (ending == "expires")
 
 
+def test_next_run_is_held_if_a_deploy_has_made_its_arguments_invalid(cluster: Cluster) -> None:
+    def deploy(annotation: Any) -> Any:
+        @quorate.workflow("start.typed")
+        def typed(label: annotation) -> Any:
+            return (label, event.get()) if order.get() == "read" else None
+
+        cluster.deploy(typed)
+        return typed.options(unique_key="ada")
+
+    first = deploy(int).submit(0)
+    deploy(int | str).signal_with_start(event, 1, "second")
+    deploy(int)
+    first.signal(order, "return")
+    first.result()
+    second = cluster.task(first.info().workflow.next_run)
+    cluster.run_until(lambda: second.done() or cluster.info(second.id).reason == "diverged")
+    assert not second.done()
+    deploy(int | str)
+    second.signal(order, "read")
+    assert second.result() == ("second", 1)
+
+
 @pytest.mark.parametrize("has_unread", [False, True])
 def test_next_run_waits_for_the_failure_handler(cluster: Cluster, has_unread: bool) -> None:
     first = ada.options(on_failure=report.request()).submit()

@@ -279,8 +279,8 @@ class Store(Tables):
         """The number of notification steps that the claims in the current log entry have performed."""
         self.is_routine = True
         """Whether the current log entry has only commands from `dispatch.ROUTINE`."""
-        self.next_runs: list[NewTask] = []
-        """The workflows that must be created before the next command. Their journals already have signals."""
+        self.next_runs: list[tuple[NewTask, bytes]] = []
+        """The workflows to create before the next command, with their `types_digest`. They already have signals."""
         self.stale_priorities: dict[TaskId, None] = {}
         """The tasks whose inherited priority must be recomputed once the current log entry has been applied."""
 

@@ -22,7 +22,7 @@ from quorate.scheduling.model import ulid
 from quorate.scheduling.model.journal import JournalEntry, Observed, Signalled, SignalsWithdrawn
 from quorate.scheduling.model.task import NewTask, Task, TaskId, unique_key_of
 
-_decode_request = msgspec.msgpack.Decoder(NewTask).decode
+_decode_start = msgspec.msgpack.Decoder(tuple[NewTask, bytes]).decode
 
 
 class Backlog(NamedTuple):
@@ -116,10 +116,10 @@ def _open_next_run(store: Store, task: Task, record: WorkflowRecord, signals: li
     receiver = find_receiver(store, task, task.id)
     if receiver is not None:
         return journals.open_journal(store, store.tasks.records[receiver])
-    request = _decode_request(signals[0].start)
+    request, types_digest = _decode_start(signals[0].start)
     run = ulid.derive(request.id, f"run/{task.seq}/{record.restarts}/{record.length}", store.now.id_key)
     while run in store.tasks.records or run in store.tombstones.records or run in store.workflows.records:
         run = ulid.derive(run, "run", store.now.id_key)
-    store.next_runs.append(replace(request, id=run))
+    store.next_runs.append((replace(request, id=run), types_digest))
     store.workflows.put(WorkflowRecord(run, signals_inherited=len(signals)))
     return store.workflows.records[run]

@@ -86,6 +86,8 @@ class SubmissionPlan(msgspec.Struct):
     """If a started workflow submits the tasks, those among them that have ended before and now run again."""
     is_only_child: bool = False
     """Whether a workflow without unfinished children submits one."""
+    types_digest: bytes = b""
+    """For the next run of a workflow, the digest of the types for which its arguments were written."""
 
 
 def submit(store: Store, command: Submit) -> Done:
@@ -292,6 +294,7 @@ def apply_submission(store: Store, plan: SubmissionPlan, lineage: Lineage | None
         old = repeated.get(new.id)
         args = _redirect_results(plan, new) if plan.aliases else new.args
         task = _repeat_record(store, old, new, args, after) if old else _new_record(store, new, args, after, lineage)
+        task.types_digest = plan.types_digest or task.types_digest
         failed_dependency = _begin(store, task, new.held and not old, "retried" if old else "submitted")
         if failed_dependency is not None:
             failing.append((task, failed_dependency))
@@ -319,8 +322,8 @@ def _redirect_results(plan: SubmissionPlan, task: NewTask) -> bytes:
 def start_next_runs(store: Store) -> None:
     """Create the workflows that have received unread signals. No limit applies, because each replaces another."""
     while store.next_runs:
-        run = store.next_runs.pop(0)
-        plan = SubmissionPlan(new={run.id: run})
+        run, types_digest = store.next_runs.pop(0)
+        plan = SubmissionPlan(new={run.id: run}, types_digest=types_digest)
         failing = _first_with_unique_key(store, {}, run, NO_TASK)
         if failing is not None:
             plan.new[run.id], plan.after[run.id] = replace(run, run_after_failure=True), (failing,)
