@@ -401,7 +401,7 @@ class Published(Generic[T]):
         body.check_active()
         with restoring():  # A validator could otherwise reject in a replay what it has accepted before.
             data = convert_named(self.name, self._converter.codecs.result.encode, value, False)
-        body.replay.publish(self.name, encode_json(data))
+        body.publish(self.name, encode_json(data))
 
     def from_task(self, task: "TaskInfo") -> PublishedValue[T]:
         """Take the value from the details of a workflow, without a request.

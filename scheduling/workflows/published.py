@@ -3,6 +3,7 @@
 Invariants:
 - A value is written only if the code has set it at a later moment than the committed value of its name.
 - A name is never removed, so every replay accepts and rejects the same names.
+- The code receives no error because of a name that only earlier code has set in this journal.
 """
 
 from collections import Counter
@@ -17,6 +18,10 @@ from quorate.scheduling.model.published import (
 )
 
 
+class ObsoleteNamesError(Exception):
+    """A new name would fit the limit, were it not for the names that the code set before a deploy."""
+
+
 class Publications:
     def __init__(self) -> None:
         self.pending: dict[str, Publication] = {}
@@ -24,25 +29,29 @@ class Publications:
         self.corrections = 0
         """The number of retries after an error in the body itself. The corrected code may set another value there."""
         self._committed: dict[str, Moment] = {}
+        self._names: set[str] = set()
+        """The names that the code has set in this replay."""
         self._event = (0, 0)
         self._counts = Counter[str]()
         """How often the code has set each name since that event."""
 
     def set(self, name: str, value: bytes, event: tuple[int, int]) -> None:
-        """Queue a JSON value, unless a replay has repeated it. Raise `ValueError` if it exceeds a limit.
+        """Queue a JSON value, unless a replay has repeated it.
 
         `event` is the number of entries that the code has seen, and of timers that have fired since the last one.
+
+        Raises:
+            ValueError: The code exceeds a limit.
+            ObsoleteNamesError: It does so only together with earlier code.
         """
         if len(value) > MAX_PUBLISHED_BYTES:
             raise ValueError(
                 f"the published value {name} is too large: got {len(value):,} bytes of JSON, expected at most "
                 f"{MAX_PUBLISHED_BYTES:,}; publish a summary, and let a step store the rest"
             )
-        if len({name, *self._committed, *self.pending}) > MAX_PUBLISHED_NAMES:
-            raise ValueError(
-                f"cannot publish {name}: a workflow can publish at most {MAX_PUBLISHED_NAMES} names, including those "
-                "from before a restart; combine several values in a dataclass or a dictionary"
-            )
+        if len({name, *self._committed, *self._names}) > MAX_PUBLISHED_NAMES:
+            raise self._describe_excess(name, event)
+        self._names.add(name)
         if event != self._event:
             self._event = event
             self._counts.clear()
@@ -50,6 +59,14 @@ class Publications:
         moment = (*event, self._counts[name], self.corrections)
         if moment > self._committed.get(name, BEFORE_START):
             self.pending[name] = Publication(value, moment)
+
+    def _describe_excess(self, name: str, event: tuple[int, int]) -> Exception:
+        problem = f"cannot publish {name}: a workflow can publish at most {MAX_PUBLISHED_NAMES} names, including those"
+        # Unchanged code has set each of these names again by now.
+        earlier = {each for each, moment in self._committed.items() if moment != BEFORE_START and moment[:2] < event}
+        if obsolete := earlier - self._names:
+            return ObsoleteNamesError(f"{problem} that it set before a deploy, such as {min(obsolete)}; reuse them")
+        return ValueError(f"{problem} from before a restart; combine several values in a dataclass or a dictionary")
 
     def on_committed(self, moments: Mapping[str, Moment]) -> None:
         """Take note of the moments of committed values."""

@@ -416,12 +416,36 @@ def test_limit_on_names_spans_restarts_and_is_the_same_in_a_replay(cluster: Clus
             with contextlib.suppress(ValueError):
                 quorate.Published(f"part-{number}").set("x" * (MAX_PUBLISHED_BYTES - 2))
                 accepted += 1
+        quorate.Published("part-0").set(first)
         quorate.sleep(1)
         return accepted if first else quorate.restart(10)
 
     handle = start(cluster, flow, 0)
     assert handle.result() == MAX_PUBLISHED_NAMES - 10
     assert len(cluster.read_all(handle.id).values) == MAX_PUBLISHED_NAMES
+
+
+def test_names_from_before_a_deploy_hold_the_workflow_at_the_limit(cluster: Cluster) -> None:
+    def deploy(before: list[str], after: list[str]) -> Any:
+        @quorate.workflow("published.renamed")
+        def flow() -> None:
+            for names in (before, after):
+                for name in names:
+                    quorate.Published(name).set(names is after)
+                quorate.sleep(10)
+
+        cluster.deploy(flow)
+        return flow
+
+    old = [f"part-{number}" for number in range(MAX_PUBLISHED_NAMES)]
+    handle = deploy(old, []).submit()
+    cluster.run(5)
+    deploy([], ["summary"])
+    cluster.run_until(lambda: handle.done() or cluster.info(handle.id).reason == "diverged")
+    assert "before a deploy, such as part-0" in handle.info().workflow.waiting_for
+    deploy([], ["part-0"])
+    handle.result()
+    assert handle.read("part-0").value is True
 
 
 def test_plain_task_has_no_published_state(cluster: Cluster) -> None:

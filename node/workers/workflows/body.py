@@ -61,6 +61,7 @@ from quorate.scheduling.model.outcomes import Cancelled, RestartRequested
 from quorate.scheduling.model.task import NO_ROOM, AttemptOutcome
 from quorate.scheduling.model.types import TaskError, TaskId
 from quorate.scheduling.workflows.arguments import CallArguments
+from quorate.scheduling.workflows.published import ObsoleteNamesError
 from quorate.scheduling.workflows.replay import Call, DivergenceError, Trigger, describe_call
 
 if TYPE_CHECKING:
@@ -683,6 +684,12 @@ class Body:
             self.replay.reply(answer)
         except DivergenceError as error:
             self.diverge(error)
+
+    def publish(self, name: str, value: bytes) -> None:
+        try:
+            self.replay.publish(name, value)
+        except ObsoleteNamesError as error:
+            self.diverge(DivergenceError(str(error)))
 
     def gather(self, handles: Sequence[ChildHandle], timeout: Duration | None) -> list[Any]:
         self.require_sync("`quorate.gather`", "`await asyncio.gather(*handles)`")
