@@ -274,8 +274,8 @@ class ConfiguredTask(Generic[P, R_co]):
             return request
         if context.workflow is not None:
             raise TypeError(
-                "the body of a workflow cannot send an update, because every replay would repeat the request; send it "
-                "from a @quorate.step, with `quorate.current().call_id` as its key"
+                "the body of a workflow cannot send an update, because every replay would repeat the request; use "
+                "`signal_with_start`, and let the recipient answer with a signal"
             )
         return {"namespace": context.namespace, **request}
 

@@ -144,6 +144,8 @@ class ClientCore:
     async def submit(self, prepared: PreparedTasks, *, is_atomic: bool) -> list[str]:
         """Submit tasks and return their IDs in order. An atomic batch that is too large is streamed instead."""
         if len(prepared.bodies) == 1 and is_atomic:
+            if "update" in prepared.tasks[0]:  # A caller that may not wait for the reply must not send the update.
+                await self.deadlock_guard.check()
             submission = prepared.to_submission()
             await self.sender.submit(submission, "submit")
             return [submission.id]

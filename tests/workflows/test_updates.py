@@ -134,6 +134,21 @@ def test_updates_are_applied_once_despite_crashes(cart: Any) -> None:
     assert [cart.options(unique_key="ada").update_with_start(add, item) for item in items] == [1, 2, 3, 1]
 
 
+def test_step_that_may_not_wait_for_a_reply_sends_no_update(cluster: Cluster) -> None:
+    @quorate.step
+    def buy() -> Decimal:
+        return sync_cart.options(unique_key="ada").update_with_start(add, TEA)
+
+    @quorate.workflow("updates.buyer")
+    def buyer() -> Decimal:
+        return buy()
+
+    cluster.register(sync_cart, buyer)
+    with pytest.raises(quorate.TaskFailedError, match="WaitInHandlerError"):
+        buyer.submit().result()
+    assert not list(cluster.tasks(handler=sync_cart.name))
+
+
 def test_reply_does_not_wait_for_the_next_step(cluster: Cluster) -> None:
     @quorate.step
     async def linger() -> None:

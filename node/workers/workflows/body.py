@@ -85,7 +85,8 @@ class _HandleInBody(HasOutput[Any]):
         raise TypeError(
             "the body of a workflow cannot update or inspect another task, or await or cancel one that is not its "
             "child, because every replay would repeat the request; "
-            "pass `handle.id` to a @quorate.step that uses a client"
+            "to inspect or cancel it, pass `handle.id` to a @quorate.step that uses a client; "
+            "to wait for an answer, let it send a signal"
         )
 
     info = read = update = state = future = property(_reject_request)
