@@ -67,6 +67,7 @@ def deploy_reader(cluster: Cluster, source: str, annotation: Any, value: Any) ->
         ("result", dict[str, str], Price, {"amount": "1"}),
         ("result", LoosePrice, Price, LoosePrice("1")),
         ("result", Size, ShiftedSize, Size.LARGE),
+        ("argument", Size, int, Size.LARGE),
     ],
 )
 def test_value_that_would_change_its_type_holds_the_workflow(

@@ -338,3 +338,18 @@ def test_throttle_deployed_on_a_child_task_does_not_fail_the_holder_of_its_key(c
     cluster.deploy(quorate.task("throttles.note", throttle=limit())(note.handler.function))
     assert holder.result() == "end a"
     assert queue_next().result() == "next"
+
+
+def test_throttle_deployed_on_a_recorded_call_does_not_apply_to_it(cluster: Cluster) -> None:
+    def define(**options: Any) -> Any:
+        @quorate.workflow("throttles.holder", throttle=limit())
+        def holder() -> str:
+            return note.options(delay=60, **options)("recorded")
+
+        cluster.deploy(holder)
+        return holder
+
+    handle = define().submit()
+    cluster.run(5)
+    define(throttle=limit())
+    assert handle.result() == "recorded"
