@@ -407,6 +407,7 @@ _ALL = (
     Mutant(workflows.suspend_despite_unseen_entries, "", (), (("workflows", 0),)),
     Mutant(workflows.send_signal_of_resent_write, "", ("workflow_signals_its_children",)),
     Mutant(workflows.record_rejected_signal_as_sent, "", ("workflow_signals_its_children",)),
+    Mutant(workflows.find_only_finished_workflows, "", ("workflow_signals_its_children",)),
     Mutant(workflows.apply_resent_write_again, "", (), (("workflows", 4),)),
     Mutant(workflows.drop_cancellation_on_restart, "", (), (("workflows", 3),)),
     Mutant(workflows.keep_children_on_restart, "", (), (("workflows", 14),)),

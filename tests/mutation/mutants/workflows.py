@@ -6,6 +6,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from quorate.consensus.execution import handler_rpc
 from quorate.consensus.fsm import dispatch
 from quorate.consensus.fsm.records.workflows import WorkflowRecord
 from quorate.consensus.fsm.store import journals
@@ -176,6 +177,15 @@ def record_rejected_signal_as_sent(patch: Patcher) -> None:
     """Apply a write although the recipient of its signal has ended."""
     send = journal_appends._send_signal
     patch.setattr(journal_appends, "_send_signal", lambda *arguments: rejection_of(send, *arguments))
+
+
+def find_only_finished_workflows(patch: Patcher) -> None:
+    """Look up the key of a workflow in the task history alone."""
+    patch.setattr(
+        handler_rpc,
+        "find_addressed",
+        lambda replica, address: replica.ports.history.find_key(address.namespace, address.key),
+    )
 
 
 def _restart_after(patch: Patcher, change: Callable[[WorkflowRecord], Callable[[], object]]) -> None:

@@ -567,6 +567,7 @@ INJECTED_BUGS = [
     InjectedBug("steps_committed_once", workflows.rerun_steps_on_replay, UNCACHED),
     InjectedBug("signals_sent_once", workflows.send_signal_of_resent_write, SIGNALLED_CHILDREN),
     InjectedBug("signals_sent_once", workflows.record_rejected_signal_as_sent, SIGNALLED_CHILDREN),
+    InjectedBug("signals_sent_once", workflows.find_only_finished_workflows, SIGNALLED_CHILDREN),
     InjectedBug("signals_delivered_once", workflows.keep_read_signals_on_restart, RESTARTED),
     InjectedBug("signals_delivered_once", workflows.drop_unread_signals_on_restart, RESTARTED),
     InjectedBug("start_signals_delivered", updates.lose_signals_with_start, UPDATED),
