@@ -17,7 +17,9 @@ import pytest
 from quorate import patterns
 from quorate.cli import main
 from quorate.cli.common.connection import CliConnection
+from quorate.errors import InvalidResponseError
 from quorate.testing import Cluster, JournalError, ReplayError, ReplayWarning, replay_journals, save_journal
+from quorate.testing.journals import download
 
 pytestmark = pytest.mark.quorate(peers=1)
 
@@ -691,3 +693,22 @@ def test_task_show_names_recorded_values_and_omits_bookkeeping(
     after_signals = rows[rows.index(["signalled", "count"]) + 1 :]
     assert after_signals == [["released", "reserve"], ["signal_skipped", "vote"], ["signal_read", "vote"]]
     assert not any("uuid" in row for row in rows)
+
+
+def test_workflow_in_a_state_of_a_newer_release_is_not_saved(
+    app: Application, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    app.deploy(
+        """
+        import quorate
+
+        @quorate.workflow("shop.wait")
+        def wait() -> None:
+            quorate.Signal("go", bool).get()
+        """
+    )
+    handle = app.cluster.submit("shop.wait")
+    app.cluster.run(60)
+    monkeypatch.setattr(download, "remove_links", lambda body: body.replace(b'"blocked"', b'"teleported"'))
+    with pytest.raises(InvalidResponseError, match=r"teleported.*compatible version"):
+        save_journal(app.cluster, handle.id, tmp_path / "journals")

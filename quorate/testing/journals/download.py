@@ -214,4 +214,7 @@ def _fetch(client: Client, endpoint: Endpoint[T], task: str, **query: str | int 
     """Read a resource with its values in their stored form. Rounded numbers would change the replayed calls."""
     untyped: Endpoint[Any] = replace(endpoint, response=bytes)  # type: ignore[arg-type]
     body = client._runner.run(lambda core: core.transport.call(untyped, task, query=query))
-    return msgspec.json.Decoder(endpoint.response, float_hook=parse_exact_number).decode(remove_links(body))
+    try:
+        return msgspec.json.Decoder(endpoint.response, float_hook=parse_exact_number).decode(remove_links(body))
+    except msgspec.DecodeError as error:
+        raise endpoint.invalid_response(error) from error
