@@ -77,7 +77,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    if "quorate_seed" not in metafunc.fixturenames:
+    if "quorate_seed" not in metafunc.fixturenames or _is_cluster_replaced(metafunc):
         return
     if plugin_fixture.is_pytest_supported():
         plugin_fixture.register_run_hooks(metafunc.config)
@@ -90,6 +90,16 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
         default_seeds = range(count if count is not None else options.get("seeds", 1))
         seeds = sorted({*default_seeds, *_seeds_in_args(metafunc.config.args, metafunc.function.__name__)})
     metafunc.parametrize("quorate_seed", seeds, ids=[f"seed={seed}" for seed in seeds])
+
+
+def _is_cluster_replaced(metafunc: pytest.Metafunc) -> bool:
+    """Return whether the suite's own `pytest_generate_tests` has turned `cluster` into a plain parameter."""
+    # `fixturenames` still lists the dependencies of the replaced fixture, and pytest has no public way to tell.
+    definitions = getattr(metafunc, "_arg2fixturedefs", {}).get("cluster", ())
+    if definitions and not any("quorate_seed" in definition.argnames for definition in definitions):
+        return True
+    # Before version 8, pytest replaces the definition later, and keeps plain parameters in `funcargs`.
+    return any("cluster" in getattr(call, "funcargs", ()) for call in getattr(metafunc, "_calls", ()))
 
 
 def _seeds_in_args(args: list[str], function: str) -> set[int]:

@@ -36,6 +36,17 @@ def test_parameter(cluster, request):
     assert (cluster, request.node.name) == (7, "test_parameter[7]")
 """
 
+GENERATES_PARAMETER = """
+def pytest_generate_tests(metafunc):
+    if "cluster" in metafunc.fixturenames:
+        metafunc.parametrize("cluster", ["staging"])
+"""
+
+USES_GENERATED_PARAMETER = """
+def test_generated(cluster, request):
+    assert (cluster, request.node.name) == ("staging", "test_generated[staging]")
+"""
+
 INSPECTS_THE_PROCESS = """
 import sys
 
@@ -90,6 +101,11 @@ def test_fixture_and_options_of_a_conftest_take_precedence(tmp_path: Path) -> No
 def test_fixture_of_a_plugin_that_was_loaded_earlier_takes_precedence(tmp_path: Path) -> None:
     files = {"other_plugin.py": OWN_FIXTURE, "test_it.py": USES_OWN_FIXTURE}
     assert "\n2 passed in" in run_suite(tmp_path, files, "-p", "other_plugin", "--cluster=mine")
+
+
+def test_parameter_that_a_conftest_generates_gets_no_seed(tmp_path: Path) -> None:
+    tests = USES_GENERATED_PARAMETER + INSPECTS_THE_PROCESS
+    assert "\n3 passed in" in run_suite(tmp_path, {"conftest.py": GENERATES_PARAMETER, "test_it.py": tests})
 
 
 def test_fixture_works_or_names_the_versions_that_it_needs(tmp_path: Path) -> None:
