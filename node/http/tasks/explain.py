@@ -301,7 +301,7 @@ class _Explainer:
             yield f"all eligible peers are busy ({_join_peers(busy)}); the task starts when a slot is free"
         else:
             yield f"no peer can run the task now: {_describe_blocked_peers(found)}"
-        ahead = f"{found.ahead} tasks are ahead of it" if found.ahead else "it is first"
+        ahead = _describe_position(found.ahead, "task")
         raised = "" if inherited is None else f" ({inherited} inherited from its dependents)"
         yield (
             f"{ahead} in queue {task.queue} of namespace {task.namespace}; its priority is {task.priority}{raised}, "
@@ -339,7 +339,8 @@ class _Explainer:
                 limits += [f"{throttle.starts} starts in {throttle.per_ms / 1000:g} s"] if throttle.starts else []
                 yield f"throttle {throttle.key!r} limits its tasks to {' and '.join(limits)}"
                 yield from map(self._describe_holder, found.holders[:MAX_NAMED_HOLDERS])
-                yield f"{found.ahead} throttled tasks are ahead of it"
+                if found.ahead:
+                    yield _describe_position(found.ahead, "throttled task")
             case "circuit_open" if breaker := found.breaker:
                 until_ms = self.now.wall_ms + max(0, breaker.due - self.now.elapsed)
                 blocker.key, blocker.since = breaker.name, format_hlc(breaker.since)
@@ -380,6 +381,12 @@ def _describe_blocked_peers(found: TaskExplanation) -> str:
         if peer.blocking_reason
     }
     return _join_peers([f"{peer} ({cause})" for peer, cause in causes.items()])
+
+
+def _describe_position(ahead: int, noun: str) -> str:
+    if ahead == 0:
+        return "it is first"
+    return f"1 {noun} is ahead of it" if ahead == 1 else f"{ahead} {noun}s are ahead of it"
 
 
 def _join_peers(peers: Sequence[str]) -> str:

@@ -122,6 +122,12 @@ async def test_explains_queue_position(site: Site) -> None:
     assert f"The task can start now on {ME}." in data["explanation"]
 
 
+async def test_single_task_ahead_is_described_in_the_singular(site: Site) -> None:
+    site.peer.put()
+    data = await explain(site, site.peer.put())
+    assert "1 task is ahead of it in queue default" in data["explanation"]
+
+
 async def test_estimates_start_time_when_all_peers_are_busy(site: Site) -> None:
     for _ in range(4):
         site.peer.succeed(site.peer.put())
