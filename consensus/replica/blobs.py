@@ -119,6 +119,13 @@ class BlobStore:
         references = self._replica.machine.blobs.references
         return [blob for blob in self._unheld if blob in references]
 
+    def count_without_room(self) -> int:
+        """Return the number of used blobs that this peer lacks, or 0 if its disk has room for all of them."""
+        registry = self._replica.machine.blobs
+        missing = registry.records.keys() - self.local - self._unheld
+        sizes = [size_of(blob) for blob in missing if blob in registry.references]
+        return 0 if self._has_room(sum(sizes)) else len(sizes)
+
     # --- requests
 
     def check_capacity(self, namespace: str, size_bytes: int) -> Refused | None:

@@ -72,14 +72,19 @@ def replace_file(path: Path, mode: int = PRIVATE_MODE) -> Iterator[IO[bytes]]:
         try:
             _set_mode(stream.fileno(), mode)
             yield stream
-            stream.flush()
-            flush_file(stream.fileno())
-            stream.close()  # Windows can neither rename nor delete an open file.
-            os.replace(stream.name, path)
+            commit_file(stream, path)
         finally:
             with suppress(OSError):
                 stream.close()
             Path(stream.name).unlink(missing_ok=True)
+
+
+def commit_file(stream: IO[bytes], path: Path) -> None:
+    """Close a temporary file, and rename it to `path` atomically and durably."""
+    stream.flush()
+    flush_file(stream.fileno())
+    stream.close()  # Windows can neither rename nor delete an open file.
+    os.replace(stream.name, path)
     with suppress(PermissionError):  # A directory that is writable but not readable cannot be flushed.
         flush_directory(path.parent)
 

@@ -22,6 +22,13 @@ import os
 os.statvfs = lambda _path: os.statvfs_result((1, 1, 10**9, 66 * 2**20, 66 * 2**20, 10**6, 10**6, 10**6, 0, 255))
 """
 
+UNREADABLE_BLOBS = """
+from quorate.node.disk.blobs import BlobDirectory
+def fail(*_arguments):
+    raise OSError("the disk has failed")
+BlobDirectory.read = fail
+"""
+
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[LiveCluster]:
@@ -139,6 +146,62 @@ def test_backup_of_a_single_peer_finds_lost_values_at_once(tmp_path: Path, capsy
         assert main(["--cluster", str(peer.file), "snapshot", "save", str(tmp_path / "cluster.backup")]) == 0
         assert capsys.readouterr().err.split()[-len(tasks) :] == sorted(tasks)
         assert client.cluster().lost_values == len(tasks)
+
+
+def test_incomplete_backup_does_not_replace_the_only_copy(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    backup, incomplete = tmp_path / "nightly.backup", tmp_path / "nightly.backup.incomplete"
+    with LiveCluster(tmp_path, "a").running() as peer, connect(peer, "a") as client:
+        save = ["--cluster", str(peer.file), "snapshot", "save", str(backup)]
+        client.options(held=True).submit("builtin.echo", data=os.urandom(100_000))
+        assert main(save) == 0
+        complete = backup.read_bytes()
+        blob_files(peer, "a")[0].unlink()
+        assert main(save) == 7
+    assert f"saved as {incomplete}" in capsys.readouterr().err
+    assert backup.read_bytes() == complete
+    assert sorted(tmp_path.glob("nightly.*")) == [backup, incomplete]
+    assert main(["snapshot", "inspect", str(incomplete)]) == 0
+
+
+def test_command_that_reads_a_lost_result_points_to_the_repair(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with LiveCluster(tmp_path, "a").running() as peer, connect(peer, "a") as client:
+        handle = client.submit("builtin.echo", data=os.urandom(100_000))
+        handle.result(30)
+        for path in blob_files(peer, "a"):
+            path.unlink()
+        assert main(["--cluster", str(peer.file), "task", "wait", handle.id]) == 1
+    assert "An earlier backup may have a copy" in capsys.readouterr().err
+
+
+def test_voter_without_room_reports_it_and_leaves_backups_to_the_others(
+    cluster: LiveCluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def find_problems() -> str:
+        return str(cluster.request("a", "GET", "/v1/health")[1]["problems"])
+
+    cluster.kill("a")
+    cluster.start_patched("a", NEARLY_FULL_DISK)
+    cluster.wait_until_ready("a")
+    with connect(cluster, "b") as client:
+        client.submit(handlers.digest.options(held=True), os.urandom(3_000_000))
+    eventually(lambda: "no room for its copy of 1 large value" in find_problems(), 30.0, "the problem is reported")
+    assert cluster.request("a", "GET", "/v1/snapshot")[0] == 503
+    endpoints = ",".join(cluster.url(peer) for peer in "abc")
+    assert main(["--endpoints", endpoints, "snapshot", "save", str(tmp_path / "cluster.backup")]) == 0
+    assert "incomplete" not in capsys.readouterr().err
+
+
+def test_interrupted_backup_points_to_the_log_of_the_peer(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    with LiveCluster(tmp_path, "a").running() as peer, connect(peer, "a") as client:
+        client.options(held=True).submit("builtin.echo", data=os.urandom(100_000))
+        peer.kill("a")
+        peer.start_patched("a", UNREADABLE_BLOBS)
+        peer.wait_until_ready("a")
+        assert main(["--cluster", str(peer.file), "snapshot", "save", str(tmp_path / "cluster.backup")]) == 2
+    assert "No backup was saved" in capsys.readouterr().err
+    assert not list(tmp_path.glob("cluster.backup*"))
 
 
 def test_peer_without_disk_space_leaves_large_tasks_to_the_others(cluster: LiveCluster) -> None:

@@ -136,6 +136,12 @@ async def get_snapshot(service: HttpService, request: HttpRequest) -> web.Stream
         )
         raise ProblemError(503, "history_incomplete", detail, retry_after_s=5)
     await service.gateway.read_index(request.timeout_s())
+    if service.peer.blobs.count_without_room():
+        detail = (
+            f"cannot create a backup, because the data disk of peer {service.peer.id} has no room for the large values "
+            "that it lacks; free some space or use another peer"
+        )
+        raise ProblemError(503, "disk_full", detail, retry_after_s=5)
     with closing(await _open_backup(service)) as backup:
         disposition = f'attachment; filename="{backup.header.cluster}-{backup.header.index}.backup"'
         response = service.responses.stream(BINARY, backup.header.index, {"Content-Disposition": disposition})

@@ -109,6 +109,9 @@ def _check_host(service: HttpService, status: PeerStatus) -> Iterator[Finding]:
             yield "certificate_expiring", f"A certificate of peer {status.peer} {verb} {when}."
     if damaged := len(service.peer.blobs.damaged.difference(service.peer.blobs.list_lost())):
         yield "values_damaged", f"Peer {status.peer} has not yet replaced its copy of {_count(damaged, 'large value')}."
+    is_voter = any(member.id == status.peer and member.role != "nonvoter" for member in status.members)
+    if is_voter and (missing := service.peer.blobs.count_without_room()):
+        yield "disk_full", f"Peer {status.peer} has no room for its copy of {_count(missing, 'large value')}."
     incidents, period = service.monitor.recent_incidents(), f"in the last {RECENT_S // 60} minutes"
     if incidents.worker_restarts:
         yield "workers_restarting", f"Peer {status.peer} lost {_count(incidents.worker_restarts, 'worker')} {period}."

@@ -99,7 +99,8 @@ RUNBOOKS: Final = {
         "monitoring.md",
         Step("List all affected tasks. Do not overwrite an earlier backup.", "quorate snapshot save NEW_FILE"),
         Step("Submit the same values again, or copy their files into a peer's `blobs` directory and restart it."),
-        Step("Otherwise, cancel the affected tasks and purge them.", "quorate task cancel --force ID"),
+        Step("Otherwise, cancel the affected tasks that are unfinished.", "quorate task cancel --force ID"),
+        Step("Then purge all affected tasks.", "quorate task bulk purge --id ID"),
     ),
     "values_damaged": _warning(
         "Large values are damaged",

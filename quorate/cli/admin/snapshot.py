@@ -11,10 +11,11 @@ from typing import TYPE_CHECKING
 import click
 
 from quorate.cli.common.connection import CliConnection, ClientCommand
-from quorate.cli.common.errors import CommandError
+from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import CLUSTER_FILE, EXISTING_FILE, OUTPUT, resolve_output
 from quorate.cli.common.output import warn
+from quorate.errors import ConnectError
 
 if TYPE_CHECKING:
     from quorate.consensus.admin.backup import BackupContents
@@ -121,13 +122,29 @@ def save(connection: CliConnection, file: Path) -> None:
     cluster, a backup covers one shard, which you select with --shard.
 
     If the cluster has lost large values, the backup contains everything else, and a warning lists the affected tasks.
+    Such a backup never replaces an existing FILE, which may have the only copy of those values. It is then saved as
+    FILE.incomplete, and the command exits with code 7.
     """
-    from quorate.node.system.private_files import replace_file
+    from quorate.node.system.private_files import commit_file, replace_file
 
     with connection.client() as client, replace_file(file) as written:
-        client.operations.backup(written.write)
+        try:
+            client.operations.backup(written.write)
+        except ConnectError as error:
+            if not written.tell():
+                raise
+            hint = "No backup was saved. Look for the cause in that peer's log, and try again or use another peer."
+            raise CommandError(str(error), hint, ExitCode.CANNOT_CONNECT) from error
         written.flush()
         summary = _verify_backup(Path(written.name))
+        if "lost_values" in summary and file.exists():
+            incomplete = file.with_name(f"{file.name}.incomplete")
+            commit_file(written, incomplete)
+            raise CommandError(
+                f"{file} was not replaced, because it may have the only copy of the lost values.",
+                f"The new backup was saved as {incomplete}. It can be restored, and contains everything else.",
+                ExitCode.FAILED,
+            )
     connection.output.record(summary)
 
 

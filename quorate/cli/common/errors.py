@@ -100,13 +100,17 @@ def _advise(error: QuorateError) -> tuple[str, ExitCode]:
             return _UNAVAILABLE_HINTS.get(error.kind, hint), ExitCode.NO_QUORUM
         case RequestRejectedError():
             hint = _STATUS_HINTS.get(error.status, "Nothing was changed. Correct the request and try again.")
+            hint = _LOST_VALUE_HINT if error.kind == "blob_lost" else hint
             return _SHARD_HINT if error.field == "Quorate-Shard" else hint, ExitCode.REJECTED
     return "", ExitCode.REJECTED
 
 
 _SHARD_HINT = "Nothing was changed. Select a shard with --shard NAME or QUORATE_SHARD. `quorate status` lists them."
 
+_LOST_VALUE_HINT = "An earlier backup may have a copy. The dashboard and /v1/health explain how to repair the value."
+
 _UNAVAILABLE_HINTS = {
+    "disk_full": "Nothing was changed. `quorate doctor` on the peer's host shows the free space.",
     "shard_unreachable": (
         "Nothing was changed. Check the shard with `quorate status`, or store the task for later delivery with "
         "`quorate submit --outbox`."

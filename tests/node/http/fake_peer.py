@@ -180,6 +180,9 @@ class FakeBlobs:
         self.damaged: set[str] = set()
         self.lost: list[str] = []
 
+    def count_without_room(self) -> int:
+        return 0
+
     def list_lost(self) -> list[str]:
         return self.lost
 
