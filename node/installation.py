@@ -5,6 +5,7 @@ proves neither. `quorate.selftest` does. It runs in a child process, which has n
 
 Invariants:
 - An installation that fails the self-test changes no file of an existing data directory.
+- An installation is recorded only if it has passed the self-test, or has created the directory for its own build.
 - An installation is recorded only after the workflows that the previous one has held have been released.
 """
 
@@ -32,6 +33,8 @@ LIBRARIES = ("msgspec", "pydantic", "attrs")
 SELF_TEST_TIMEOUT_S = 300.0
 SELF_TEST_FAILED = 7
 """The exit code of a self-test that has found a change. Any other failure means that the test could not run."""
+SELF_TEST_RETRY_S = 5.0
+MAX_ERROR_LENGTH = 300
 RELEASE_BATCH = 256
 RELEASE_TIMEOUT_S = 10.0
 
@@ -42,39 +45,61 @@ class SelfTestError(QuorateError):
     """The installation does not keep the stored format of workflow journals."""
 
 
+class _NotRunError(Exception):
+    """The self-test has reached no verdict."""
+
+
 class InstallationCheck:
     def __init__(self, directory: Path) -> None:
         self.is_changed = False
         """Whether another installation has used the data directory, and its held workflows remain to be released."""
         self.is_untested = False
         """Whether the data directory is new, so that the self-test is needed only if the peer joins another build."""
+        self.problem = ""
+        """The reason why a required self-test has no result yet. The peer must start no attempt until it has."""
         self._path = directory / FILE_NAME
         self._current = _describe_installation()
+        self._previous = ""
         self._unreleased: set[TaskId] | None = None
         self._proposals = 0
 
     async def verify(self, *, has_data: bool) -> None:
-        """Run the self-test if the data was last used by another installation. Raises `SelfTestError`."""
+        """Run the self-test if the data was last used by another installation. Raises `SelfTestError`.
+
+        A peer that cannot start any interpreter must still take part in Raft, so that case only sets `problem`.
+        """
         self.is_untested = not has_data
-        previous = self._read_previous()
-        if not has_data or previous == self._current:
+        self._previous = self._read_previous() if has_data else ""
+        if has_data and self._previous != self._current:
+            await self.run_self_test()
+
+    async def run_self_test(self) -> None:
+        """Try the self-test once, and update `problem`. Raises `SelfTestError`."""
+        try:
+            changes = await _find_changes()
+        except _NotRunError as error:
+            problem = f"`{sys.executable} -m quorate.selftest` cannot check this installation: {error}"
+            if problem != self.problem:
+                log.error("self_test_not_run", problem=problem, hint="this peer runs no tasks and keeps trying")
+            self.problem = problem
             return
-        changes = await _run_self_test()
         if changes:
             raise SelfTestError(
                 f"{self._current} does not keep the stored format of workflow journals, so it could not replay running "
-                f"workflows: {changes}. Roll back to {previous or 'the previous installation'}"
+                f"workflows: {changes}. Roll back to {self._previous or 'the previous installation'}"
             )
-        self.is_changed = True
+        self.problem, self.is_changed = "", True
 
-    def forget(self) -> None:
-        """Make the next call of `verify` run the self-test, also after a restart."""
-        self.is_untested = False
+    def require_self_test(self) -> None:
+        """Note that a new peer has met another build, so that it needs the self-test, also after a restart."""
+        self.is_untested, self._previous = False, ""
+        self.problem = "the cluster runs another build, so this peer is running its self-test"
         with contextlib.suppress(OSError):
             self._path.unlink()
 
-    def on_opened(self) -> None:
-        if self.is_untested:
+    def waive_self_test(self) -> None:
+        """Note that a new peer is alone, or has met its own build."""
+        if self.is_untested and self._previous != self._current:
             self._record()
 
     def release_diverged(self, peer: Peer) -> None:
@@ -104,6 +129,7 @@ class InstallationCheck:
             return ""
 
     def _record(self) -> None:
+        self._previous = self._current
         with contextlib.suppress(OSError):  # The next start then repeats the self-test.
             write_file(self._path, f"{self._current}\n".encode())
 
@@ -116,15 +142,14 @@ def _describe_installation() -> str:
     return f"Quorate {BUILD} ({', '.join(parts)})"
 
 
-async def _run_self_test() -> str:
-    """Return what has changed. A peer that cannot start any interpreter must still take part in Raft."""
+async def _find_changes() -> str:
+    """Run the self-test and return what has changed. Raises `_NotRunError`."""
     try:
         child = _start_self_test()
     except OSError as error:
-        log.warning("self_test_skipped", problem=str(error))
-        return ""
+        raise _NotRunError(error) from error
     try:
-        output, _ = await asyncio.wait_for(asyncio.to_thread(child.communicate), SELF_TEST_TIMEOUT_S)
+        output, errors = await asyncio.wait_for(asyncio.to_thread(child.communicate), SELF_TEST_TIMEOUT_S)
     except TimeoutError:
         return f"the sample workflows did not finish within {SELF_TEST_TIMEOUT_S:g} s"
     finally:
@@ -132,11 +157,12 @@ async def _run_self_test() -> str:
     if child.returncode == SELF_TEST_FAILED:
         return "; ".join(output.decode(errors="replace").splitlines())
     if child.returncode:
-        log.warning("self_test_skipped", problem=f"`python -m quorate.selftest` ended with code {child.returncode}")
+        last_line = errors.decode(errors="replace").strip().rpartition("\n")[2][:MAX_ERROR_LENGTH]
+        raise _NotRunError(f"it ended with code {child.returncode} ({last_line or 'no error message'})")
     return ""
 
 
 def _start_self_test() -> "subprocess.Popen[bytes]":
     # uvloop would fork this process, which runs the fork hooks of an application that embeds the peer.
-    command, quiet = [sys.executable, "-P", "-m", "quorate.selftest"], subprocess.DEVNULL
-    return subprocess.Popen(command, stdin=quiet, stdout=subprocess.PIPE, stderr=quiet, env=child_environment())
+    command, pipe = [sys.executable, "-P", "-m", "quorate.selftest"], subprocess.PIPE
+    return subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=pipe, stderr=pipe, env=child_environment())

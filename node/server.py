@@ -50,7 +50,7 @@ from quorate.node.history.store import LIST_READERS
 from quorate.node.http import HttpServer, create_server
 from quorate.node.http.monitoring.problems import MAX_LISTED_TASKS
 from quorate.node.http.settings import HostStatus
-from quorate.node.installation import InstallationCheck, SelfTestError
+from quorate.node.installation import SELF_TEST_RETRY_S, InstallationCheck, SelfTestError
 from quorate.node.settings import (
     http_settings,
     load_plugins,
@@ -179,13 +179,17 @@ class Node:
             has_data = _has_data(self.me.data)
             contents = self._open_disk() if has_data else None  # An incompatible build must not run any hook.
             await self._installation.verify(has_data=has_data)
+            self.pool.peer_problem = self._installation.problem
             worker_deadline = self._loop.time() + FIRST_WORKER_WAIT_S
             # A peer that has data loads it and catches up while its first worker starts.
             await self.pool.open(0.0 if has_data and not require_worker else None)
             recovery = self._open_peer(contents if has_data else self._open_disk())
-            self._installation.on_opened()
+            if self.settings.voters == (self.me.id,):
+                self._installation.waive_self_test()
             on_loaded()
             self._connect_components()
+            if self._installation.problem:
+                self._begin_self_tests()
             await self._serve(recovery, worker_deadline)
         except BaseException:
             await self._services.aclose()
@@ -359,19 +363,26 @@ class Node:
         rejection = self.peer.on_hello(hello, certificate)
         is_joining = rejection is None and self._installation.is_untested and not self.startup.is_done
         if is_joining and hello.build != self.settings.build:
-            self._installation.forget()
-            self.pool.peer_problem = "the cluster runs another build, so this peer is running its self-test"
-            self._services.callback(self._loop.create_task(self._verify_after_joining()).cancel)
+            self._installation.require_self_test()
+            self._begin_self_tests()
+        elif is_joining:
+            self._installation.waive_self_test()
         return rejection
 
-    async def _verify_after_joining(self) -> None:
+    def _begin_self_tests(self) -> None:
+        self.pool.peer_problem = self._installation.problem
+        self._services.callback(self._loop.create_task(self._repeat_self_test()).cancel)
+
+    async def _repeat_self_test(self) -> None:
+        """Try the self-test until it has a result. The peer starts no attempt in the meantime."""
         try:
-            await self._installation.verify(has_data=True)
+            while self._installation.problem:
+                await self._installation.run_self_test()
+                self.pool.peer_problem = self._installation.problem
+                await asyncio.sleep(SELF_TEST_RETRY_S)
         except SelfTestError as error:
             log.error("self_test_failed", error=str(error))
             self._fail(error)
-        else:
-            self.pool.peer_problem = ""
 
     def on_rejected(self, peer: str, rejection: HandshakeRejection, certificate: Certificate | None) -> None:
         self.peer.on_lineage(peer, rejection.lineage, certificate)

@@ -133,9 +133,32 @@ def test_release_with_another_encoding_does_not_start_and_changes_no_file(site: 
     assert workflow.result(PATIENCE_S) == "done"
 
 
-def test_new_peer_with_another_encoding_stops_when_it_meets_the_cluster(site: Site, tmp_path: Path) -> None:
+def test_peer_runs_no_tasks_until_its_self_test_can_run(site: Site, tmp_path: Path) -> None:
+    site.start()
+    site.stop()
+    record, obstacle = tmp_path / "data" / "a" / "installation", tmp_path / "obstacle"
+    recorded = record.read_text()
+    obstacle.touch()
+    site.install("selftest/__init__.py", f"import os\nif os.path.exists({str(obstacle)!r}): raise MemoryError\n")
+    site.cluster.start_from(site.tree, "a")
+    site.wait_until_unready("cannot check this installation: it ended with code 1 (MemoryError)")
+    handle = site.client.submit("app.pid")
+    assert (handle.info().state, record.read_text()) == ("ready", recorded)
+    obstacle.unlink()
+    handle.result(PATIENCE_S)
+    eventually(lambda: record.read_text() != recorded, PATIENCE_S, "the installation is recorded")
+
+
+@pytest.mark.parametrize("has_waited_alone", [False, True])
+def test_new_peer_with_another_encoding_stops_when_it_meets_the_cluster(
+    site: Site, tmp_path: Path, has_waited_alone: bool
+) -> None:
     site.cluster = cluster = LiveCluster(tmp_path, "ab")
     site.install("conversion/extensions.py", "def _sort_sets(value, data): pass\n")
+    if has_waited_alone:
+        cluster.start_from(site.tree, "a")
+        eventually(lambda: cluster.request("a", "GET", "/readyz")[0] == 503, PATIENCE_S, "a waits for b")
+        site.stop()
     cluster.start("b")
     cluster.start_from(site.tree, "a")
     assert cluster.wait_for_exit("a", PATIENCE_S) != 0
