@@ -18,6 +18,7 @@ from zlib import crc32
 import msgspec
 
 from quorate.consensus.protocol.codec import DECODE_ERRORS
+from quorate.consensus.protocol.levels import pack
 from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.messages import BlobChunk
 from quorate.consensus.storage.snapshot import FRAME, MAX_FRAME_PAYLOAD, encode_frame
@@ -63,13 +64,13 @@ def write(
         digest.update(frame)
         return frame
 
-    yield framed(_HEADER, msgspec.msgpack.encode(header))
+    yield framed(_HEADER, pack(header))
     for data in state:
         yield framed(_STATE, data)
     for rows in pages:
-        yield framed(_ROWS, msgspec.msgpack.encode(rows))
+        yield framed(_ROWS, pack(rows))
     for chunk in blobs:
-        yield framed(_BLOB, msgspec.msgpack.encode(chunk)) if chunk.data else b""
+        yield framed(_BLOB, pack(chunk)) if chunk.data else b""
     yield framed(_END, digest.digest())
 
 

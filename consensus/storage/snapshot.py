@@ -20,6 +20,7 @@ from xxhash import xxh3_128
 
 from quorate.consensus.protocol.bounds import Index, Term
 from quorate.consensus.protocol.codec import DECODE_ERRORS
+from quorate.consensus.protocol.levels import pack
 from quorate.consensus.protocol.members import RaftConfig
 from quorate.consensus.protocol.ports import Disk
 from quorate.consensus.storage.files import file_number
@@ -62,7 +63,7 @@ class SnapshotWriter:
         self.size = 0
 
     def begin(self, header: SnapshotHeader) -> bytes:
-        return self._count(MAGIC + encode_frame(_HEADER, msgspec.msgpack.encode(header)))
+        return self._count(MAGIC + encode_frame(_HEADER, pack(header)))
 
     def chunk(self, data: bytes) -> bytes:
         return self._count(encode_frame(_CHUNK, data))

@@ -21,6 +21,7 @@ import msgspec
 
 from quorate.consensus.protocol.bounds import Index, Term
 from quorate.consensus.protocol.codec import DECODE_ERRORS
+from quorate.consensus.protocol.levels import pack
 from quorate.scheduling.model.types import Count
 
 SECTOR = 512
@@ -51,7 +52,7 @@ class StateDigest(NamedTuple):
     after: int
     upto: int
     outcomes: int
-    """A hash of the outcomes of the operations in these entries."""
+    """A hash of the replies, events and changes to the history that these entries have caused."""
     state_hash: bytes
 
 
@@ -191,7 +192,7 @@ _HEADER_PREFIX = struct.Struct("<8sIIQ")
 
 
 def encode_header(header: SegmentHeader) -> bytes:
-    payload = msgspec.msgpack.encode(header)
+    payload = pack(header)
     capacity = SECTOR - _HEADER_PREFIX.size
     if len(payload) > capacity:
         raise ValueError(f"the cluster and peer names are too long for a WAL segment header: {header.cluster!r}")

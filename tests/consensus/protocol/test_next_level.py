@@ -12,6 +12,7 @@ import quorate
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol import levels
 from quorate.consensus.protocol.commands import Command, LogEntry, Op
+from quorate.consensus.protocol.members import RaftConfig
 from quorate.consensus.protocol.messages import AppendEntries
 from quorate.scheduling.model.journal import JournalEntry
 from quorate.scheduling.model.task import TimelineEvent
@@ -20,11 +21,13 @@ RECORD_RUNS = """
 import hashlib
 from msgspec.structs import replace
 from quorate.consensus.compatibility.schemas import fingerprint_schemas
+from quorate.consensus.storage import backup_format
 from quorate.netsim.runner.play import play
 from quorate.netsim.runner.profiles import PROFILES
 from quorate.netsim.runner.swarm import generate_scenario
 from quorate.netsim.world import peer_config
 from quorate.netsim.world.disk import SimDisk
+from quorate.scheduling.model.task import Task
 from quorate.testing.scripted import serve_scripts
 
 build_settings, submit, written = peer_config.build_settings, SimDisk.submit, hashlib.sha256()
@@ -42,6 +45,8 @@ for profile in ("versions", "workflows"):
     assert result.violation is None, result.violation
     print(result.digest, written.hexdigest())
 print(fingerprint_schemas()[LEVEL])
+row = Task("0" * 26, 1, "h", b"[]", "n", "q", 0, "", b"", 0, 0, 0, (), False, None, None, "", "", 0, "succeeded")
+print(*backup_format.write(backup_format.BackupHeader(1, "1.0", "sim", "a", 0, 1, 0), [], [[row]]))
 """.replace("LEVEL", str(levels.NEWEST))
 
 
@@ -59,11 +64,11 @@ def record_runs(root: Path) -> str:
 
 
 @pytest.mark.slow
-def test_declared_fields_leave_hashes_logs_and_snapshots_unchanged(tmp_path: Path) -> None:
+def test_declared_fields_leave_hashes_logs_snapshots_and_backups_unchanged(tmp_path: Path) -> None:
     package = Path(quorate.__file__).parent
     shutil.copytree(package, tmp_path / "quorate", ignore=shutil.ignore_patterns("__pycache__"))
     records = [table.kind for table in Store().tables.values()]
-    roots = [Command, LogEntry, Op, AppendEntries, JournalEntry, TimelineEvent, *records]
+    roots = [Command, LogEntry, Op, AppendEntries, RaftConfig, JournalEntry, TimelineEvent, *records]
     kinds = {kind for root in roots for kind in levels.structs_in(root, levels.NEWEST) if not kind.__subclasses__()}
     for kind in kinds:
         append_field(tmp_path, kind)
