@@ -5,13 +5,14 @@ fingerprints are therefore compared at startup and in every handshake, before an
 
 Invariants:
 
-- A fingerprint covers tags, the names, order and types of fields, and the defaults that the encoding omits. It does not
-  depend on class names, bounds, the members of enumerations, or the versions of Python and msgspec.
+- A fingerprint covers tags, the names, order and types of fields, their bounds, the values of enumerations, and the
+  defaults that the encoding omits. It does not depend on class names, or on the versions of Python and msgspec.
 - The additions of a feature level do not change the fingerprints of lower levels.
 """
 
-from collections.abc import Mapping
-from enum import Enum
+from collections.abc import Iterable, Mapping
+from enum import Enum, IntEnum
+from fractions import Fraction
 from functools import cache
 from types import UnionType
 from typing import Annotated, Any, Literal, NewType, Union, get_args, get_origin
@@ -19,6 +20,7 @@ from typing import Annotated, Any, Literal, NewType, Union, get_args, get_origin
 import msgspec
 from xxhash import xxh3_64_hexdigest
 
+from quorate.consensus.compatibility.layouts import write_samples
 from quorate.consensus.fsm.codec import DecodedEntry
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.islands.offline_log import OfflineRecord
@@ -32,6 +34,8 @@ from quorate.scheduling.model.journal import JournalEntry
 from quorate.scheduling.model.task import TimelineEvent
 
 FINGERPRINT_LENGTH = 8
+CONSTRAINTS = ("gt", "ge", "lt", "le", "multiple_of", "pattern", "min_length", "max_length")
+"""The attributes of `msgspec.Meta` that decide whether a value can be decoded."""
 
 
 def list_stored_types() -> dict[str, Any]:
@@ -51,28 +55,36 @@ def list_stored_types() -> dict[str, Any]:
 @cache
 def fingerprint_schemas() -> SchemaFingerprints:
     """Return the fingerprints of this build for each feature level that it supports."""
-    types = list_stored_types()
-    return {
-        level: {name: fingerprint(kind, level) for name, kind in types.items()}
-        for level in range(levels.OLDEST, levels.NEWEST + 1)
-    }
+    return {level: _fingerprint_level(level) for level in range(levels.OLDEST, levels.NEWEST + 1)}
+
+
+def _fingerprint_level(level: int) -> dict[str, str]:
+    types = {name: fingerprint(kind, level) for name, kind in list_stored_types().items()}
+    return types | {name: _digest(sample) for name, sample in write_samples(level).items()}
 
 
 def find_schema_difference(other: SchemaFingerprints) -> str:
     """Describe how another build's schemas differ from this one's, or return "" if they do not.
 
-    A level or table that only one build knows is no difference, because it is unused until the level has risen.
+    A level or table that only one build knows is no difference, because it is unused until the level has risen. If each
+    build lacks a table of the other, however, one was renamed or removed.
     """
     for level, own in fingerprint_schemas().items():
         theirs = other.get(level, {})
         changed = [name for name in own if name in theirs and own[name] != theirs[name]]
+        if own.keys() - theirs.keys() and theirs.keys() - own.keys():
+            changed += sorted(own.keys() ^ theirs.keys())
         if changed:
-            return f"the builds define different fields for {', '.join(changed[:3])} at feature level {level}"
+            return f"the builds define different formats for {', '.join(changed[:3])} at feature level {level}"
     return ""
 
 
 def fingerprint(kind: Any, level: int) -> str:
-    return xxh3_64_hexdigest(_describe(kind, level).encode())[:FINGERPRINT_LENGTH]
+    return _digest(_describe(kind, level).encode())
+
+
+def _digest(data: bytes) -> str:
+    return xxh3_64_hexdigest(data)[:FINGERPRINT_LENGTH]
 
 
 def _describe(kind: Any, level: int) -> str:
@@ -80,9 +92,9 @@ def _describe(kind: Any, level: int) -> str:
     if origin is None:
         return _describe_class(kind, level)
     if origin is Annotated:
-        return _describe(arguments[0], level)
+        return _describe(arguments[0], level) + "".join(map(_describe_bounds, arguments[1:]))
     if origin is Literal:
-        return _describe(type(arguments[0]), level)
+        return _describe_values(arguments)
     if origin in (Union, UnionType):
         later = [new for number, added in levels.LEVELS.items() if number > level for new in added.commands]
         return "|".join(sorted({_describe(member, level) for member in arguments if member not in later}))
@@ -94,17 +106,30 @@ def _describe(kind: Any, level: int) -> str:
 def _describe_class(kind: Any, level: int) -> str:
     if isinstance(kind, NewType):
         return _describe(kind.__supertype__, level)
+    if issubclass(kind, IntEnum):  # Only its name says what a number means.
+        return _describe_values(f"{member.name}={member.value}" for member in kind)
     if issubclass(kind, Enum):
-        return _describe(type(next(iter(kind)).value), level)
+        return _describe_values(kind)
     if not issubclass(kind, msgspec.Struct):
         return str(kind.__name__)
     config, descriptions = kind.__struct_config__, []
     always_encoded = [] if config.omit_defaults else levels.fields_at(kind, levels.OLDEST)
     for position, field in enumerate(levels.fields_at(kind, level)):
         default = "" if field.required or position < len(always_encoded) else f"={_describe_default(field)}"
-        descriptions.append(f"{field.encode_name}:{_describe(field.type, level)}{default}")
+        descriptions.append(f"{field.encode_name}:{_describe(levels.type_at(kind, field, level), level)}{default}")
     fields = ",".join(descriptions)
     return f"{config.tag}[{fields}]" if config.array_like else f"{config.tag}{{{fields}}}"
+
+
+def _describe_values(values: Iterable[object]) -> str:
+    plain = [value.value if isinstance(value, Enum) else value for value in values]
+    return f"one of {sorted(map(ascii, plain))}"
+
+
+def _describe_bounds(annotation: object) -> str:
+    """Describe the constraints of a `msgspec.Meta`. Equal numbers, such as 0 and 0.0, have the same description."""
+    bounds = [(name, value) for name in CONSTRAINTS if (value := getattr(annotation, name, None)) is not None]
+    return "".join(f"({name} {value if isinstance(value, str) else Fraction(value)})" for name, value in bounds)
 
 
 def _describe_default(field: msgspec.structs.FieldInfo) -> str:

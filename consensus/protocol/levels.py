@@ -33,11 +33,14 @@ class FeatureLevel(msgspec.Struct, frozen=True):
         commands: New commands.
         fields: New fields by struct. A command that sets one is rejected below this level.
         hints: New optional fields by struct. They are removed from a command below this level.
+        widened: By struct, the previous type of each field that allows further values, such as a new member of an
+            enumeration or a higher bound. The code must not use those values below this level.
     """
 
     commands: tuple[Kind, ...] = ()
     fields: Mapping[Kind | str, tuple[str, ...]] = {}
     hints: Mapping[Kind | str, tuple[str, ...]] = {}
+    widened: Mapping[Kind | str, Mapping[str, Any]] = {}
 
 
 LEVELS: Mapping[int, FeatureLevel] = {}
@@ -124,7 +127,7 @@ class LevelCodec:
         """Return the fields that a struct has gained since the first level, in the order of their definition."""
         found = {}
         for number, level in self._levels.items():
-            for key in (kind, kind.__name__, f"{kind.__module__}.{kind.__name__}"):
+            for key in _list_keys(kind):
                 found.update(dict.fromkeys(level.fields.get(key, ()), AddedField(number, is_hint=False)))
                 found.update(dict.fromkeys(level.hints.get(key, ()), AddedField(number, is_hint=True)))
         last = kind.__struct_fields__[len(kind.__struct_fields__) - len(found) :]
@@ -145,6 +148,14 @@ class LevelCodec:
         added = self.added_fields(kind)
         return [field for field in _fields_of(kind) if field.name not in added or added[field.name].level <= level]
 
+    def type_at(self, kind: Kind, field: structs.FieldInfo, level: int) -> Any:
+        """Return the type that a field of a struct has at the given feature level."""
+        for number, added in sorted(self._levels.items()):
+            for key in _list_keys(kind):
+                if number > level and field.name in added.widened.get(key, {}):
+                    return added.widened[key][field.name]
+        return field.type
+
     def structs_in(self, kind: Any, level: int) -> frozenset[Kind]:
         """Return the struct types that a type can contain at the given feature level, including the type itself."""
         found: set[Kind] = set()
@@ -157,6 +168,11 @@ class LevelCodec:
                 found.add(node)
                 waiting += [field.type for field in self.fields_at(node, level)]
         return frozenset(found)
+
+
+def _list_keys(kind: Kind) -> tuple[Kind | str, ...]:
+    """Return the ways in which a `FeatureLevel` can refer to a struct."""
+    return kind, kind.__name__, f"{kind.__module__}.{kind.__name__}"
 
 
 @cache
@@ -186,7 +202,7 @@ def _truncate_struct(kind: Kind, field_count: int) -> Kind:
 
 
 _codec = LevelCodec(LEVELS)
-encode, fields_at, structs_in = _codec.encode_command, _codec.fields_at, _codec.structs_in
+encode, fields_at, type_at, structs_in = _codec.encode_command, _codec.fields_at, _codec.type_at, _codec.structs_in
 pack = _codec.wrap(_encode)
 """Encode a value that another version may read."""
 canonical = _codec.wrap(msgspec.msgpack.Encoder(order="deterministic").encode)
