@@ -58,10 +58,12 @@ def force_new_cluster(disk: Disk, identity: DiskIdentity, nonce: str, wall_ms: i
     me, known = identity.peer, log.config.members
     members = _single_voter_members(me, identity.disk, known, known)
     lineage = identity.lineage.descendant(wall_ms, me, identity.disk)
+    # The next start needs the record of a quarantine, to discard the digests and the history of the wrong state.
+    quarantine = identity.quarantine and replace(identity.quarantine, index=log[-1][1] + 1, is_overruled=True)
     # Change the bootstrap ID first, so that peers of the old cluster are rejected before this peer becomes the only
     # voter and can commit entries alone.
     yield _write_founder(
-        replace(identity, marks={}, contradiction="", quarantine=None), f"{RECOVERED}-{nonce}", members, lineage
+        replace(identity, marks={}, contradiction="", quarantine=quarantine), f"{RECOVERED}-{nonce}", members, lineage
     )
     term = _begin_term(log, lineage)
     log.add(encode_config(members, log.config.revocations), log[-1][1] + 1, term)

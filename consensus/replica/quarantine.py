@@ -6,6 +6,7 @@ Invariants:
 - Its log is sound, so it still votes and stores entries. One correct peer can therefore serve although the majority is
   quarantined. If a quarantined peer wins an election, it only replicates its log and transfers the leadership.
 - Another build replays the log. The quarantine ends only if that replay reaches the state that was expected.
+- After a forced recovery, any build replays the log, and the quarantine ends with the recovery's first entry.
 """
 
 from collections.abc import Callable, Sequence
@@ -28,16 +29,21 @@ class Quarantine:
         self._replica = replica
         self.is_active = False
         self.pending: QuarantineRecord | None = None
-        """The quarantine of another build, until this build has reached its index."""
+        """The quarantine that a replay can end, until the replay has reached its index."""
         self.on_begun: Callable[[], None] = lambda: None
 
     def prepare_replay(self) -> None:
-        """If another build was quarantined, discard the history that it has derived from its state."""
-        replica = self._replica
+        """If the replay can end a quarantine, discard the history that was derived from the wrong state."""
+        replica, machine = self._replica, self._replica.machine
         record = replica.raft.eligibility.identity.quarantine
-        if record is not None and record.build != replica.settings.build and record.expected_hash:
+        if record is None:
+            return
+        if record.is_overruled:  # No other peer could supply the rows from before the snapshot.
             self.pending = record
-            replica.ports.history.discard_after(min(record.end_seq, replica.machine.end_seq), replica.machine.index)
+            replica.ports.history.discard_after(machine.end_seq, machine.index)
+        elif record.build != replica.settings.build and record.expected_hash:
+            self.pending = record
+            replica.ports.history.discard_after(min(record.end_seq, machine.end_seq), machine.index)
 
     def open(self) -> None:
         """Resume a stored quarantine."""
@@ -65,11 +71,11 @@ class Quarantine:
         self.on_begun()
 
     def check_pending(self) -> None:
-        """End or renew the quarantine of another build, once this build has reached its index."""
+        """End or renew the pending quarantine, once the replay has reached its index."""
         record, machine = self.pending, self._replica.machine
         if record is None or machine.index < record.index:
             return
-        if machine.state_hash == record.expected_hash:
+        if record.is_overruled or machine.state_hash == record.expected_hash:
             self._save(None)
             return
         reason = (

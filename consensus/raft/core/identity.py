@@ -44,6 +44,8 @@ class QuarantineRecord(msgspec.Struct, frozen=True, array_like=True):
     end_seq: int
     """Another build keeps the task history at most up to this completion sequence number."""
     reason: str
+    is_overruled: bool = False
+    """Whether a forced recovery has declared that the log is right, whichever state it replays to."""
 
 
 class WriterBuild(msgspec.Struct, frozen=True, array_like=True):
