@@ -2,21 +2,30 @@
 
 Invariants:
 
-- Each digest continues where the previous one ended, and covers the outcomes of all operations in between. It thus
-  reveals a different outcome even if the states have converged again.
+- Each digest continues where the previous one ended, and covers the output of all entries in between. It thus reveals
+  a different reply, event or change to the history even if the states are equal.
 - A peer stores no new digest before its replay has matched the last stored one.
 """
 
-from xxhash import xxh3_64_intdigest
+from msgspec.structs import replace
+from xxhash import xxh3_64_digest, xxh3_64_intdigest
 
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.fsm.store.store import ApplyResult
+from quorate.consensus.protocol.events import TaskEvent
 from quorate.consensus.protocol.levels import canonical
 from quorate.consensus.storage.wal_format import StateDigest
 
 
 class ReplayError(Exception):
     """This build does not reproduce the state that the data directory records."""
+
+
+def hash_output(applied: ApplyResult) -> bytes:
+    """Hash what an entry causes outside the state. The task records are left out, because the state hash has them."""
+    events = [replace(event, record=None) if type(event) is TaskEvent else event for event in applied.events]
+    ended = [task.end_seq for task in applied.ended]
+    return xxh3_64_digest(canonical((applied.results, events, ended, applied.purged)))
 
 
 def compare_digests(stored: StateDigest, replayed: StateDigest) -> None:
@@ -27,7 +36,10 @@ def compare_digests(stored: StateDigest, replayed: StateDigest) -> None:
             f"{stored.state_hash.hex()}, got {replayed.state_hash.hex()})"
         )
     if stored.after == replayed.after and stored.outcomes != replayed.outcomes:
-        raise ReplayError(f"a command replays to a different outcome at log index {stored.after + 1} to {stored.upto}")
+        raise ReplayError(
+            f"the log replays to different replies, events or task history at log index {stored.after + 1} to "
+            f"{stored.upto}"
+        )
 
 
 class DigestRecorder:
@@ -37,11 +49,13 @@ class DigestRecorder:
         self._expected = stored if stored is not None and stored.upto > index else None
         self._after = index
         self._outcomes = 0
+        self.last_output = b""
+        """The hash of the output of the last applied entry, or empty if the state comes from a snapshot."""
 
     def on_applied(self, machine: StateMachine, applied: ApplyResult) -> None:
-        """Record the outcomes of an entry. Raise `ReplayError` if the state differs from the stored digest."""
-        if applied.results:
-            self._outcomes = xxh3_64_intdigest(canonical(applied.results), self._outcomes)
+        """Record the output of an entry. Raise `ReplayError` if the state differs from the stored digest."""
+        self.last_output = hash_output(applied)
+        self._outcomes = xxh3_64_intdigest(self.last_output, self._outcomes)
         if self._expected is not None and machine.index >= self._expected.upto:
             compare_digests(self._expected, self.take(machine))
             self._expected = None

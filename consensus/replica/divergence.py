@@ -1,13 +1,15 @@
 """Detect that this replica has diverged, by comparing state hashes at the same log index.
 
-The *references* of a peer are the voters that run an older build (see `fsm/resources/builds.py`).
+The *references* of a peer are the voters that run an older build (see `fsm/resources/builds.py`). Each compared hash is
+the state hash after an entry, followed by the hash of that entry's output.
 
 Invariants:
 
 - A peer quarantines itself if it differs from its references or from a majority of the voters. Peers of a newer build
   never outvote it. If all voters have reported and no majority agrees, each quarantines itself.
 - A peer applies an entry only after a reference has applied it, and compares the hashes before the entry has any
-  effect. It stops waiting for references that are stopped or do not answer, and compares when they return.
+  effect. If the other voters are a majority, it stops waiting for references that are stopped or do not answer, and
+  compares when they return.
 - While a member is absent or runs another build, the state is hashed after every entry. Otherwise it is hashed about
   once per second, and when a peer's session opens or ends.
 """
@@ -18,6 +20,7 @@ from typing import TYPE_CHECKING
 
 from quorate.consensus.fsm import ApplyResult
 from quorate.consensus.fsm.resources.builds import rank_build
+from quorate.consensus.fsm.store.tables import HASH_BYTES
 from quorate.consensus.protocol.members import majority_of
 from quorate.consensus.protocol.messages import StateHashReport
 from quorate.consensus.protocol.ports import PeerId
@@ -43,6 +46,8 @@ class DivergenceDetector:
         """The connected members that run another build, and may be waiting for this peer's hashes."""
         self._references: list[PeerId] = []
         self._awaited: list[PeerId] = []
+        self._is_minority = False
+        """Whether every quorum includes a reference, so that waiting for one costs the cluster no availability."""
         self._lagging: dict[PeerId, int] = {}
         """The references that have timed out, each with the index that it must reach to be awaited again."""
         self._waiting = (0, inf)
@@ -85,6 +90,7 @@ class DivergenceDetector:
         self._lagging = {peer: index for peer, index in self._lagging.items() if peer in self._references}
         alive = [peer for peer in self._references if raft.is_reachable(peer) or peer in machine.sessions]
         self._awaited = [peer for peer in alive if peer not in self._lagging]
+        self._is_minority = len(raft.voters) - len(self._references) < majority_of(raft.voters)
         is_absent = any(peer not in present or peer not in machine.sessions for peer in members)
         self._hashes_every_entry = is_absent or bool(self.other_builds)
         self.needs_every_step = bool(self.other_builds or self._references or self.quarantine.is_active)
@@ -109,10 +115,12 @@ class DivergenceDetector:
         """Return whether the next entry may be applied, because a reference has applied it or none is awaited."""
         if self.quarantine.is_active:
             return False
-        if not self._awaited:
+        if not self._references:
             return True
-        remote, applied = self.exchange.remote, self._replica.raft.applied_index
-        return any(remote[peer].applied > applied for peer in self._awaited if peer in remote)
+        remote, raft = self.exchange.remote, self._replica.raft
+        # A restarted peer must be able to replay its log alone, to serve stale reads and to work in an island.
+        awaited = self._references if self._is_minority and not raft.is_replaying else self._awaited
+        return not awaited or any(remote[peer].applied > raft.applied_index for peer in awaited if peer in remote)
 
     def verify(self, applied: ApplyResult) -> bool:
         """Check the state after an entry. Return False if it has diverged, so that the entry must have no effect."""
@@ -142,9 +150,9 @@ class DivergenceDetector:
     # --- comparing
 
     def _hash_state(self) -> None:
-        machine, own = self._replica.machine, self.exchange.own
-        if machine.index > own.last_index and not self.quarantined and self.quarantine.pending is None:
-            own.add(machine.index, machine.state_hash, is_upgrading=self._hashes_every_entry)
+        machine, own, output = self._replica.machine, self.exchange.own, self._replica.digests.last_output
+        if output and machine.index > own.last_index and not self.quarantined and self.quarantine.pending is None:
+            own.add(machine.index, machine.state_hash + output, is_upgrading=self._hashes_every_entry)
             self._compare(machine.index)
 
     def on_report(self, sender: PeerId, report: StateHashReport) -> None:
@@ -191,7 +199,7 @@ class DivergenceDetector:
 
     def _quarantine(self, index: int, expected_hash: bytes, problem: str) -> None:
         reason = f"at log index {index}, the state of this peer (Quorate {self._build}) {problem}"
-        self.quarantine.begin(index, expected_hash, reason)
+        self.quarantine.begin(index, expected_hash[:HASH_BYTES], reason)
         self.update_peers()
         self._report(self._replica.raft.connected_peers())
 

@@ -1,7 +1,7 @@
 """The changes that the tests plant in the newer wheel."""
 
 from quorate.consensus.protocol.levels import NEWEST
-from tests.upgrades.bank import SAVINGS
+from tests.upgrades.bank import SAVINGS, pay
 from tests.upgrades.wheels import Patch
 
 NEXT_LEVEL = NEWEST + 1
@@ -51,6 +51,12 @@ def change_used_rule() -> list[Patch]:
 def change_unused_rule() -> list[Patch]:
     """Reject the next signal to the sleeping workflow, but none in the existing log."""
     return _limit_unread_signals(len(SAVINGS))
+
+
+def omit_history_rows() -> list[Patch]:
+    """Keep finished payments out of the task history, which changes no replicated record."""
+    anchor = "    store.output.ended.append(task)\n"
+    return [Patch("consensus/fsm/tasks/transitions.py", anchor, f"    if task.handler != {pay.name!r}:\n    {anchor}")]
 
 
 def change_argument_encoding() -> list[Patch]:

@@ -97,11 +97,12 @@ def test_compatible_release_rolls_forward_and_back_until_the_level_rises(
 def test_undeclared_change_stops_the_first_peer_before_it_changes_a_file(
     cluster: BankCluster, old: Release, tmp_path: Path
 ) -> None:
-    """One cluster meets all four wheels in turn, because its start and its audit take most of the time."""
+    """One cluster meets all the wheels in turn, because its start and its audit take most of the time."""
     cases: list[tuple[Change, str, Callable[[str], None], str]] = [
-        (changes.add_command_field, next_version(), cluster.shut_down, "different fields for commands"),
-        (changes.add_record_field, old.version, cluster.shut_down, "different fields for table values"),
+        (changes.add_command_field, next_version(), cluster.shut_down, "different formats for commands"),
+        (changes.add_record_field, old.version, cluster.shut_down, "different formats for table values"),
         (changes.change_used_rule, old.version, cluster.kill, r"different state at log index \d+"),
+        (changes.omit_history_rows, next_version(), cluster.kill, "different replies, events or task history"),
         (changes.change_argument_encoding, next_version(), cluster.shut_down, "stored format of workflow journals"),
     ]
     for change, version, stop, reason in cases:

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from quorate.consensus.compatibility import schemas, startup
 from quorate.consensus.compatibility.startup import IncompatibleDataDirError, verify_data_dir
 from quorate.consensus.fsm import dispatch
+from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import TaskTable
 from quorate.consensus.islands import offline_log, outbox
 from quorate.consensus.protocol.commands import Cancel, Submit
@@ -43,6 +44,14 @@ def change_schema(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(schemas, "fingerprint_schemas", lambda: {OLDEST: {"commands": "other"}})
 
 
+def drop_events(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Store, "end_entry", lambda store: store.output.events.clear())
+
+
+def purge_history_rows(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Store, "end_entry", lambda store: store.output.purged.append(1))
+
+
 def break_rule(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delitem(dispatch.APPLY, Submit)
 
@@ -52,7 +61,7 @@ def take_snapshot(cluster: ScenarioCluster) -> None:
     cluster.run(1.0)
 
 
-@pytest.mark.parametrize("plant", [change_rule, change_schema, break_rule])
+@pytest.mark.parametrize("plant", [change_rule, change_schema, drop_events, purge_history_rows, break_rule])
 def test_error_names_the_index_and_both_builds(
     cluster: ScenarioCluster, monkeypatch: pytest.MonkeyPatch, plant: Callable[[pytest.MonkeyPatch], None]
 ) -> None:
@@ -109,7 +118,7 @@ def test_different_outcome_is_detected_after_the_states_have_converged() -> None
         for number in (first, 3):
             recorder.on_applied(log.machine, log.entry([log.op(Cancel(id_of(number), "absent"))]))
         digests.append(recorder.take(log.machine))
-    with pytest.raises(ReplayError, match="different outcome at log index 1 to 2"):
+    with pytest.raises(ReplayError, match="different replies, events or task history at log index 1 to 2"):
         compare_digests(*digests)
 
 

@@ -5,12 +5,14 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from quorate.consensus.admin.restore import force_new_cluster
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.fsm.resources.builds import rank_build
 from quorate.consensus.fsm.tasks import transitions
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import Done
 from quorate.consensus.raft import compaction
+from quorate.consensus.raft.core.identity import read_identity
 from quorate.netsim.scenario.scenario import Conditions
 from quorate.netsim.world.releases import CURRENT_RELEASE, NEXT_RELEASE
 from quorate.netsim.world.world import World
@@ -68,6 +70,17 @@ class Cluster:
         self.is_faulty = True
         self.write("b", 15)
 
+    def recover(self, peer: str) -> None:
+        """Stop all peers, and force a new cluster on one that runs the current release."""
+        for live in self.world.live_peers():
+            self.world.kill(live.id)
+        host = self.world.hosts[peer]
+        identity = read_identity(host.disk, "sim", peer)
+        assert identity is not None
+        for batch in force_new_cluster(host.disk, identity, "1" * 32, host.clock.wall_ms()):
+            host.disk.apply_offline(batch)
+        self.install(peer, CURRENT_RELEASE)
+
     def assert_healthy(self) -> None:
         assert all(peer.status().ready for peer in self.world.live_peers())
         assert len({self.machine(peer).state_hash for peer in "abc"}) == 1
@@ -114,6 +127,41 @@ def test_peer_that_was_rolled_back_after_a_complete_upgrade_is_the_reference(clu
     assert cluster.quarantined() == "ab"
 
 
+def test_peer_that_omits_only_history_rows_is_quarantined(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster.install("c", NEXT_RELEASE)
+    store = cluster.machine("c")._store
+    monkeypatch.setattr(store, "end_entry", lambda: store.output.ended.clear())  # noqa: PLW0108 - it is replaced
+    cluster.write("a")
+    assert cluster.quarantined() == "c"
+    cluster.install("c", CURRENT_RELEASE)
+    cluster.assert_healthy()
+
+
+def test_upgraded_minority_waits_however_long_the_older_voters_lag(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster.install("c", NEXT_RELEASE)
+    cluster.is_faulty = True
+    with monkeypatch.context() as stall:
+        for peer in "ab":
+            stall.setattr(running(cluster.world, peer).replica.backfill, "can_apply", lambda: False)
+        reply = submit(cluster.world, "c")
+        cluster.world.run(4.0)
+        assert not isinstance(reply.outcome, Done)
+    cluster.world.run(1.0)
+    assert cluster.quarantined() == "c"
+
+
+def test_upgraded_minority_replays_its_log_without_the_older_voters(cluster: Cluster) -> None:
+    cluster.install("c", NEXT_RELEASE)
+    cluster.write("c", 2)
+    applied = cluster.machine("c").index
+    for peer in "cab":
+        cluster.world.kill(peer)
+    cluster.install("c", NEXT_RELEASE)
+    assert cluster.world.run_until(lambda: cluster.machine("c").index == applied, 10.0)
+
+
 def test_upgraded_peers_continue_with_their_sessions_if_the_old_peer_freezes(cluster: Cluster) -> None:
     cluster.install("bc", NEXT_RELEASE)
     opened = cluster.machine("b").sessions["b"].opened_index
@@ -138,6 +186,25 @@ def test_rollback_rebuilds_state_and_history_that_diverged_while_the_old_peer_wa
         cluster.install("bc", CURRENT_RELEASE)
         cluster.assert_healthy()
     assert cluster.machine("b").end_seq == 16
+
+
+def test_forced_recovery_rebuilds_the_state_and_history_of_a_faulty_release(cluster: Cluster) -> None:
+    cluster.diverge_while_old_peer_is_down()
+    cluster.install("a", CURRENT_RELEASE)
+    expected = cluster.world.hosts["a"].history.rows_between(0, 1_000, 1 << 20)
+    cluster.recover("b")
+    cluster.install("b", CURRENT_RELEASE)
+    assert cluster.world.hosts["b"].history.rows_between(0, 1_000, 1 << 20) == expected
+    cluster.write("b")
+
+
+def test_forced_recovery_ends_a_quarantine_among_equal_builds(cluster: Cluster) -> None:
+    cluster.corrupt("b", 1)
+    cluster.corrupt("c", 2)
+    submit(cluster.world, "a")
+    cluster.world.run(3.0)
+    cluster.recover("b")
+    cluster.write("b")
 
 
 def test_rollback_stays_quarantined_if_its_snapshot_has_diverged(cluster: Cluster) -> None:
