@@ -428,6 +428,12 @@ _ALL = (
     Mutant(workflows.start_steps_during_replay, "", (), (("workflows", 0),)),
     Mutant(workflows.ignore_pushed_entries, "", (), (("workflows", 0),)),
     Mutant(workflows.keep_cancellation_on_retry, "", (), (("workflows", 7),)),
+    Mutant(workflows.resend_remote_signal_with_new_key, "", ("responses_from_another_shard_are_lost",)),
+    Mutant(workflows.expire_key_of_remote_signal_early, "", ("responses_from_another_shard_are_lost",)),
+    Mutant(workflows.send_remote_signal_before_recording_it, "", ("deploy_changes_signal_to_another_shard",)),
+    Mutant(workflows.start_journal_at_newest_runtime_version, "", ("workflow_sleeps_through_rollback",)),
+    Mutant(workflows.start_journal_at_oldest_runtime_version, "", ("feature_level_rises_between_two_workflows",)),
+    Mutant(workflows.ignore_runtime_version_of_journal, "", ("feature_level_rises_between_two_workflows",)),
 )
 
 MUTANTS: dict[str, Mutant] = {mutant.name: mutant for mutant in _ALL}

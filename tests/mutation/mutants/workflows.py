@@ -7,18 +7,20 @@ from typing import Any
 from msgspec.structs import replace
 
 from quorate.consensus.execution import handler_rpc
-from quorate.consensus.fsm import dispatch
+from quorate.consensus.fsm import dispatch, idempotency
 from quorate.consensus.fsm.records.workflows import WorkflowRecord
 from quorate.consensus.fsm.store import journals
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import deadlocks, failures, journal_appends, transitions, workflows
 from quorate.consensus.protocol.commands import AppendJournal, Done
 from quorate.consensus.protocol.commands.outcomes import rejection_of
-from quorate.consensus.protocol.handler_rpc import RpcResponse
+from quorate.consensus.protocol.handler_rpc import ForwardRequest, ForwardSignal, RpcResponse
+from quorate.consensus.protocol.levels import OLDEST
 from quorate.node.workers.workflows.actions import Action, Event, Proceed
 from quorate.node.workers.workflows.body import Body
 from quorate.node.workers.workflows.driver import Driver
 from quorate.node.workers.workflows.execution import Execution
+from quorate.node.workers.workflows.external import ExternalCaller
 from quorate.node.workers.workflows.journal import JournalClient
 from quorate.scheduling.model.journal import (
     CancelRequested,
@@ -28,6 +30,7 @@ from quorate.scheduling.model.journal import (
     JournalPage,
     Observed,
     Restart,
+    Started,
     Suspend,
     Tick,
 )
@@ -38,6 +41,7 @@ from quorate.scheduling.workflows.published import Publications
 from quorate.scheduling.workflows.replay import Call, Replay
 from quorate.testing.workers import LockstepWorkers, _WorkflowRun
 from tests.mutation.patch import Patcher
+from tests.mutation.scenarios.upgrades import TRIAL_LEVEL
 
 
 def append_without_fence_check(patch: Patcher) -> None:
@@ -367,3 +371,55 @@ def keep_cancellation_on_retry(patch: Patcher) -> None:
             record.cancellation = cancellation
 
     patch.setattr(workflows, "reopen", mutated)
+
+
+def resend_remote_signal_with_new_key(patch: Patcher) -> None:
+    """Give a signal to another shard a new idempotency key in each attempt."""
+    forward = JournalClient.forward
+
+    def mutated(self: JournalClient, message: ForwardRequest, on_response: Callable[[RpcResponse], None]) -> None:
+        if isinstance(message, ForwardSignal):
+            message = replace(message, key=f"{message.key}-{self._context.assignment.fence}")
+        forward(self, message, on_response)
+
+    patch.setattr(JournalClient, "forward", mutated)
+
+
+def expire_key_of_remote_signal_early(patch: Patcher) -> None:
+    """Keep the idempotency key of a signal from another shard only as long as that of a client's request."""
+    store_result: Any = idempotency._store_result
+    patch.setattr(idempotency, "_store_result", lambda *arguments: store_result(*arguments[:-1], False))
+
+
+def send_remote_signal_before_recording_it(patch: Patcher) -> None:
+    """Record a signal to another shard only together with its outcome."""
+
+    def mutated(self: ExternalCaller, signal: ForwardSignal) -> None:
+        self._journal.forward(signal, partial(self._on_sent, signal))
+
+    patch.setattr(ExternalCaller, "_record_ahead", mutated)
+
+
+def _start_journals_at(patch: Patcher, runtime: int) -> None:
+    patch.setattr(workflows, "Started", lambda seed, limits, _level: Started(seed, limits, runtime))
+
+
+def start_journal_at_newest_runtime_version(patch: Patcher) -> None:
+    """Give a journal the newest runtime version of the release, although the feature level has not risen."""
+    _start_journals_at(patch, TRIAL_LEVEL)
+
+
+def start_journal_at_oldest_runtime_version(patch: Patcher) -> None:
+    """Give a journal the first runtime version, although the feature level has risen."""
+    _start_journals_at(patch, OLDEST)
+
+
+def ignore_runtime_version_of_journal(patch: Patcher) -> None:
+    """Replay a journal of any runtime version as if it had the first."""
+    load = Replay.load
+
+    def mutated(self: Replay, entries: Iterable[JournalEntry]) -> None:
+        load(self, entries)
+        self.runtime = min(self.runtime, OLDEST)
+
+    patch.setattr(Replay, "load", mutated)

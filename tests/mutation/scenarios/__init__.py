@@ -33,6 +33,7 @@ from tests.mutation.scenarios import (
     scheduler,
     shards,
     upgrades,
+    workflows,
 )
 
 
@@ -71,6 +72,7 @@ SCENARIOS: dict[str, Callable[[], None]] = {
         releases,
         shards,
         builds,
+        workflows,
     )
     for name, function in _public_functions(module).items()
 }
