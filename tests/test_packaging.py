@@ -104,11 +104,13 @@ def test_wheel_contains_only_product_files(wheel: Path) -> None:
     assert {f"quorate/{path.relative_to(ROOT).as_posix()}" for path in data} <= packed
 
 
+@pytest.mark.slow
 def test_installed_modules_are_importable(installed: Path) -> None:
     names = run(installed / "bin" / "python", "-c", IMPORT_EVERYTHING, cwd=installed).split()
     assert {f"quorate.{layer}" for layer in LAYERS} <= set(names)
 
 
+@pytest.mark.slow
 def test_installed_simulator_writes_html_report(installed: Path) -> None:
     output = run(
         installed / "bin" / "quorate",
@@ -125,6 +127,7 @@ def test_installed_simulator_writes_html_report(installed: Path) -> None:
     assert (installed / "run.html").read_text().startswith("<!doctype html>")
 
 
+@pytest.mark.slow
 def test_installed_cli_prints_help(installed: Path) -> None:
     assert "Usage: quorate" in run(installed / "bin" / "quorate", "--help", cwd=installed)
 

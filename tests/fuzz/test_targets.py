@@ -17,6 +17,7 @@ from tests.fuzz.fields import DEEP
 from tests.fuzz.targets import TARGETS, segment_header
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("name", TARGETS)
 def test_target_passes_with_random_input(name: str) -> None:
     for seed in range(2):

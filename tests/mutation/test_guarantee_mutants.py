@@ -212,6 +212,7 @@ MUTANTS = [
 ]
 
 
+@pytest.mark.exhaustive(fast=4)
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda m: f"{m.guarantee}-{m.apply.__name__}-{m.check.__name__[:40]}")
 def test_each_bug_that_breaks_a_guarantee_fails_the_test_paired_with_it(
     mutant: Mutant, monkeypatch: pytest.MonkeyPatch

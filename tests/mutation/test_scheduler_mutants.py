@@ -80,6 +80,7 @@ MUTANTS = [
 ]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.apply.__name__)
 def test_each_scheduling_bug_fails_the_test_paired_with_it(mutant: Mutant, monkeypatch: pytest.MonkeyPatch) -> None:
     mutant.apply(monkeypatch)

@@ -180,6 +180,7 @@ def test_uvloop_is_required_everywhere_except_on_windows() -> None:
     assert [marker.evaluate({"sys_platform": name}) for name in ("linux", "darwin", "win32")] == [True, True, False]
 
 
+@pytest.mark.exhaustive
 def test_simulation_hides_linux_features_from_quorate(host: Host) -> None:
     host.python(
         "import os, quorate\n"

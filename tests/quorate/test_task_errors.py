@@ -103,6 +103,7 @@ def receive_pickled(exception: BaseException) -> Any:
 routes = pytest.mark.parametrize("route", [receive, receive_through_workflow, receive_in_group, receive_pickled])
 
 
+@pytest.mark.exhaustive(fast=6)
 @pytest.mark.parametrize(
     "original",
     [
@@ -284,6 +285,7 @@ VALUES = {
 }
 
 
+@pytest.mark.exhaustive(fast=6)
 @routes
 @pytest.mark.parametrize(
     ("original", "names"),
@@ -314,6 +316,7 @@ def test_error_keeps_its_plain_attributes(route: Any, original: Exception, names
     assert str(error).startswith(f"task T1 failed: {type(original).__name__}: ")
 
 
+@pytest.mark.exhaustive(fast=5)
 @routes
 @pytest.mark.parametrize(
     ("original", "name"),

@@ -92,6 +92,7 @@ REVEALED = [
 WRONG = {n for n, line in enumerate(PROGRAM.splitlines(), 1) if line.endswith("# wrong")}
 
 
+@pytest.mark.slow
 def test_results_are_typed_and_wrong_arguments_are_errors(tmp_path: Path) -> None:
     program = tmp_path / "program.py"
     program.write_text(PROGRAM)

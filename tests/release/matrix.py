@@ -19,7 +19,8 @@ from tests.release.environments import (
 )
 
 ENVIRONMENTS = BUILD / "environments"
-FAST = ("-m", "not slow and not soak", "--hypothesis-profile=quick")
+FAST = ("-m", "not slow and not soak or extra_variant", "--hypothesis-profile=quick")
+"""Selects the fast tests with all of their variants, because a version can break any one of them."""
 
 INTERPRETER_TESTS = (
     "tests/workflows",

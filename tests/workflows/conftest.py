@@ -1,6 +1,15 @@
 """Fixtures for the tests of workflows."""
 
+import gc
+
 import pytest
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _freeze_earlier_objects() -> None:
+    """Hide what earlier modules have cached from the garbage collector, which the tests of leaks run many times."""
+    gc.collect()
+    gc.freeze()
 
 
 @pytest.fixture

@@ -29,6 +29,7 @@ def register(cluster: Cluster) -> None:
     cluster.register(cart)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("field", ["key", "unique_key"])
 def test_key_may_contain_any_character(cluster: Cluster, field: str) -> None:
     for key in ["a/b?c#d", "..", "%2F +", ",key=x", "namespace=a,", "\u00a0\u2028é", "😀" * 200]:

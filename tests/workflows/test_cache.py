@@ -19,6 +19,8 @@ import structlog.testing
 import quorate
 from quorate.testing import Cluster
 
+pytestmark = pytest.mark.exhaustive
+
 LARGE_BYTES = 300_000
 
 log = logging.getLogger("application")
@@ -331,6 +333,7 @@ async def run_async_body(name: str) -> None:
     await BODIES[name]()
 
 
+@pytest.mark.exhaustive(fast=4)
 @pytest.mark.parametrize("name", BODIES)
 def test_eviction_at_any_wait_starts_nothing_repeats_no_output_and_leaks_nothing(
     name: str, caplog: pytest.LogCaptureFixture, capsys: pytest.CaptureFixture[str]

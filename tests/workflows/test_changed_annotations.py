@@ -13,6 +13,8 @@ import pytest
 import quorate
 from quorate.testing import Cluster
 
+pytestmark = pytest.mark.exhaustive
+
 Size = enum.Enum("Size", "SMALL LARGE")
 ShiftedSize = enum.Enum("ShiftedSize", "TINY SMALL LARGE")
 RenamedSize = enum.Enum("RenamedSize", "SMALL BIG HUGE")

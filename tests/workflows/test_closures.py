@@ -16,6 +16,8 @@ import quorate
 from quorate.testing import Cluster
 from tests.workflows.test_natural_code import HOUR, double, nap, run
 
+pytestmark = pytest.mark.exhaustive
+
 
 def register_compensation() -> None:
     with quorate.saga() as undo:

@@ -298,6 +298,7 @@ def check_outcomes(cluster: Cluster, tasks: list[str], *, is_exact: bool = True)
         assert not is_exact or len({effect.data["key"] for effect in effects}) == 4
 
 
+@pytest.mark.exhaustive(fast=4)
 @pytest.mark.parametrize(("change", "library", "crashes"), list(list_cases()))
 def test_change_has_the_documented_effect_at_every_point(
     change: Change, library: str, crashes: bool, monkeypatch: pytest.MonkeyPatch
@@ -318,6 +319,7 @@ def test_change_has_the_documented_effect_at_every_point(
         check_outcomes(cluster, tasks, is_exact=not crashes or change.verdict is Verdict.SAFE)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("change", [change for change in CHANGES if change.guarded], ids=lambda change: change.row)
 def test_guarded_change_holds_no_workflow(change: Change, monkeypatch: pytest.MonkeyPatch) -> None:
     with Cluster(peers=1) as cluster:

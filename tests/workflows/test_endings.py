@@ -15,6 +15,8 @@ from quorate.testing import Cluster
 from tests.workflows.test_branches import start
 from tests.workflows.test_scenarios import HOUR, Outside, approval, inline, work, work_async
 
+pytestmark = pytest.mark.exhaustive
+
 __all__ = ["start"]
 
 END_S = 20
@@ -283,6 +285,7 @@ def test_child_that_nobody_awaits_does_not_start_during_a_cleanup(end: Any) -> N
     assert end(submit, lambda: clean_up_after(approval)) == ["cleanup"]
 
 
+@pytest.mark.exhaustive(fast=2)
 @pytest.mark.parametrize("fails_first", [False, True])
 def test_nested_sagas_of_a_branch_finish_their_compensations(end: Any, fails_first: bool) -> None:
     async def branch() -> None:

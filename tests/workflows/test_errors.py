@@ -22,6 +22,8 @@ from quorate import patterns
 from quorate.conversion.exceptions.declarations import UNSET_MAX
 from quorate.testing import Cluster
 
+pytestmark = pytest.mark.exhaustive
+
 kinds = pytest.mark.parametrize("kind", ["step", "task"])
 
 

@@ -26,6 +26,8 @@ from tests.workflows.test_scenarios import (
     work_async,
 )
 
+pytestmark = pytest.mark.exhaustive
+
 __all__ = ["style"]
 
 

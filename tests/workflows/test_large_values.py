@@ -131,6 +131,7 @@ def test_paths_select_parts_of_a_large_result(cluster: Cluster) -> None:
     assert described == [hash_of(make_data(100_000)), 99_999, {"$quorate": "blob", "id": "x"}]
 
 
+@pytest.mark.slow
 def test_finished_dependencies_may_have_more_results_than_fit_in_a_command(cluster: Cluster) -> None:
     sources = [cluster.submit(produce, 45_000, seed) for seed in range(120)]
     quorate.gather(sources)

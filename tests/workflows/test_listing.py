@@ -66,6 +66,7 @@ def test_list_includes_workflows_that_are_detached_or_have_not_started(cluster: 
     assert select(cluster, workflows=True) == ["child", "starter", "parent"]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("force_replays", [False, True])
 def test_awaited_signals_follow_timeouts_races_and_branches(cluster: Cluster, force_replays: bool) -> None:
     @quorate.workflow("listing.flow")

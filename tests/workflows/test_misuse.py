@@ -54,6 +54,7 @@ async def time_out_with_spare_calls() -> None:
                 await call
 
 
+@pytest.mark.exhaustive
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 @pytest.mark.parametrize(
     "part", [stop_at_first_success, close_on_purpose, cancel_before_start, abandon_generator, time_out_with_spare_calls]

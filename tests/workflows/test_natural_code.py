@@ -21,6 +21,8 @@ import pytest
 import quorate
 from quorate.testing import Cluster
 
+pytestmark = pytest.mark.exhaustive
+
 HOUR = 3_600
 approval = quorate.Signal("approval", bool)
 
@@ -80,6 +82,7 @@ async def gather_async_handle() -> None:
     quorate.gather(list[Any]([await double.asubmit(1)]))
 
 
+@pytest.mark.exhaustive(fast=2)
 @pytest.mark.parametrize(
     ("body", "advice"),
     [

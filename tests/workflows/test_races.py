@@ -9,6 +9,8 @@ import quorate
 from quorate.testing import Cluster
 from tests.workflows.test_natural_code import HOUR, approval, double, double_async, nap, run
 
+pytestmark = pytest.mark.exhaustive
+
 
 @pytest.mark.parametrize("delay_s", [0, 100])
 def test_items_are_yielded_in_journal_order_however_late_the_body_asks(cluster: Cluster, delay_s: int) -> None:

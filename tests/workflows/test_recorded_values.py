@@ -17,6 +17,8 @@ from quorate import patterns
 from quorate.node.handlers import builtin_workflows
 from quorate.testing import Cluster
 
+pytestmark = pytest.mark.exhaustive
+
 HOUR = 3_600
 
 

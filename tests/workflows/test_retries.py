@@ -10,6 +10,8 @@ import quorate
 from quorate.testing import Cluster
 from tests.workflows.test_scenarios import DAY, HOUR, Outside, Style, approval, inline_async, style, work, work_async
 
+pytestmark = pytest.mark.exhaustive
+
 __all__ = ["style"]
 
 

@@ -20,6 +20,8 @@ from quorate.cli.common.connection import CliConnection
 from quorate.cli.tasks.replay import replay
 from quorate.testing import Cluster
 
+pytestmark = pytest.mark.exhaustive
+
 pytest_plugins = ["pytester"]
 
 HOUR, DAY = 3_600, 86_400

@@ -8,6 +8,8 @@ import pytest
 import quorate
 from quorate.testing import Cluster, WaitLimitError
 
+pytestmark = pytest.mark.exhaustive
+
 events: list[str] = []
 broken: set[str] = set()
 never = quorate.Signal("never", bool)

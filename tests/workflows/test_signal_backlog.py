@@ -22,6 +22,8 @@ from tests.workflows.test_scenarios import (
     work_async,
 )
 
+pytestmark = pytest.mark.exhaustive
+
 __all__ = ["style"]
 
 

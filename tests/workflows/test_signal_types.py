@@ -40,6 +40,7 @@ def make_reader(kind: Any, version: str = "1") -> Any:
     return reader
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("name", "value", "field"),
     [

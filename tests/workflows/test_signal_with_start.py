@@ -91,6 +91,7 @@ def test_event_is_not_lost_when_it_arrives_as_the_workflow_ends(cluster: Cluster
     assert any(run.workflow.next_run for run in runs)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("ending", ["return", "raise", "cancel", "force", "total_timeout", "expires"])
 def test_next_run_receives_the_unread_signals_and_the_arguments_of_the_oldest(cluster: Cluster, ending: str) -> None:
     options: Any = {"total_timeout": {"total_timeout": 5}, "expires": {"held": True, "expires": 5}}.get(ending, {})
@@ -133,6 +134,7 @@ def test_next_run_is_held_if_a_deploy_has_made_its_arguments_invalid(cluster: Cl
     assert second.result() == ("second", 1)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("has_unread", [False, True])
 def test_next_run_waits_for_the_failure_handler(cluster: Cluster, has_unread: bool) -> None:
     first = ada.options(on_failure=report.request()).submit()

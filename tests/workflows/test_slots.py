@@ -12,6 +12,8 @@ from quorate.consensus.protocol.commands import Command, Pause, SetNamespace
 from quorate.scheduling.model.breaker import BreakerRule
 from quorate.testing import Cluster
 
+pytestmark = pytest.mark.exhaustive
+
 STAGED: list[int] = []
 STARTS: list[str] = []
 

@@ -11,6 +11,8 @@ import quorate
 from quorate import patterns
 from quorate.testing import Cluster
 
+pytestmark = pytest.mark.exhaustive
+
 events: list[str] = []
 broken: set[str] = set()
 go = quorate.Signal("go", bool)

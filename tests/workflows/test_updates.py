@@ -14,6 +14,8 @@ from quorate.consensus.fsm.store import updates
 from quorate.testing import Cluster, replay_journals, save_journal
 from tests.workflows.test_scenarios import DAY
 
+pytestmark = pytest.mark.exhaustive
+
 
 @dataclass
 class Item:

@@ -16,6 +16,8 @@ from quorate.scheduling.workflows import arguments
 from quorate.scheduling.workflows.replay import Replay
 from quorate.testing import Cluster
 
+pytestmark = pytest.mark.exhaustive
+
 
 @quorate.task("upgrades.charge")
 def charge(cents: int) -> int:

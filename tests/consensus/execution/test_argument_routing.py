@@ -69,6 +69,7 @@ def claimers(log: LogHarness, number: int = 1) -> str:
     )
 
 
+@pytest.mark.exhaustive(fast=6)
 @pytest.mark.parametrize("order", ["".join(order) for order in permutations("abc")])
 @pytest.mark.parametrize(
     ("deployed", "args", "expected"),

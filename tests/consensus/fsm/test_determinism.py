@@ -51,6 +51,7 @@ def test_replica_restored_from_snapshot_behaves_identically(seed: int) -> None:
     assert other.next_due() == generator.log.machine.next_due()
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("seed", SEEDS)
 def test_task_events_follow_state_transition_table(seed: int) -> None:
     states: dict[TaskId, State] = {}

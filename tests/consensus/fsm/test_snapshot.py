@@ -24,6 +24,7 @@ def restored(chunks: list[bytes]) -> StateMachine:
     return restore.finish()
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("seed", range(8))
 @pytest.mark.parametrize("limit_bytes", [1, 700])
 def test_snapshot_is_consistent_while_entries_are_applied(seed: int, limit_bytes: int) -> None:

@@ -32,16 +32,19 @@ def test_safety_holds_under_network_faults(seed: int) -> None:
     assert len(run(seed, NETWORK, 3).acked) > 20
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("seed", range(10, 15))
 def test_safety_holds_when_unflushed_writes_are_lost(seed: int) -> None:
     assert len(run(seed, DISKS, 3).acked) > 20
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("seed", range(20, 25))
 def test_safety_holds_under_all_faults_including_disk_loss(seed: int) -> None:
     assert len(run(seed, EVERYTHING, 3).acked) > 20
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("seed", range(30, 32))
 def test_safety_holds_with_five_peers(seed: int) -> None:
     assert len(run(seed, EVERYTHING, 5, 25.0).acked) > 20

@@ -17,6 +17,7 @@ def is_lost(world: World, *blobs: str) -> bool:
     return all(sorted(peer.blobs.list_lost()) == sorted(blobs) for peer in world.live_peers())
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("is_restarted", [False, True])
 @pytest.mark.parametrize("remains", [DATA[::-1], DATA[:100], None], ids=["corrupted", "truncated", "deleted"])
 def test_unread_copy_is_reported_and_repaired(remains: bytes | None, is_restarted: bool) -> None:

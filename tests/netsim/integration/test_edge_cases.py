@@ -49,6 +49,7 @@ def test_leader_accepts_writes_while_writing_snapshot() -> None:
     assert peer.raft.counters.snapshots_taken == taken, "invalid test setup: the snapshot finished too early"
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("role", ["leader", "follower"])
 def test_read_takes_one_round_trip_without_waiting_for_heartbeat(role: str) -> None:
     world = cluster(seed=5)
@@ -118,6 +119,7 @@ def test_due_timer_causes_no_busy_loop_during_leadership_transfer() -> None:
     assert steps < 500
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("size_bytes", [16 * 1024 * 1024 - 4_000, 17 * 1024 * 1024])
 @pytest.mark.parametrize("role", ["leader", "follower"])
 def test_oversized_command_is_rejected_and_peer_keeps_running(role: str, size_bytes: int) -> None:

@@ -40,6 +40,7 @@ def checkpoint(state: bytes) -> Checkpoint:
     return Checkpoint(state, checksum_of(state))
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("victim", ["worker", "leader"])
 def test_handler_side_effects_commit_atomically_despite_peer_crash(victim: str) -> None:
     """A peer is killed at varying times after the handler returns. Either all side effects commit or none does."""

@@ -153,6 +153,7 @@ def test_stale_result_does_not_end_newer_attempt() -> None:
     assert found.fence == task.fence
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("link_s", [0.001, 0.1])
 def test_peer_detects_its_lease_expiry_before_its_task_is_reassigned(link_s: float) -> None:
     """The peer that holds the lease must notice the expiry in time, even though its own clock runs 4% slow.

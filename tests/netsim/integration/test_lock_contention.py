@@ -37,6 +37,7 @@ def contention_scenario(count: int) -> Scenario:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [50, pytest.param(1_000, marks=pytest.mark.soak)])
 def test_locks_and_queue_positions_survive_full_restart(count: int) -> None:
     outcome = play(contention_scenario(count))

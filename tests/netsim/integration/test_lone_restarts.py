@@ -38,6 +38,7 @@ def test_state_survives_a_power_cut_soon_after_the_last_write(peer: str) -> None
     assert running(world, peer).find(reply.task) is not None
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("idle_s", [0.0, 1.0], ids=["commit unknown", "commit stored"])
 @pytest.mark.parametrize("pause", [Pause("queue", QUEUE), Pause("cluster", ""), Pause("peer", "a")], ids=str)
 def test_pause_holds_after_restart(pause: Pause, idle_s: float) -> None:

@@ -37,6 +37,7 @@ REQUESTS: dict[str, Callable[[Peer, float, Reply], object]] = {
 }
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("role", ["leader", "follower"])
 @pytest.mark.parametrize("fault", ["partition", "one_way", "half_open", "stall", "others freeze", "others kill"])
 def test_requests_meet_deadline_without_busy_loop(fault: str, role: str) -> None:

@@ -51,6 +51,7 @@ def is_deposed_by(victim: Peer, sender: str) -> bool:
     return victim.raft.term != term
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("after_s", [0.05, 10.0])
 @pytest.mark.parametrize("removes_leader", [False, True])
 def test_removed_peer_cannot_connect_or_depose_the_leader(after_s: float, removes_leader: bool) -> None:
@@ -73,6 +74,7 @@ def test_unknown_peer_cannot_join_a_cluster_that_has_a_leader() -> None:
         assert "z" not in victim.upgrades.peer_levels
 
 
+@pytest.mark.exhaustive(fast=3)
 @pytest.mark.parametrize("kind", get_args(Message))
 def test_no_kind_of_message_from_a_removed_peer_reaches_a_handler(kind: type, monkeypatch: pytest.MonkeyPatch) -> None:
     world = removed_world()

@@ -91,6 +91,7 @@ def all_up(world: World) -> bool:
     return all(has_session(world, peer) for peer in world.ids)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("seed", range(3))
 def test_each_scheduled_run_fires_once_despite_leader_crashes(seed: int) -> None:
     world = cluster(seed=20 + seed)

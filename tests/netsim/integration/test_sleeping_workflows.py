@@ -61,6 +61,7 @@ def test_default_limits_admit_100_000_sleeping_workflows(monkeypatch: pytest.Mon
     assert min(Limits().live_tasks, Limits().live_bytes / size_bytes) / 2 > 100_000
 
 
+@pytest.mark.slow
 def test_new_task_starts_promptly_while_many_timers_are_due(monkeypatch: pytest.MonkeyPatch) -> None:
     count = BUDGET + 200
     world = quiet_cluster()

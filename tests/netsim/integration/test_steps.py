@@ -117,6 +117,7 @@ RARE_INPUTS: dict[str, Callable[[Peer], None]] = {
 }
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("name", RARE_INPUTS)
 def test_idle_peer_wakes_immediately_for_rare_inputs_such_as_backup_requests(name: str) -> None:
     """Random simulations never generate these inputs.

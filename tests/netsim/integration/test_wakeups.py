@@ -19,6 +19,8 @@ from tests.netsim.cluster import ReplyRecorder, has_session, leader_id, others, 
 from tests.netsim.integration.test_round_trips import quiet_cluster
 from tests.netsim.integration.test_spreading import propose
 
+pytestmark = pytest.mark.exhaustive
+
 ENDLESS = b'{"run_s":200.0,"failures":0}'
 PROMPTLY_S = 0.4
 
@@ -162,6 +164,7 @@ def test_restarted_peer_has_no_cache() -> None:
     assert flow.continuation() == (leader, True)
 
 
+@pytest.mark.exhaustive(fast=2)
 @pytest.mark.parametrize("home", "abc")
 @pytest.mark.parametrize("child_peer", "ab")
 @pytest.mark.parametrize("lead_s", [-1.0, -0.0003, 0.0003, 1.0])

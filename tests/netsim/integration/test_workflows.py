@@ -12,6 +12,8 @@ from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.world import World
 from quorate.testing.scripted import serve_scripts
 
+pytestmark = pytest.mark.exhaustive
+
 
 def one_workflow(params: WorkflowParams, *faults: Fault, at: float = 2.0, seconds: float = 4.0) -> Scenario:
     operation = Operation(at=at, do="run_workflow", key="workflow", params=params)

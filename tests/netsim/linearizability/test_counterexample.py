@@ -38,6 +38,7 @@ def generate_counterexample(kind: str, rng: random.Random) -> Counterexample:
             return verdict.counterexample
 
 
+@pytest.mark.exhaustive
 @kinds
 @given(rng=generators.rngs())
 def test_counterexample_is_not_linearizable(kind: str, rng: random.Random) -> None:
@@ -51,6 +52,7 @@ def test_counterexample_is_not_linearizable(kind: str, rng: random.Random) -> No
         assert not brute_force.has_order(counterexample.operations, model, starts)
 
 
+@pytest.mark.exhaustive
 @kinds
 @given(rng=generators.rngs())
 def test_counterexample_is_minimal(kind: str, rng: random.Random) -> None:

@@ -138,6 +138,7 @@ def first_disagreement() -> str | None:
     return None
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("name", MUTANTS)
 def test_deliberately_broken_checker_disagrees_with_brute_force(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     MUTANTS[name](monkeypatch)

@@ -27,6 +27,7 @@ def test_every_bundled_scenario_has_a_transcript() -> None:
     assert {file.stem for file in SCENARIOS_DIR.glob("*.txt")} == {file.stem for file in SCENARIOS}
 
 
+@pytest.mark.exhaustive(fast=2)
 @pytest.mark.parametrize("file", SCENARIOS, ids=lambda file: file.stem)
 def test_bundled_scenario_has_description_and_short_transcript(file: Path) -> None:
     assert file.read_text("utf-8").startswith("# ")

@@ -54,6 +54,7 @@ def test_scenario_round_trips_through_yaml(scenario: Scenario) -> None:
     assert parse_scenario(dump_scenario(scenario, ("a note\nof two lines",))) == scenario
 
 
+@pytest.mark.exhaustive(fast=4)
 @pytest.mark.parametrize("profile", sorted(PROFILES))
 def test_randomly_generated_scenarios_pass_scenario_file_validation(profile: str) -> None:
     for seed in range(5):
@@ -74,6 +75,7 @@ def test_yaml_words_on_and_no_are_parsed_as_strings_not_booleans() -> None:
     ) == Scenario(faults=(Fault(at=1.0, do="kill", on=("a",)),), operations=(Operation(at=1.0, do="read", key="no"),))
 
 
+@pytest.mark.exhaustive(fast=5)
 @pytest.mark.parametrize(
     ("text", "line", "field", "message"),
     [
@@ -196,6 +198,7 @@ def test_invalid_scenario_reports_line_and_field(text: str, line: int, field: st
     assert message in str(raised.value)
 
 
+@pytest.mark.slow
 def test_deep_nesting_is_rejected() -> None:
     deep = "conditions: " + "{a: " * 100 + "1" + "}" * 100
     with pytest.raises(ScenarioError, match="nested too deeply"):

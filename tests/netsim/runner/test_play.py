@@ -52,6 +52,7 @@ def test_simulation_trace_is_independent_of_task_packing(seed: int, monkeypatch:
     assert run(seed, SHORT).digest == expected
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("python", OTHERS)
 def test_simulation_trace_is_independent_of_python_version(python: str) -> None:
     found = shutil.which(python)

@@ -96,6 +96,7 @@ def test_bracketed_ipv6_address_is_accepted(tmp_path: Path) -> None:
     assert config.peer("a").raft.is_loopback
 
 
+@pytest.mark.exhaustive(fast=6)
 @pytest.mark.parametrize(
     ("old", "new", "line", "key", "got", "fix"),
     [
@@ -330,6 +331,7 @@ def test_config_error_includes_line_number_and_key_and_suggested_fix(
     assert fix in matching[0].fix
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("content", "got"),
     [

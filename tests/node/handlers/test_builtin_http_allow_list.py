@@ -117,6 +117,7 @@ def test_unsupported_method_is_rejected(server: RecordingServer, method: str) ->
     assert server.requests == []
 
 
+@pytest.mark.exhaustive(fast=2)
 @pytest.mark.parametrize(
     "path",
     [

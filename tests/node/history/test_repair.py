@@ -101,6 +101,7 @@ async def test_damaged_index_is_rebuilt_without_other_peers(harness: HistoryHarn
         reader.check_integrity()
 
 
+@pytest.mark.exhaustive
 @pytest.mark.usefixtures("unfinished_check")
 @pytest.mark.parametrize("is_leaf", [True, False], ids=["leaf", "root"])
 @pytest.mark.parametrize("tree", ["ended_by_id", "ended_by_key"])

@@ -25,6 +25,7 @@ def size_on_disk(harness: HistoryHarness) -> int:
     return sum(file.stat().st_size for file in harness.directory.iterdir())
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("count", "fields"),
     [
@@ -54,6 +55,7 @@ async def test_files_stay_near_the_byte_limit(harness: HistoryHarness, count: in
     assert end_seqs(history.rows_between(0, count, 10 * MIB)) == list(range(floor[0] + 1, count + 1))
 
 
+@pytest.mark.slow
 async def test_byte_limit_covers_parents_and_roots(harness: HistoryHarness) -> None:
     history, log = harness.open(), LogHarness()
     log.done(SetLimits(Limits(history_bytes=LIMIT_BYTES)))

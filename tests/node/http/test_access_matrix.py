@@ -119,6 +119,7 @@ async def probe(open_site: OpenSite) -> Probe:
     return Probe(await open_site(settings), principals)
 
 
+@pytest.mark.exhaustive(fast=12)
 @pytest.mark.parametrize("name", sorted(ENDPOINTS))
 async def test_endpoint_needs_its_permission_in_the_namespace_of_the_object(probe: Probe, name: str) -> None:
     await check_endpoint(probe, name)

@@ -263,6 +263,7 @@ BAD: list[BadRequest] = [
 ]
 
 
+@pytest.mark.exhaustive(fast=12)
 @pytest.mark.parametrize("bad", BAD, ids=lambda bad: bad.description)
 async def test_invalid_request_is_rejected_with_field_name(site: Site, bad: BadRequest) -> None:
     await site.http.get("/livez")
@@ -308,6 +309,7 @@ QUERIES = [
 ]
 
 
+@pytest.mark.exhaustive(fast=2)
 @pytest.mark.parametrize(("path", "field"), QUERIES)
 async def test_error_for_invalid_query_parameter_includes_its_name(site: Site, path: str, field: str) -> None:
     status, data = await site.get(path)

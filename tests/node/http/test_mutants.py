@@ -159,6 +159,7 @@ MUTANTS = [
 ]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda m: f"{m.guarantee}-{m.apply.__name__}")
 async def test_each_injected_http_bug_is_detected_by_an_existing_test(
     mutant: Mutant, site: Site, monkeypatch: Patch, openapi_contract: list[str]

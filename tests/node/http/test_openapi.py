@@ -198,6 +198,7 @@ async def test_openapi_describes_202_responses(site: Site, path: str, schema: st
     assert list(_references(response["content"])) == [f"#/components/schemas/{schema}"]
 
 
+@pytest.mark.slow
 async def test_every_schema_is_valid_json_schema(site: Site) -> None:
     """Python accepts patterns that other languages do not, such as those that end in a backslash and `Z`."""
     _, document = await site.get("/openapi.json")

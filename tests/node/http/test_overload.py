@@ -37,6 +37,7 @@ def rejections(site: Site, cause: str) -> float | None:
     return site.registry.get_sample_value("quorate_overload_rejections_total", {"cause": cause})
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("path", "body"),
     [

@@ -376,6 +376,7 @@ def test_certificate_without_identity_uri_does_not_authenticate_a_principal() ->
     assert identify_certificate({"subjectAltName": (("DNS", "quorate://shop/peer/a"),)}, "shop") is None
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("damage", ["half", "gone", "swapped", "other"])
 def test_previous_certificate_stays_in_use_if_its_replacement_is_invalid(tmp_path: Path, damage: str) -> None:
     config = with_certificates(tmp_path)

@@ -142,6 +142,7 @@ def test_invalid_hook_fails_at_the_decorator(decorator: Any, function: Any, mess
         decorator(function)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("handler", "args", "timeout_s", "error"),
     [

@@ -39,6 +39,7 @@ async def test_handler_in_child_process_sees_its_scheduled_time() -> None:
         assert (facts["schedule"], facts["occurrence"]) == ("shop/report", "2026-01-01T00:00:00.500000+00:00")
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("handler", ["t.facts", "t.facts_isolated"])
 async def test_handler_in_worker_process_sees_cluster_time_instead_of_host_time(handler: str) -> None:
     cluster_time_s = 4_000_000_000
@@ -96,6 +97,7 @@ async def test_printing_in_handler_does_not_corrupt_messages_to_parent_process()
         assert value_of(await harness.run("t.print_isolated")) == "printed"
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(("handler", "args", "message"), [("t.die", {"code": 3}, "3"), ("t.segfault", {}, "SIGSEGV")])
 async def test_child_crash_fails_attempt_and_child_is_replaced(
     handler: str, args: dict[str, int], message: str
@@ -163,6 +165,7 @@ async def test_isolated_handler_runs_on_the_main_thread() -> None:
         assert value_of(await harness.run("t.main_thread")) is True
 
 
+@pytest.mark.slow
 async def test_crash_is_logged_by_the_replacement_if_no_shared_worker_serves(capfd: pytest.CaptureFixture[str]) -> None:
     async with pool_harness(processes=True) as harness:
         await harness.run("t.facts_isolated")

@@ -265,6 +265,7 @@ def write(path: Path, source: str) -> None:
     path.write_text(source, "utf-8")
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("source", "message"),
     [

@@ -49,6 +49,7 @@ async def test_closing_standard_output_does_not_affect_later_attempts(capfd: pyt
     assert capfd.readouterr().out.count("a report") == 2
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("processes", [False, True])
 async def test_frozen_exception_is_reported_with_its_own_type(processes: bool) -> None:
     async with pool_harness(processes=processes, modules=MODULES) as harness:

@@ -256,6 +256,7 @@ def test_failed_rolling_restart_reports_which_peer_was_left_drained(run: Run, mo
     assert (result.code, "quorate cluster resume peer b" in result.error) == (1, True)
 
 
+@pytest.mark.exhaustive(fast=2)
 @pytest.mark.parametrize(
     "command", [[], *([name] for name in quorate.list_commands(click.Context(quorate)))], ids=" ".join
 )

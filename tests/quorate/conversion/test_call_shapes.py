@@ -42,6 +42,7 @@ def pass_result(returned: Any, value: Any, received: Any, path: str = "") -> Any
         return cluster.options(after=[first.id]).submit(consumer, reference).result()
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("returned", "value", "received", "path", "expected"),
     [

@@ -66,6 +66,7 @@ def send(task: Task, /, *args: Any, **kwargs: Any) -> Any:
     return receive(task, encoded)
 
 
+@pytest.mark.exhaustive(fast=6)
 @pytest.mark.parametrize(("annotation", "value"), m.PRESERVED)
 def test_argument_and_result_keep_value_and_type(annotation: Any, value: Any) -> None:
     task = make_identity(annotation)

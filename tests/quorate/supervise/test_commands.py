@@ -25,6 +25,7 @@ while True:
 """
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("command", "code"),
     [

@@ -17,6 +17,8 @@ from quorate.client.sender import HOLD_S, Submission
 from quorate.testing import Cluster
 from quorate.testing.backend import TransportBackend
 
+pytestmark = pytest.mark.exhaustive
+
 
 @quorate.task("batching.nap")
 async def nap(seconds: float) -> float:

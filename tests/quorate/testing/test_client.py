@@ -184,6 +184,7 @@ def test_wait_limit_applies_only_to_calls_without_timeout(cluster: Cluster) -> N
         cluster.wait_limit = 1
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("fault", ["kill", "freeze", "partition"])
 def test_waiting_client_fails_over(cluster: Cluster, fault: str) -> None:
     handle = cluster.options(delay=3).submit(shop.double, 1)

@@ -349,6 +349,7 @@ def run_scenario(function: Scenario, cluster: Cluster) -> None:
     function(cluster)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("function", SCENARIOS, ids=lambda function: function.__name__)
 def test_operations_work_in_simulated_cluster(cluster: Cluster, function: Scenario) -> None:
     run_scenario(function, cluster)

@@ -9,6 +9,7 @@ from quorate.api.tasks import RETRY
 from quorate.testing import Cluster
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("read", ["result", "gather", "state", "as_completed", "async"])
 def test_handle_notices_a_retry_by_another_process(cluster: Cluster, read: str) -> None:
     errors = ["the bank is down"]
@@ -45,6 +46,7 @@ def test_handle_keeps_a_failure_that_cannot_be_read_again(cluster: Cluster) -> N
     assert kept.state == "failed"
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("call", ["run", "submit", "result", "gather"])
 def test_call_leaves_a_frozen_leader_soon_after_the_election(cluster: Cluster, call: str) -> None:
     leader = cluster.leader

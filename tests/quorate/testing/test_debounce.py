@@ -62,6 +62,7 @@ def test_submission_while_the_handler_runs_is_not_lost(cluster: Cluster) -> None
     cluster.check()
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("options", "field"),
     [

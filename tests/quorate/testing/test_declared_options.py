@@ -57,6 +57,7 @@ CALLERS: dict[str, Callable[[Cluster], str]] = {
 }
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("caller", CALLERS)
 def test_declared_options_hold_for_every_caller(cluster: Cluster, caller: str) -> None:
     cluster.register(send, alarm, stage)

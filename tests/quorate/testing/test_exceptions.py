@@ -10,6 +10,8 @@ import quorate
 from quorate.conversion.blobs import VALUE_MAX_BYTES
 from quorate.testing import Cluster
 
+pytestmark = pytest.mark.exhaustive
+
 RETRY_ONCE = quorate.Retry(max=1, schedule=(1,), on=["ConnectionError", "OSError:ENOSPC"])
 
 

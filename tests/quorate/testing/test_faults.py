@@ -152,6 +152,7 @@ def test_via_option_submits_task_through_the_given_peer(cluster: Cluster) -> Non
         assert handle.info().peer == peer, "an idle peer runs the tasks that it accepts"
 
 
+@pytest.mark.exhaustive
 @pytest.mark.quorate(seeds=5)
 def test_all_tasks_finish_after_heal_method_stops_random_fault_injection(cluster: Cluster) -> None:
     cluster.register(shop)

@@ -68,6 +68,7 @@ SUBMISSIONS: dict[str, Callable[[Cluster, Any], Any]] = {
 }
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("name", SUBMISSIONS)
 def test_handle_stands_for_its_result_and_data_stays_data(cluster: Cluster, name: str) -> None:
     first = cluster.options(delay=5).submit(same, {"$$result": 7})
@@ -146,6 +147,7 @@ def test_empty_batches_succeed(cluster: Cluster) -> None:
     assert list(cluster.map(same, [])) == list(quorate.Executor(cluster).map(same, [])) == []
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(("size", "accepted"), [(1_000, 0), (60_000, 74)])
 def test_batch_is_atomic_unless_it_exceeds_the_size_of_a_request(cluster: Cluster, size: int, accepted: int) -> None:
     tasks = [same.options(held=True).request("x" * size)] * 74

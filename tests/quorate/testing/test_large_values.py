@@ -60,6 +60,7 @@ class Upload(pydantic.BaseModel):
     pages: tuple[bytes, ...]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("page", [b"\xff\x00", SCAN, bytes(300_000)], ids=["small", "large", "valid-text"])
 def test_pydantic_model_carries_binary_data(cluster: Cluster, page: bytes) -> None:
     @quorate.task("large.repeat")
@@ -114,6 +115,7 @@ def test_repeated_key_returns_the_first_task_and_rejects_other_content() -> None
     assert raised.value.status == 422
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("handler", "argument", "field"),
     [

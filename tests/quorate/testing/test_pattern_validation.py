@@ -52,6 +52,7 @@ def stage(position: int) -> str:
     return "accepted"
 
 
+@pytest.mark.exhaustive(fast=2)
 @pytest.mark.parametrize("position", range(len(INVALID_CALLS)))
 def test_invalid_call_is_rejected_with_its_field(cluster: Cluster, position: int) -> None:
     mode, args, field = INVALID_CALLS[position]

@@ -93,6 +93,7 @@ def test_command_line_options_override_peers_and_seeds_set_by_pytest_marker(suit
     run_pytest(suite, "--quorate-seed", "77").assert_outcomes(passed=1)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("mark", "message"),
     [
@@ -108,6 +109,7 @@ def test_invalid_marker_is_rejected(suite: pytest.Pytester, mark: str, message: 
     assert message in result.stdout.str() + result.stderr.str()
 
 
+@pytest.mark.slow
 def test_invalid_seed_options_are_rejected(suite: pytest.Pytester) -> None:
     suite.makepyfile(PASSES)
     for option, value, message in (
@@ -239,6 +241,7 @@ def test_plugin_does_not_import_simulator_until_needed(suite: pytest.Pytester) -
     run_pytest(suite).assert_outcomes(passed=1)
 
 
+@pytest.mark.slow
 def test_importing_plugin_without_pytest_suggests_installing_it() -> None:
     import subprocess
     import sys

@@ -180,6 +180,7 @@ def test_retry_resumes_from_previous_checkpoint_when_latest_fails_validation(clu
     assert starts == [None, 2]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("seed", range(3))
 def test_every_balance_transfer_is_applied_once_despite_random_faults(seed: int) -> None:
     """Despite crashes, freezes and partitions, the balance equals the sum of the successful transfers."""

@@ -31,6 +31,7 @@ def test_handler_and_test_read_simulated_time_from_chosen_start(cluster: Cluster
     assert abs(cluster.wall_time - START - timedelta(seconds=cluster.now)) < TOLERANCE
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("jump_s", [-3600, 3600])
 def test_time_and_deadline_ignore_skewed_host_clock(cluster: Cluster, jump_s: int) -> None:
     @quorate.task("t.clock")

@@ -48,6 +48,7 @@ def test_replay_repeats_no_output(
     assert {line: max(each.count(line) for each in outputs) for line in lines} == dict.fromkeys(lines, 1)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("overlap", "states"),
     [

@@ -11,6 +11,8 @@ import pytest
 import quorate
 from quorate.testing import Cluster, NondeterminismError, WaitLimitError
 
+pytestmark = pytest.mark.exhaustive
+
 approval = quorate.Signal("approval", bool)
 
 
@@ -131,6 +133,7 @@ def test_divergence_of_an_attempt_that_a_deploy_has_overtaken_does_not_fail_the_
     assert handle.result() == 1.5
 
 
+@pytest.mark.slow
 def test_forced_replays_of_a_long_workflow_become_rare(cluster: Cluster) -> None:
     @quorate.workflow
     def count() -> int:

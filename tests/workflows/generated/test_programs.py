@@ -37,6 +37,7 @@ SEARCHED_SEEDS = 1_000
 """A planted bug must show within this many seeds."""
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     "start",
     [

@@ -9,6 +9,7 @@ from quorate.consensus.fsm.records.sorted_index import IdIndex
 from quorate.scheduling.model.task import TaskId
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("seed", range(10))
 def test_id_index_matches_dict(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sorted_index, "MAX_CHUNK_SIZE", 6)

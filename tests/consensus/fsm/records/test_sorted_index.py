@@ -11,6 +11,7 @@ HIGHEST = 60
 """A small value range, so that removed values are often added again."""
 
 
+@pytest.mark.exhaustive(fast=2)
 @pytest.mark.parametrize("seed", range(20))
 def test_sorted_index_matches_sorted_list(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """`SortedIndex` keeps its smallest values in a separate list, the head.

@@ -146,6 +146,7 @@ class Traffic:
         self.log.done(OpenSession(peer, self.incarnations[peer], TTL_MS, descriptor), peer, self.incarnations[peer])
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("seed", range(6))
 def test_tracked_resource_usage_equals_sum_over_running_tasks_after_random_commands(seed: int) -> None:
     traffic, other = Traffic(seed), StateMachine()

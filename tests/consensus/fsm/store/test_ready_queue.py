@@ -273,6 +273,7 @@ def test_retry_of_higher_priority_overtakes_old_backlog() -> None:
     assert head(log.machine) == [id_of(2), id_of(1)]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("obstacle", ["none", "throttle", "other queues", "paused handler"])
 def test_lower_priorities_get_a_share_of_a_continuous_stream_oldest_first(obstacle: str) -> None:
     log = LogHarness()

@@ -15,6 +15,7 @@ ALWAYS_TOUCHED = "counters"
 """The state machine calls `touch` on this table at the start of every log entry."""
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("seed", range(6))
 def test_touch_is_called_on_every_record_before_it_is_modified(seed: int) -> None:
     traffic = Traffic(seed)

@@ -46,6 +46,7 @@ def count_packed(machine: StateMachine) -> int:
     return sum(isinstance(task, bytes) for task in machine._store.tasks.records.stored.values())
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(("seed", "cached", "unhashed"), [(0, 0, 0), (1, 3, 0), (2, 3, 10), (3, 1_000, 5)])
 def test_packing_does_not_change_results(
     seed: int, cached: int, unhashed: int, monkeypatch: pytest.MonkeyPatch

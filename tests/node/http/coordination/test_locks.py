@@ -239,6 +239,7 @@ async def test_lock_name_may_contain_unicode_and_reserved_characters(site: Site,
 ACQUIRE = "locks/a/acquire"
 
 
+@pytest.mark.exhaustive(fast=2)
 @pytest.mark.parametrize(
     ("path", "body", "field"),
     [

@@ -113,6 +113,7 @@ async def test_reader_gets_no_action_buttons_and_cannot_post_them(secured: Site)
     assert "needs 'operate'" in page.text
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("operation", "url"),
     [
@@ -157,6 +158,7 @@ async def test_other_site_may_link_to_page_but_not_rebind_host_name(site: Site) 
     assert (await Visitor(site).get("tasks", Host="evil.example")).status == 421
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("name", ["login", "missing", *PAGES])
 async def test_page_has_strict_policy_and_only_relative_urls(site: Site, name: str) -> None:
     page = await Visitor(site).get(name)

@@ -70,6 +70,7 @@ def test_old_intervals_leave_the_window() -> None:
     assert recorder.report(window="24h").total.submitted == 3 * INTERVALS
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("unit_ms", [1, 40, 30_000])
 def test_percentiles_are_close_to_the_exact_values(unit_ms: int) -> None:
     recorder = Recorder()

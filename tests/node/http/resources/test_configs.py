@@ -92,6 +92,7 @@ async def test_config_put_supports_version_preconditions(site: Site) -> None:
     assert (await put(site, "c", {"retries": 3}, If_Match=f'"{data["version"]}"'))[0] == 412
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("field", "value", "message"),
     [

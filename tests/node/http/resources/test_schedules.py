@@ -74,6 +74,7 @@ async def test_schedule_can_be_paused_resumed_triggered_and_deleted(site: Site) 
     assert (await site.post("/v1/schedules/nightly/trigger", {}))[0] == 404
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("change", "field"),
     [

@@ -209,6 +209,7 @@ async def test_stale_peer_follows_the_log_and_does_not_undo_the_move() -> None:
     assert (cluster.owners("bakery"), cluster.routes("bakery")) == (["north"], ["north"] * 3)
 
 
+@pytest.mark.exhaustive(fast=4)
 @pytest.mark.parametrize("seed", range(40))
 async def test_no_two_shards_own_a_namespace_whatever_the_files_say(seed: int) -> None:
     cluster = Cluster(seed=seed)

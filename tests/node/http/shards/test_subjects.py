@@ -28,6 +28,7 @@ async def subjects_of(name: str, body: object = None, /, **query: str) -> Subjec
     return await find_subjects(ENDPOINTS[name], cast(Any, request))
 
 
+@pytest.mark.exhaustive(fast=8)
 @pytest.mark.parametrize("name", [name for name, endpoint in ENDPOINTS.items() if endpoint.namespaced])
 async def test_namespaced_operation_is_routed_or_known_to_be_per_shard(name: str) -> None:
     endpoint: Endpoint[Any] = ENDPOINTS[name]

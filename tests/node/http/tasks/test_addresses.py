@@ -26,6 +26,7 @@ def readdress(call: Call, address: str) -> Call:
     return call._replace(parameter=(address, *call.parameter[1:]) if isinstance(call.parameter, tuple) else address)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("name", sorted(name for name, each in ENDPOINTS.items() if "/tasks/{id}" in each.path))
 async def test_address_needs_read_and_the_endpoints_permission_in_its_namespace(probe: Probe, name: str) -> None:
     call = await CASES[name](KeyedScene(probe.site, OWN))

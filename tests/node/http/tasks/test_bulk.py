@@ -159,6 +159,7 @@ BAD: list[tuple[dict[str, object], str]] = [
 ]
 
 
+@pytest.mark.exhaustive(fast=2)
 @pytest.mark.parametrize(("body", "field"), BAD, ids=lambda value: str(value)[:50])
 async def test_invalid_bulk_request_is_rejected_without_writing_to_raft_log(
     site: Site, body: dict[str, object], field: str

@@ -88,6 +88,7 @@ async def test_invalid_outbox_request_names_the_field(site: Site, path: str, sta
     assert (actual_status, data["field"]) == (status, field)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(("quorum", "isolated_s"), [(True, 0.0), (False, 0.0), (False, 9.0)])
 @pytest.mark.parametrize(
     ("body", "field"),

@@ -62,6 +62,7 @@ async def test_task_records_region_of_submission_only_with_geographic_placement_
     ]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("payload", "field"),
     [

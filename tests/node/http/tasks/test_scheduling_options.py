@@ -73,6 +73,7 @@ async def test_namespace_list_is_paginated(site: Site) -> None:
     assert second["cursor"] is None
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("body", "field"),
     [
