@@ -44,10 +44,12 @@ def client(cluster: LiveCluster) -> Iterator[quorate.Client]:
 
 @pytest.mark.slow
 def test_placement_example_runs_tasks_on_peers_with_required_region_and_resources(client: quorate.Client) -> None:
-    assert example.run(client) == {
+    results = example.run(client)
+    # Another peer takes the task if the preferred one is late. The next test checks the ranking itself.
+    assert results.pop("preferred region") in {"eu-central", "eu-west"}
+    assert results == {
         "regions": ["eu-west"],
         "licences held by": ["a"],
-        "preferred region": "eu-central",
         "reason": "no_suitable_peer",
         "missing": {
             "a": ["licences 50: the peer has 3"],
@@ -55,6 +57,15 @@ def test_placement_example_runs_tasks_on_peers_with_required_region_and_resource
             "c": ["licences 50: the peer has 0"],
         },
     }
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("region", "peers"), [("eu-central", {"c"}), ("eu-west", {"a", "b"})])
+def test_preferred_region_ranks_first(client: quorate.Client, region: str, peers: set[str]) -> None:
+    handle = client.options(prefer={"region": region}, strategy="load", delay=3_600).submit("builtin.echo")
+    ranked = [candidate.peer for candidate in client.diagnostics.placement(handle.id).recommended]
+    handle.cancel("the ranking has been read")
+    assert set(ranked[: len(peers)]) == peers
 
 
 def run(cluster: LiveCluster, *words: str) -> int:
