@@ -187,6 +187,7 @@ def shadowed_annotations(kind: ast.ClassDef) -> Iterator[ast.Name]:
         yield from (node for node in ast.walk(annotation) if isinstance(node, ast.Name) and node.id in members)
 
 
+@pytest.mark.slow
 def test_class_members_do_not_shadow_annotations() -> None:
     """Python 3.14 evaluates annotations lazily (PEP 649), so a method named `list` would break `list[int]`."""
     hidden = [

@@ -298,7 +298,7 @@ def check_outcomes(cluster: Cluster, tasks: list[str], *, is_exact: bool = True)
         assert not is_exact or len({effect.data["key"] for effect in effects}) == 4
 
 
-@pytest.mark.exhaustive(fast=4)
+@pytest.mark.exhaustive(fast=2)
 @pytest.mark.parametrize(("change", "library", "crashes"), list(list_cases()))
 def test_change_has_the_documented_effect_at_every_point(
     change: Change, library: str, crashes: bool, monkeypatch: pytest.MonkeyPatch

@@ -34,7 +34,7 @@ ESSENTIAL = {
     "faulty-release",
 }
 """The simulation profiles that run the most seeds, because each targets a distinct failure mode."""
-FAST = {"kill-anywhere", "members", "power", "raft", "workflows"}
+FAST = {"kill-anywhere", "raft", "workflows"}
 """The profiles whose first seed runs in `make test`."""
 SEEDS = {profile: 20 if profile in ESSENTIAL else 5 for profile in sorted(PROFILES)} | {"raft": 100, "workflows": 50}
 
