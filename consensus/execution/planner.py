@@ -513,6 +513,8 @@ class Planner:
             preferred: The peers for which this peer may make claims. Among equally loaded peers, the first is chosen.
             finishing: The number of this peer's attempts that have ended, but that the state still lists as running.
         """
+        if self._me not in machine.sessions:  # A peer still accepts signals after its session has ended.
+            return {}
         rank = {peer: position for position, peer in enumerate(preferred)}
         placed: dict[PeerId, Task | NewTask] = {}
         for task in tasks:

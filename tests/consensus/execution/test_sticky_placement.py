@@ -5,6 +5,7 @@ from collections.abc import Callable
 import pytest
 
 from quorate.consensus.execution.placement import explain_placement
+from quorate.consensus.execution.planner import find_woken
 from quorate.consensus.protocol.commands import Claim, CloseSession, Pause, UpdateSession
 from quorate.scheduling.model.journal import Tick
 from quorate.scheduling.model.task import Task
@@ -36,6 +37,18 @@ def count_chosen(log: WorkflowHarness, peer: str) -> int:
 def test_only_cached_workflows_stay_on_their_peer(is_cached: bool, expected: list[int]) -> None:
     log = woken_workflows(is_cached=is_cached)
     assert [count_chosen(log, peer) for peer in "ab"] == expected
+
+
+@pytest.mark.parametrize(("has_session", "expected"), [(True, ["a"]), (False, [])])
+def test_only_a_peer_with_a_session_claims_with_a_signal(has_session: bool, expected: list[str]) -> None:
+    log = WorkflowHarness()
+    log.start(1)
+    log.suspend(1, is_cached=True)
+    if has_session:
+        log.open("b")
+    woken = find_woken(log.machine, id_of(1))
+    assert woken
+    assert list(make_planner("b", STEAL_DELAY_S).place_successors(log.machine, woken, ["a"], 0)) == expected
 
 
 def test_full_caching_peer_has_a_moment_to_free_a_slot() -> None:
