@@ -169,6 +169,7 @@ class HttpServer:
         self._dashboard: Dashboard | None = None
         self.sweeper = Housekeeper(loop, self._sweep, self._is_busy)
         self._swept_index = 0
+        self._swept_at = loop.time()
         peer, started_at = service.peer, service.peer.now()
         task_metrics = TaskMetrics(
             peer.id, service.monitor.statistics, lambda: peer.wall_ms() - round((peer.now() - started_at) * 1000)
@@ -225,7 +226,9 @@ class HttpServer:
 
     def _sweep(self) -> None:
         self._swept_index = self._service.peer.raft.applied_index
-        self._limiter.sweep(self._loop.time())
+        # After a pause of this process, the loop must first read the requests that have arrived in the meantime.
+        self._limiter.sweep(self._swept_at)
+        self._swept_at = self._loop.time()
         self._close_revoked()
         self._service.shards.revocations.poll()
         status = self._service.peer.status()

@@ -4,6 +4,7 @@ import asyncio
 import gc
 import json
 from hashlib import sha256
+from types import SimpleNamespace
 
 import pytest
 from aiohttp.http_parser import HttpRequestParserPy
@@ -70,6 +71,21 @@ async def test_slowly_sent_bytes_do_not_extend_deadline(open_site: OpenSite) -> 
     await eventually_async(send_byte_and_check_closed, 3.0, "the connection closes although bytes keep arriving")
     writer.close()
     del reader
+
+
+async def test_request_that_arrives_while_the_peer_is_paused_is_served(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    reader, writer = await asyncio.open_connection("127.0.0.1", site.port)
+    await eventually_async(lambda: _is(site.server._limiter.pending == 1), 2.0)
+    site.server.sweeper.stop()
+    writer.write(b"GET /livez HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
+    resumed_at = asyncio.get_running_loop().time() + 60
+    with monkeypatch.context() as paused:  # The overdue timer runs before the loop reads the socket.
+        paused.setattr(site.server, "_loop", SimpleNamespace(time=lambda: resumed_at))
+        site.server._sweep()
+    assert _status(await reader.read()) == 200
+    writer.close()
 
 
 async def test_header_timeout_applies_to_keepalive_connections(open_site: OpenSite) -> None:
