@@ -43,6 +43,7 @@ CONVERGENCE_TIMEOUT_S = 20.0
 DISK_ERROR_DELAY_S = 0.5
 """Seconds that a peer may take to log a write that failed just before its disk had space again."""
 MAX_RESTARTS = 3
+MAX_TRACEBACK_LENGTH = 10_000
 MAX_HEADROOM_BYTES = 64 * 1024
 
 
@@ -94,7 +95,8 @@ class LiveFaultInjector:
         for peer in self._peers:
             _, marker, rest = remove_attempt_failures(self._processes.read_log(peer)).partition("Traceback")
             if marker:
-                self._harness.record_incident(peer, f"the peer logged an exception: {marker}{rest[:1500]}")
+                traceback = marker + rest[:MAX_TRACEBACK_LENGTH]
+                self._harness.record_incident(peer, f"the peer logged an exception: {traceback}")
         effects = [run for run in read_effects(self._cluster.effects) if run.peer in self._peers]
         return replace(evidence, effects=effects, final=final, incidents=self._harness.incidents)
 
