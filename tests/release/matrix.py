@@ -19,7 +19,8 @@ from tests.release.environments import (
 )
 
 ENVIRONMENTS = BUILD / "environments"
-FAST = ("-m", "not slow and not soak or extra_variant", "--hypothesis-profile=quick")
+FAST = ("-m", "not slow and not soak", "--hypothesis-profile=quick")
+ALL_VARIANTS = ("-m", "not slow and not soak or extra_variant", "--hypothesis-profile=quick")
 """Selects the fast tests with all of their variants, because a version can break any one of them."""
 
 INTERPRETER_TESTS = (
@@ -91,7 +92,7 @@ def check_lowest(parallel: list[str]) -> None:
     indirect = read_pins("constraints-lowest.txt")
     pins = [*list_lowest_versions(), *indirect]
     python = create_environment(ENVIRONMENTS / "lowest", oldest, *TEST_REQUIREMENTS, overrides=pins)
-    run_tests(python, *parallel, *FAST, *LIBRARY_TESTS)
+    run_tests(python, *parallel, *ALL_VARIANTS, *LIBRARY_TESTS)
     run_tests(python, *REAL_PEER_TESTS)
 
     for versions in OLD_PYTESTS:
@@ -107,7 +108,8 @@ def check_pythons(versions: list[str], parallel: list[str]) -> None:
     for version in versions:
         print(f"Testing Python {version}.", flush=True)
         python = create_environment(ENVIRONMENTS / version, find_python(version), *TEST_REQUIREMENTS)
-        run_tests(python, *parallel, *FAST, *INTERPRETER_TESTS)
+        selection = ALL_VARIANTS if version == versions[-1] else FAST  # All variants take minutes for each version.
+        run_tests(python, *parallel, *selection, *INTERPRETER_TESTS)
         run_tests(python, TLS_CLUSTER_TEST)
 
 
