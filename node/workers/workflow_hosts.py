@@ -53,6 +53,8 @@ COLLECTION_PAUSE_FACTOR = 50
 An execution has reference cycles. Python's own collections depend on the number of allocations and not on their size,
 so they would free nothing in an idle worker, and large values too late.
 """
+IDLE_COLLECTION_PAUSE_FACTOR = 5
+"""The same multiple for an idle worker. Postponed garbage would make a collection under the next load twice as long."""
 
 log = logging.getLogger("quorate.worker")
 
@@ -73,7 +75,8 @@ class WorkflowHosts:
         """Set while the worker is short of threads."""
         self.garbage_bytes = 0
         self._may_interrupt = may_interrupt
-        self._collect_after = 0.0
+        self._last_collection = 0.0, 0.0
+        """The time at which the latest collection has ended, or infinity while it runs, and its duration."""
 
     def take(self, attempt: Attempt, handler: Handler | None) -> "WorkflowHost | None":
         """Return the parked workflow that an attempt continues. Evict one that the attempt must not continue."""
@@ -114,15 +117,17 @@ class WorkflowHosts:
         self.thread_refused_at = time.monotonic()
         self.threads.limit_idle(0)
 
-    def check(self) -> None:
+    def check(self, *, is_idle: bool = False) -> None:
         """Do the periodic work, without blocking."""
         now = time.monotonic()
         self._stop_overdue(UNWIND_S)
         if self.thread_refused_at is not None and now - self.thread_refused_at > THREAD_SHORTAGE_S:
             self.thread_refused_at = None
             self.threads.limit_idle(0 if self.is_closed else MAX_IDLE_THREADS)
-        if self.garbage_bytes >= GARBAGE_BYTES and now >= self._collect_after and gc.isenabled():
-            self._collect_after = math.inf
+        ended_at, duration_s = self._last_collection
+        pause_s = duration_s * (IDLE_COLLECTION_PAUSE_FACTOR if is_idle else COLLECTION_PAUSE_FACTOR)
+        if self.garbage_bytes >= GARBAGE_BYTES and now >= ended_at + pause_s and gc.isenabled():
+            self._last_collection = math.inf, 0.0
             self.threads.put(self._collect_garbage)  # The application's finalizers may block.
 
     def _stop_overdue(self, limit_s: float) -> None:
@@ -137,7 +142,7 @@ class WorkflowHosts:
     def _collect_garbage(self) -> None:
         self.garbage_bytes, started = 0, time.thread_time()
         gc.collect()
-        self._collect_after = time.monotonic() + COLLECTION_PAUSE_FACTOR * (time.thread_time() - started)
+        self._last_collection = time.monotonic(), time.thread_time() - started
 
 
 class WorkflowHost:

@@ -32,7 +32,7 @@ class Publications:
         self._names: set[str] = set()
         """The names that the code has set in this replay."""
         self._event = (0, 0)
-        self._counts = Counter[str]()
+        self._counts: Counter[str] = Counter()
         """How often the code has set each name since that event."""
 
     def set(self, name: str, value: bytes, event: tuple[int, int]) -> None:

@@ -238,12 +238,12 @@ class Body:
         self.main: asyncio.Task[Any] | None = None
         self.has_ended = False
         self.has_seen_cancellation = False
-        self.coroutines = weakref.WeakSet[Coroutine[Any, Any, Any]]()
+        self.coroutines: weakref.WeakSet[Coroutine[Any, Any, Any]] = weakref.WeakSet()
         """The calls that may not have been awaited when the attempt unwinds."""
         self._last_coroutine: tuple[int, str] | None = None
         """The identity and description of the latest call, until it is awaited or the function has kept it."""
         self._discarded = ""
-        self._polls = Counter[str]()
+        self._polls: Counter[str] = Counter()
         self._streams: dict[str, RandomStream] = {}
         self._new_attribute_reads: list[tuple[Call, AttributeError]] = []
 

@@ -74,7 +74,7 @@ class _Loop:
         self._start_timer = start_timer
         self._numbers = itertools.count()
         self._timers: dict[int, Call] = {}
-        self._generators = weakref.WeakKeyDictionary[AsyncGenerator[Any, Any], None]()
+        self._generators: weakref.WeakKeyDictionary[AsyncGenerator[Any, Any], None] = weakref.WeakKeyDictionary()
         """The async generators that have started, in that order."""
         self.is_closing = False
         self._thread_hooks: Any = ()
