@@ -45,7 +45,7 @@ test: $(TEST_ENV) ## run the checks and the fast tests side by side (JOBS=... se
 test-fast: $(TEST_ENV)
 	@$(TESTS) -m "not slow and not soak" --hypothesis-profile=quick
 
-test-slow: venv ## run the remaining variants, seeds and examples, mutants, multi-process tests and runbooks
+test-slow: venv ## run the remaining tests, variants, seeds and examples, mutants, multi-process tests and runbooks
 	@$(TESTS) -m "slow and not soak or hypothesis and not soak"
 
 docs: venv ## build the documentation site into build/site; warnings are errors

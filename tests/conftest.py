@@ -18,7 +18,7 @@ import pytest
 import structlog
 from hypothesis import HealthCheck, settings
 
-from tests.variants import mark_extra_variants
+from tests.variants import move_extras_to_slow_tier
 
 TESTS = Path(__file__).parent
 
@@ -95,7 +95,7 @@ def pytest_report_header(config: pytest.Config) -> list[str]:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    mark_extra_variants(items)
+    move_extras_to_slow_tier(items)
     for item in items:
         if (item.path in NEEDS_PACKAGE or item.path.parent in NEEDS_PACKAGE) and not item.get_closest_marker("slow"):
             raise pytest.UsageError(f"{item.nodeid} would run in neither tier; mark it as slow")

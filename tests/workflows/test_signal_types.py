@@ -13,6 +13,8 @@ import quorate
 from quorate.errors import RequestRejectedError
 from quorate.testing import Cluster
 
+pytestmark = pytest.mark.sampled
+
 
 @dataclass
 class Payment:

@@ -14,7 +14,7 @@ from quorate.consensus.fsm.store import updates
 from quorate.testing import Cluster, replay_journals, save_journal
 from tests.workflows.test_scenarios import DAY
 
-pytestmark = pytest.mark.exhaustive
+pytestmark = [pytest.mark.sampled, pytest.mark.exhaustive]
 
 
 @dataclass

@@ -12,6 +12,8 @@ from quorate.consensus.protocol import rejections
 from quorate.consensus.protocol.commands import Refused, reject
 from tests.consensus.fsm.traffic.generator import Traffic
 
+pytestmark = pytest.mark.sampled
+
 
 def calls_to(name: str) -> list[ast.Call]:
     """Return all calls to a function in the source code of the state machine."""

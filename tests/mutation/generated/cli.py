@@ -18,7 +18,14 @@ EXPLANATIONS = Path(__file__).with_name("survivors.toml")
 RESULTS = ROOT / "build/mutation"
 TESTS = ROOT / "tests/consensus/raft"
 # The random runs are left out, because the mutants that a seed kills change with every change to the code.
-PYTEST_ARGUMENTS = ["-qqs", "-m", "not slow", "--timeout=0", f"--ignore={TESTS / 'test_random_runs.py'}", str(TESTS)]
+PYTEST_ARGUMENTS = [
+    "-qqs",
+    "-m",
+    "not slow or extra_test",
+    "--timeout=0",
+    f"--ignore={TESTS / 'test_random_runs.py'}",
+    str(TESTS),
+]
 EXIT_SURVIVORS = 7
 ROW = "{:26}" + "{:>12}" * 5
 

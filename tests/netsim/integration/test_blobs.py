@@ -16,6 +16,8 @@ from quorate.scheduling.model.options import PartitionOptions
 from quorate.scheduling.model.task import NewTask, TaskId, TaskOptions
 from tests.netsim.cluster import ReplyRecorder, cluster, leader_id, others, running, start_peers, submit, wait_for_reply
 
+pytestmark = pytest.mark.sampled
+
 DATA = bytes(range(256)) * 400
 
 

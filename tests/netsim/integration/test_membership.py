@@ -1,5 +1,6 @@
 """Tests of adding, removing and replacing cluster members."""
 
+import pytest
 from msgspec.structs import replace
 
 from quorate.consensus.protocol.commands import Done, Pause, Refused
@@ -16,6 +17,8 @@ from tests.netsim.cluster import (
     submit,
     wait_for_reply,
 )
+
+pytestmark = pytest.mark.sampled
 
 
 def cluster_with_six_spares() -> World:

@@ -20,6 +20,8 @@ from quorate.scheduling.model.options import TaskRuntime
 from quorate.scheduling.model.task import Lineage, State, Task, TaskError, TaskId, TaskOptions
 from tests.node.history.rows import row
 
+pytestmark = pytest.mark.sampled
+
 WORDS = st.sampled_from(["a", "b"])
 TIMES = st.integers(1, 9)
 NAMES = st.sampled_from(["a", "b", "default"])

@@ -10,6 +10,8 @@ import pytest
 import quorate
 from quorate.testing import Cluster
 
+pytestmark = pytest.mark.sampled
+
 MINUTE = timedelta(minutes=1)
 
 

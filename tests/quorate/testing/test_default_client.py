@@ -13,6 +13,8 @@ from quorate.client import default
 from quorate.client.aio import as_completed
 from quorate.testing import Cluster
 
+pytestmark = pytest.mark.sampled
+
 
 @quorate.task("d.double")
 async def double(n: int) -> int:

@@ -10,7 +10,7 @@ import quorate
 from quorate.conversion.blobs import VALUE_MAX_BYTES
 from quorate.testing import Cluster
 
-pytestmark = pytest.mark.exhaustive
+pytestmark = [pytest.mark.sampled, pytest.mark.exhaustive]
 
 RETRY_ONCE = quorate.Retry(max=1, schedule=(1,), on=["ConnectionError", "OSError:ENOSPC"])
 

@@ -11,6 +11,8 @@ import pytest
 import quorate
 from quorate.testing import Cluster
 
+pytestmark = pytest.mark.sampled
+
 
 @dataclass
 class Basket:

@@ -19,7 +19,7 @@ from quorate.client.transport.http import LONG_POLL_S
 from quorate.testing import Cluster, WaitLimitError
 from quorate.testing.idle import skipper
 
-pytestmark = pytest.mark.exhaustive
+pytestmark = [pytest.mark.sampled, pytest.mark.exhaustive]
 
 HOUR = 3_600.0
 DAY = 24 * HOUR

@@ -2,6 +2,8 @@
 
 import pytest
 
+pytestmark = pytest.mark.sampled
+
 pytest_plugins = ["pytester"]
 
 PASSES = """

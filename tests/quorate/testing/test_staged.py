@@ -9,6 +9,8 @@ import quorate
 from quorate.errors import TaskFailedError
 from quorate.testing import Cluster, Effect
 
+pytestmark = pytest.mark.sampled
+
 
 @quorate.task("s.transfer")
 def transfer(cents: int) -> int:

@@ -2,6 +2,7 @@
 
 import itertools
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -10,6 +11,8 @@ from quorate.consensus.fsm.store.retention import spans_of
 from quorate.consensus.protocol.commands import Cancel, Done, Limits, PurgeTasks, RetryTask, SetLimits
 from quorate.scheduling.model.task import TaskId
 from tests.consensus.fsm.harness import LogHarness, check_invariants, copy_of, encode, id_of, new
+
+pytestmark = pytest.mark.sampled
 
 TOMBSTONE_GONE_MS = 20_000
 
