@@ -363,9 +363,7 @@ class Raft(RaftCore):
         elif now > self.election_at and not self._postpone_election(now) and self.elections.run_pre_vote(now):
             self.engine.tick_follower()
         if self.applied_index < self.commit_index and not self.applier.is_halted:
-            self.gate.flush()  # The disk stores new entries while earlier ones are applied.
-            self.applier.apply_committed()
-            self._save_commit_at = now + self.settings.heartbeat_s / 2
+            self._apply_committed(now)
         if self.leading:
             replication.send(now)
         if self.commit_index != self._commit_seen:
@@ -386,6 +384,15 @@ class Raft(RaftCore):
         self.compaction.step()
         if follower.ack_pending:
             follower.send_ack(now)
+
+    def _apply_committed(self, now: float) -> None:
+        self.gate.flush()  # The disk stores new entries while earlier ones are applied.
+        applied = self.applied_index
+        self.applier.apply_committed()
+        if self.applied_index > applied:
+            # The new state needs a digest, but a backlog must not postpone saving the commit index.
+            planned_at = self._save_commit_at if self.committed > self.log.saved_commit else inf
+            self._save_commit_at = min(planned_at, now + self.settings.heartbeat_s / 2)
 
     def _send_if_leading(self, now: float) -> None:
         if self.leading:

@@ -91,6 +91,20 @@ def test_committed_entry_needs_a_step_at_once_unless_applying_is_paused() -> Non
     assert solo.raft.wake_at() > solo.now
 
 
+@pytest.mark.parametrize("entries_per_step", [0, 1])
+def test_backlog_does_not_postpone_saving_the_commit_index(entries_per_step: int) -> None:
+    solo = follower(entries=9)
+    allowed = solo.raft.applied_index
+    solo.raft.can_apply = solo.raft.applier._can_apply = lambda: solo.raft.applied_index < allowed
+    solo.append("b", 1, (10, 1), [], commit=10)
+    for _ in range(5):
+        solo.settle()
+        solo.now += SMALL.heartbeat_s / 4
+        allowed += entries_per_step
+    assert solo.raft.applied_index < 10
+    assert SoloRaft(disk=solo.disk).raft.commit_index == 10
+
+
 def test_received_snapshot_needs_a_step_at_once() -> None:
     solo = follower()
     solo.deliver("b", snapshot(solo, 9))
