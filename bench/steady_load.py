@@ -1,6 +1,7 @@
 """Show whether the resources of three peers level off under a steady load of workflows with a short retention.
 
 Run it with `python -m bench.steady_load`. It prints one row per minute, with the totals of all peers and workers.
+The peers keep the idempotency key of each signal for an hour, so their memory reaches its level only after that time.
 """
 
 import asyncio
@@ -48,7 +49,7 @@ async def async_order(number: int, attachment: bytes) -> int:
 
 
 @click.command()
-@click.option("--minutes", type=click.IntRange(1), default=60, show_default=True, help="The duration of the load.")
+@click.option("--minutes", type=click.IntRange(1), default=90, show_default=True, help="The duration of the load.")
 @click.option("--rate", type=click.FloatRange(0.1), default=3, show_default=True, help="Workflows per second.")
 def main(minutes: int, rate: float) -> None:
     """Run workflows with steps, children, timers, signals, published state and blobs, and check each result."""
