@@ -579,7 +579,7 @@ class AttemptManager(Tickable):
         if isinstance(result, Returned):
             if result == NO_ROOM:
                 self.planner.avoid(task, self._replica.now())
-            return (Requeue(result.reason, result.isolate),)
+            return (Requeue(result.reason, result.isolate, result.only_if_repeated),)
         if isinstance(result, Snoozed):
             return (SnoozeAttempt(result.delay_ms, result.reason),)
         if isinstance(result, WorkflowOutcome):

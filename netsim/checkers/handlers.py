@@ -9,7 +9,8 @@ Invariants:
 - While a handler runs and its peer keeps its session, its task is not claimed again, no task with its unique key is
   claimed, and it counts against its throttle.
 - Handlers are notified when their peer considers its session lost.
-- After a task was requeued because its shared worker was lost, every later attempt runs isolated.
+- An attempt runs isolated if, and only if, its task was requeued because its shared worker was lost. That takes two
+  losses for an async workflow, and a workflow's losses count only until it suspends.
 """
 
 from typing import NamedTuple
@@ -23,6 +24,9 @@ from quorate.netsim.checkers.core.checker import Checker, TaskEventChecker
 from quorate.netsim.checkers.core.invariant import CheckTrigger
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.workers import WORKER_LOST, SimWorkers, StartedAttempt
+from quorate.netsim.world.workflows import ASYNC_WORKFLOW
+from quorate.scheduling.model.journal import Suspend
+from quorate.scheduling.model.lifecycle import RETRIED_HOLDS
 from quorate.scheduling.model.task import State, TaskId, unique_key_of
 
 
@@ -141,25 +145,33 @@ class SuspectsIsolated(TaskEventChecker):
     name = "suspects_isolated"
     trigger = CheckTrigger.STATE_CHANGE
 
-    _lost_fences: dict[TaskId, int] = {}
-    """The fencing token of the first attempt that each task lost with a shared worker."""
+    _losses: dict[TaskId, int] = {}
+    """How many attempts each task has lost with a shared worker since it last suspended."""
+    _losses_before: dict[tuple[TaskId, int], int] = {}
+    """That number at the start of each attempt, by task and fencing token."""
 
     def on_task_event(self, event: TaskEvent) -> None:
         if event.kind == "handed_back" and event.detail == WORKER_LOST:
-            self._lost_fences.setdefault(event.task, event.fence)
-            self._check_later_attempts(event.task)
+            self._losses[event.task] = self._losses.get(event.task, 0) + 1
+        elif event.kind == "suspended" and self._has_advanced(event.fence):
+            self._losses.pop(event.task, None)
+        elif event.state is State.RUNNING:
+            self._losses_before.setdefault((event.task, event.fence), self._losses.get(event.task, 0))
+
+    def _has_advanced(self, fence: int) -> bool:
+        """Return whether a suspended attempt ran as far as it could, instead of being stopped by a deploy."""
+        observed = self.world.workflows.attempts.get(fence)
+        outcome = None if observed is None else observed.outcome
+        return isinstance(outcome, Suspend) and outcome.hold not in RETRIED_HOLDS
 
     def end(self) -> None:
-        for task in self._lost_fences:
-            self._check_later_attempts(task)
-
-    def _check_later_attempts(self, task: TaskId) -> None:
         for start in self.world.started_attempts:
             attempt = start.attempt
-            if attempt.task == task and attempt.fence > self._lost_fences[task] and not attempt.isolated:
+            losses = self._losses_before.get((attempt.task, attempt.fence), 0)
+            if attempt.isolated != (losses >= (2 if attempt.handler == ASYNC_WORKFLOW else 1)):
                 raise self.violation(
-                    f"peer {start.peer} ran task {task} (fencing token {attempt.fence}) in a shared worker, although "
-                    "an earlier attempt was lost with its worker"
+                    f"peer {start.peer} ran task {attempt.task} (fencing token {attempt.fence}) in "
+                    f"{'an isolated' if attempt.isolated else 'a shared'} worker after {losses} lost workers"
                 )
 
 

@@ -276,6 +276,7 @@ class WorkflowParams(StrictSpec, frozen=True, tag="workflow"):
             With `revive`, it fails at its total timeout, and is then retried and cancelled.
         stop_at: The index of an action. If set, the time until a `cancel` or `force` counts from its start instead.
         change_s: The time after the submission at which incompatible code is deployed for two seconds.
+        loses_worker: Whether each attempt is lost with its shared worker, unless it runs isolated.
     """
 
     actions: tuple[WorkflowAction, ...] = ("step", "child")
@@ -289,6 +290,7 @@ class WorkflowParams(StrictSpec, frozen=True, tag="workflow"):
     stop_s: Seconds = 1.0
     stop_at: NonNegative | None = None
     change_s: Seconds = 0.0
+    loses_worker: bool = False
 
 
 OperationParams = (

@@ -83,6 +83,7 @@ class WorkflowClient(SimClient):
         script = WorkflowScript(
             params.actions, params.is_saga, params.run_s, changed_at, params.needs_operator, throttle=params.throttle
         )
+        script = replace(script, loses_worker=params.loses_worker)
         throttle = Throttle(params.throttle, running=1) if params.throttle else None
         if "send" in params.actions:
             script = replace(script, key=self.key)

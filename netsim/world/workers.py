@@ -17,7 +17,7 @@ from quorate.conversion.blobs import find_blobs
 from quorate.netsim.world.blobs import SimBlobFiles, attach_blob
 from quorate.netsim.world.clock import SeededEntropy
 from quorate.netsim.world.disk import CallLater
-from quorate.netsim.world.workflows import WORKFLOWS, WorkflowWorkers
+from quorate.netsim.world.workflows import ASYNC_WORKFLOW, WORKFLOWS, WorkflowWorkers
 from quorate.scheduling.model.effects import Checkpoint, CustomEvent, PutValue, checksum_of
 from quorate.scheduling.model.journal import JournalPage, Suspend, WorkflowStatus
 from quorate.scheduling.model.task import (
@@ -203,6 +203,11 @@ class SimWorkers:
     running: dict[tuple[TaskId, int], Attempt] = field(default_factory=dict)
 
     def start(self, attempt: Attempt) -> None:
+        if attempt.handler in WORKFLOWS and b'"loses_worker":true' in attempt.args and not attempt.isolated:
+            lost = Returned(WORKER_LOST, isolate=True, only_if_repeated=attempt.handler == ASYNC_WORKFLOW)
+            self.observer.on_start(attempt)
+            self.schedule(0.0, self._report, attempt, "lost", lost)
+            return
         self.running[(attempt.task, attempt.fence)] = attempt
         if self.workflows is not None and attempt.handler in WORKFLOWS:
             self.workflows.start(attempt)

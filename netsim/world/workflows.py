@@ -83,6 +83,7 @@ class WorkflowScript(msgspec.Struct, frozen=True, omit_defaults=True):
     start: int = 0
     signals_read: int = 0
     key: str = ""
+    loses_worker: bool = False
 
     @property
     def restarts(self) -> int:

@@ -7,7 +7,7 @@ Invariants:
 - At most `max_threads` synchronous or isolated attempts and `max_async` async attempts run at once, over all workers.
   For a synchronous workflow, this counts its steps. Those of async workflows share the threads that are left.
 - The end of a worker fails an attempt only if the attempt was isolated. Attempts that ran in a shared worker are
-  requeued without using a retry, and run isolated from then on.
+  requeued without using a retry, and run isolated from then on. An async workflow does so only after a second loss.
 - An outcome is reported only when the handler has stopped, except for an in-process handler at shutdown. Before that, a
   timeout or cancellation is reported as `Stopping`. After a timeout, the handler's own outcome is discarded.
 """
@@ -446,7 +446,7 @@ class WorkerPool:
         """Treat a signal that was not a shutdown like a crash, because the handler itself may send it every time."""
         if self._jobs.get(job.key) is job:
             is_suspect = job.attempt.fence and not job.isolated
-            self._report(job, Returned("the worker process received a signal", isolate=True) if is_suspect else failure)
+            self._report(job, _suspect(job, "the worker process received a signal") if is_suspect else failure)
 
     def _record_timing(self, worker: Worker, job: WorkerJob, ran_ms: float, cpu_ms: float) -> None:
         handler = job.attempt.handler
@@ -526,7 +526,7 @@ class WorkerPool:
             elif job.isolated:
                 self._report(job, self._fail(job.attempt, TaskError("ProcessDied", reason), ran_ms))
             elif job.attempt.fence:
-                self._report(job, Returned(reason, isolate=True))
+                self._report(job, _suspect(job, reason))
             else:
                 # The attempt runs without a quorum, so the cluster cannot record that it is a suspect.
                 self._async_jobs -= not job.needs_thread
@@ -698,6 +698,15 @@ class WorkerPool:
 
     def _is_drained(self) -> bool:
         return not self._jobs and not any(worker.stopping for worker in self.supervisor.workers)
+
+
+def _suspect(job: WorkerJob, reason: str) -> Returned:
+    """Return the outcome of an attempt that may have caused the loss of its shared worker.
+
+    A worker holds hundreds of async workflows, which would take minutes to pass through the few isolated workers. Each
+    gets another attempt in a shared worker first, which risks repeating only the steps that are running at the time.
+    """
+    return Returned(reason, isolate=True, only_if_repeated=job.is_workflow and job.is_async)
 
 
 def _choose_shared(workers: list[Worker], wants_own_core: bool = False) -> Worker | None:

@@ -1,6 +1,6 @@
 """The workflows with which `test_workflow_hosting.py` tests a worker's threads and its cache."""
 
-# ruff: noqa: ASYNC110, ASYNC240, T201
+# ruff: noqa: ASYNC110, ASYNC230, ASYNC240, T201
 
 import asyncio
 import gc
@@ -91,6 +91,18 @@ async def say_async(text: str) -> int:
 @quorate.workflow("hosted.await_step")
 async def await_step(gate: str) -> None:
     await async_step(gate)
+
+
+@quorate.step("hosted.crash_worker")
+async def crash_worker(path: str) -> None:
+    with Path(path).open("a") as file:
+        file.write("crash\n")
+    os._exit(1)
+
+
+@quorate.workflow("hosted.await_crash")
+async def await_crash(path: str) -> None:
+    await crash_worker(path)
 
 
 @quorate.workflow("hosted.call_step")

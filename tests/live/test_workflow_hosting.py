@@ -14,6 +14,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 import quorate
+from quorate.consensus.protocol.commands import Limits
 from quorate.node.workers import body_threads, thread_pool, workflow_hosts
 from quorate.node.workers.interruption import STACK_HEADER
 from quorate.node.workers.workflows.execution import BASE_BYTES
@@ -287,6 +288,26 @@ def test_workflow_is_replayed_after_its_worker_was_replaced(tmp_path: Path) -> N
         eventually(lambda: site.evictions("worker") == 2, 30, "the peer has noticed the loss")
         assert [site.converse(handle, 1) == [pid] for handle in handles] == [False, False]
         assert site.metric("workflow_replay_seconds_count") == 2
+
+
+def test_async_workflows_continue_together_after_their_worker_was_killed(tmp_path: Path) -> None:
+    with run_peer(tmp_path, "processes: 1, max: 2") as site:
+        handles = [site.client.submit(flows.await_step, "killed") for _ in range(100)]
+        site.wait_until_inside({"step killed": 100})
+        os.kill(site.probe()["pid"], signal.SIGKILL)
+        eventually(lambda: all(handle.info().attempt == 2 for handle in handles), 30, "all workflows run again")
+        site.wait_until_inside({"step killed": 100})
+        site.open("killed")
+        assert [handle.result(30) for handle in handles] == [None] * 100
+
+
+def test_async_workflow_that_crashes_two_workers_is_isolated_and_then_held(tmp_path: Path) -> None:
+    with run_peer(tmp_path) as site:
+        crashes = tmp_path / "crashes"
+        handle = site.client.submit(flows.await_crash, str(crashes))
+        eventually(lambda: handle.state == "held", 60, "the workflow is held")
+        shared, isolated = 2, Limits().poison_limit
+        assert crashes.read_text().split() == ["crash"] * (shared + isolated)
 
 
 def test_workflow_returns_to_its_own_worker(tmp_path: Path) -> None:

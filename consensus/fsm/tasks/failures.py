@@ -154,7 +154,9 @@ def hand_back(store: Store, task: Task, op: Requeue) -> None:
     """Make a running task ready again without using a retry."""
     transitions.requeue(store, task, "handed_back", op.reason)
     if op.isolate:
-        runtime_of(task).isolated = True
+        runtime = runtime_of(task)
+        runtime.isolated = runtime.has_lost_worker or not op.only_if_repeated
+        runtime.has_lost_worker = True
 
 
 def is_in_failure_handler(task: Task) -> bool:

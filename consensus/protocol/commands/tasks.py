@@ -119,10 +119,12 @@ class Requeue(LogStruct, frozen=True, tag="requeue"):
     """Make the task ready again without counting a failure, because its attempt never started or was interrupted.
 
     With `isolate`, every later attempt of the task gets a worker process of its own, on whichever peer it runs.
+    `only_if_repeated` defers that until the second such command. A workflow that suspends is cleared of both.
     """
 
     reason: str
     isolate: bool = False
+    only_if_repeated: bool = False
 
 
 class StageTasks(Submission, frozen=True, tag="stage"):

@@ -46,6 +46,14 @@ def forget_suspects(patch: Patcher) -> None:
     patch.setattr(failures, "hand_back", lambda store, task, op: hand_back(store, task, replace(op, isolate=False)))
 
 
+def isolate_workflows_at_once(patch: Patcher) -> None:
+    """Isolate an async workflow after the first loss of its worker."""
+    hand_back = failures.hand_back
+    patch.setattr(
+        failures, "hand_back", lambda store, task, op: hand_back(store, task, replace(op, only_if_repeated=False))
+    )
+
+
 def start_attempt_twice(patch: Patcher) -> None:
     """Start the handler twice for a single attempt of a task."""
     start = AttemptManager._start

@@ -222,6 +222,7 @@ _ALL = (
     Mutant(replication.keep_a_log_that_contradicts_a_snapshot, "", ("snapshot_conflicts_with_longer_log",)),
     Mutant(handlers.start_attempt_with_expired_session, "", ("claim_granted_to_frozen_peer",)),
     Mutant(handlers.forget_suspects, "", ("attempt_lost_with_its_worker",)),
+    Mutant(handlers.isolate_workflows_at_once, "", ("workflows_lose_their_workers",)),
     Mutant(handlers.start_attempt_twice, "", (), (("plain", 0),)),
     Mutant(handlers.skip_handler_cancellation, "", (), (("long-work", 0),)),
     Mutant(handlers.forget_stopping_attempts, "", ("cancelled_handlers_stop_slowly",), (("long-work", 0),)),

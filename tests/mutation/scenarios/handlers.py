@@ -5,10 +5,12 @@ from msgspec.structs import replace
 
 from quorate.consensus.fsm.tasks.tombstones import TOMBSTONE_MS
 from quorate.consensus.protocol.commands import Cancel
+from quorate.netsim.scenario.operations import WorkflowParams
+from quorate.netsim.scenario.scenario import Conditions, Operation, Scenario
 from quorate.netsim.world.workers import HandlerBehavior
 from quorate.scheduling.model.options import Throttle
 from quorate.scheduling.model.task import State, TaskOptions
-from tests.mutation.scenarios.harness import ScenarioCluster, require
+from tests.mutation.scenarios.harness import ScenarioCluster, play_or_raise, require
 
 NEVER = (600.0, 601.0)
 
@@ -54,6 +56,23 @@ def attempt_lost_with_its_worker() -> None:
     succeeded = found is not None and (found.state, found.attempt, found.failures) == (State.SUCCEEDED, 2, 0)
     require(succeeded, "suspects_isolated", "the task did not succeed in its second attempt without using a retry")
     cluster.finish()
+
+
+_LOSING = WorkflowParams(actions=("step", "sleep", "child"), run_s=0.3, loses_worker=True)
+LOST_WORKERS = Scenario(
+    name="workflows lose their workers",
+    seconds=5.0,
+    conditions=Conditions(workflows=True),
+    operations=(
+        Operation(at=2.0, do="run_workflow", key="sync", params=_LOSING),
+        Operation(at=2.0, do="run_workflow", key="async", params=replace(_LOSING, is_async=True)),
+    ),
+)
+
+
+def workflows_lose_their_workers() -> None:
+    """Lose every attempt that shares a worker. An async workflow must be isolated only after two losses in a row."""
+    play_or_raise(LOST_WORKERS)
 
 
 def dependent_outlives_result_retention() -> None:

@@ -61,6 +61,7 @@ from tests.mutation.mutants import (
     workflows,
 )
 from tests.mutation.scenarios.disks import HUNG_FOLLOWER, HUNG_LEADER, RESTART_AFTER_PAUSE
+from tests.mutation.scenarios.handlers import LOST_WORKERS
 from tests.mutation.scenarios.scheduler import OWN_THROTTLE, SHARED_THROTTLE, SIGNALLED_CHILDREN
 from tests.netsim.checkers import bugs
 
@@ -464,6 +465,7 @@ INJECTED_BUGS = [
     InjectedBug("valid_start", handlers.start_attempt_twice, QUIET),
     InjectedBug("valid_start", handlers.omit_dependency_results, QUIET),
     InjectedBug("suspects_isolated", handlers.forget_suspects, TASK_OPTIONS),
+    InjectedBug("suspects_isolated", handlers.isolate_workflows_at_once, LOST_WORKERS),
     InjectedBug("handlers_stopped", handlers.skip_handler_cancellation, FROZEN),
     InjectedBug("no_overlap", handlers.forget_stopping_attempts, replace(THROTTLED, seed=1)),
     InjectedBug("handlers_warned", handlers.skip_session_loss_signal, FROZEN),

@@ -17,6 +17,7 @@ from quorate.consensus.protocol.commands import (
     MakeReady,
     PurgeTasks,
     ReportStop,
+    Requeue,
     RetryTask,
     SendSignal,
     SetError,
@@ -665,3 +666,21 @@ def test_peer_without_the_pinned_version_is_not_offered_the_workflow(log: Workfl
     assert log.done(Claim("a", 2, ((ONE, 1),))) == [""]
     assert machine.blocking_reason(log.task(1)) == "no_suitable_peer"
     assert machine.peer_eligibility(log.task(1))[0].missing == ("version 1 of flow: the peer has 2",)
+
+
+def test_workflow_is_isolated_only_if_it_loses_two_workers_before_it_suspends() -> None:
+    log = WorkflowHarness()
+
+    def lose_worker() -> bool:
+        log.end(1, Requeue("lost", isolate=True, only_if_repeated=True))
+        log.claim(1)
+        runtime = log.task(1).runtime
+        assert runtime is not None
+        return runtime.isolated
+
+    log.start()
+    for _ in range(2):
+        assert [lose_worker() for _ in range(3)] == [False, True, True]
+        log.suspend()
+        log.signal()
+        log.claim(1)
