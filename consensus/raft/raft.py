@@ -68,7 +68,6 @@ class Raft(RaftCore):
         """Whether this peer has no usable state, so that it must not propose entries as the leader."""
         self._leads = False
         self._commit_seen = 0
-        self._save_commit_at = inf
         self._check_at = -inf
         self._deferred_until = -inf
         self._led_until = -inf
@@ -337,8 +336,7 @@ class Raft(RaftCore):
                 self.disk_watchdog.check(now)
                 self._track_catch_up()
             self._step_member(now)
-            if now >= self._save_commit_at:
-                self._save_commit_at = inf
+            if now >= self.log.save_commit_at:
                 self.log.save_commit()
         elif self.can_send_hello and self.bootstrapped:
             self._bootstrapped = True
@@ -390,9 +388,11 @@ class Raft(RaftCore):
         applied = self.applied_index
         self.applier.apply_committed()
         if self.applied_index > applied:
-            # The new state needs a digest, but a backlog must not postpone saving the commit index.
-            planned_at = self._save_commit_at if self.committed > self.log.saved_commit else inf
-            self._save_commit_at = min(planned_at, now + self.settings.heartbeat_s / 2)
+            self._schedule_save(now)  # The new state needs a digest.
+
+    def _schedule_save(self, now: float) -> None:
+        """Save the commit index and a digest within half a heartbeat. Under load, the next flush does so earlier."""
+        self.log.save_commit_at = min(self.log.save_commit_at, now + self.settings.heartbeat_s / 2)
 
     def _send_if_leading(self, now: float) -> None:
         if self.leading:
@@ -401,8 +401,8 @@ class Raft(RaftCore):
     def _on_commit(self, now: float) -> None:
         self.failpoints.hit("commit.advance")
         self._commit_seen, config = self.commit_index, self.config
-        if self.committed > self.log.saved_commit:  # Under load, the flush of the next entries saves it earlier.
-            self._save_commit_at = now + self.settings.heartbeat_s / 2
+        if self.committed > self.log.saved_commit:
+            self._schedule_save(now)
         if config.index > self.eligibility.identity.config_index:
             self.eligibility.on_commit(self.commit_index)
         self.contacts.on_commit(config if config.index <= self.commit_index else self.log.config_at(self.commit_index))
@@ -416,7 +416,7 @@ class Raft(RaftCore):
             return self.clock.monotonic()
         replication = self.replication
         wake = min(replication.heartbeat_at, replication.hedge_at) if self.leading else self.elections.wake_at()
-        wake = min(wake, self._save_commit_at)
+        wake = min(wake, self.log.save_commit_at)
         if self.reads.busy:
             wake = min(wake, self.reads.wake_at())
         if not self.busy:

@@ -4,7 +4,7 @@ Invariants:
 
 - One batch is flushed at a time. Writes made in the meantime form the next batch.
 - A held message is sent once all earlier writes are durable. Held messages keep their order.
-- Every batch includes the commit index and a digest of the state. They get their own flush only when commits pause.
+- Every batch includes the commit index and a digest of the state. They get their own flush only when appends pause.
 """
 
 from collections import deque

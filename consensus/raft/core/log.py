@@ -13,6 +13,7 @@ Invariants:
 
 from bisect import bisect_right
 from collections.abc import Callable, Iterator
+from math import inf
 from operator import itemgetter
 from typing import Annotated
 from zlib import crc32
@@ -76,6 +77,8 @@ class RaftLog:
         self._flushing_term = 0
         self.saved_commit = 0
         """The highest commit index that the write-ahead log or a snapshot records, or will after the next flush."""
+        self.save_commit_at = inf
+        """The time by which `save_commit` must be called, or infinity if nothing has advanced since its last call."""
         self.take_digest: Callable[[], StateDigest | None] = lambda: None
         """Returns the digest of the entries that were applied since its last call, if there are any."""
 
@@ -229,6 +232,7 @@ class RaftLog:
 
     def save_commit(self) -> None:
         """Add the commit index and a digest of the applied state to the write-ahead log, if either has advanced."""
+        self.save_commit_at = inf
         digest = self.take_digest()
         if digest is not None or self._state.committed > self.saved_commit:
             self.saved_commit = self._state.committed

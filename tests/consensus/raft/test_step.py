@@ -3,6 +3,7 @@
 from math import inf
 
 import pytest
+from msgspec.structs import replace
 
 from quorate.consensus.protocol.members import RaftMember
 from quorate.consensus.protocol.messages import AppendEntries, AppendEntriesReply, RequestVoteReply
@@ -103,6 +104,39 @@ def test_backlog_does_not_postpone_saving_the_commit_index(entries_per_step: int
         allowed += entries_per_step
     assert solo.raft.applied_index < 10
     assert SoloRaft(disk=solo.disk).raft.commit_index == 10
+
+
+def test_further_commits_do_not_postpone_saving_the_commit_index() -> None:
+    solo = follower(entries=9)
+    for index in range(2, 11):
+        solo.append("b", 1, (10, 1), [], commit=index)
+        solo.settle()
+        solo.now += SMALL.heartbeat_s / 4
+    assert SoloRaft(disk=solo.disk).raft.commit_index >= 8
+
+
+def test_backlog_does_not_postpone_the_digest_of_applied_entries() -> None:
+    solo = follower(entries=9, settings=replace(SMALL, apply_entries=1))
+    solo.append("b", 1, (10, 1), [b"entry"], commit=10)  # The flush of this entry saves the commit index.
+    solo.step()
+    digested: list[int] = []
+    solo.raft.log.take_digest = lambda: digested.append(solo.raft.applied_index)
+    while solo.raft.applied_index < 10:
+        solo.now += SMALL.heartbeat_s / 4
+        solo.flush()
+        solo.step()
+    assert sorted(set(digested)) == [4, 7, 10]
+
+
+def test_commit_index_needs_no_flush_of_its_own_while_entries_arrive() -> None:
+    solo = follower(entries=1)
+    flushes = solo.raft.counters.flushes
+    for index in range(2, 10):
+        solo.append("b", 1, (index, 1), [b"entry"], commit=index)
+        solo.settle()
+        solo.now += SMALL.heartbeat_s / 4
+        solo.settle()
+    assert solo.raft.counters.flushes == flushes + 8
 
 
 def test_received_snapshot_needs_a_step_at_once() -> None:

@@ -1,5 +1,7 @@
 """Deliberate bugs in the handling of hung disks and of restarts without a quorum."""
 
+from math import inf
+
 from quorate.consensus.raft.core.log import RaftLog
 from quorate.consensus.raft.disk_watchdog import DiskWatchdog
 from quorate.consensus.raft.raft import Raft
@@ -19,7 +21,7 @@ def stay_ready_with_hung_disk(patch: Patcher) -> None:
 
 def forget_commit_index(patch: Patcher) -> None:
     """Do not store the commit index, so that a restarted peer applies nothing until it finds a leader."""
-    patch.setattr(RaftLog, "save_commit", always(None))
+    patch.setattr(RaftLog, "save_commit", lambda log: setattr(log, "save_commit_at", inf))
 
 
 def ignore_unapplied_pauses(patch: Patcher) -> None:
