@@ -647,7 +647,7 @@ class AttemptRunner:
                 self._signal_lost_lease(is_overdue=self.clock.now() - lost_at >= LOST_GRACE_S)
             self._interrupt_overdue()
             self._retry_refused_threads()
-            self.workflows.check(is_idle=self._monitor_is_idle)
+            self.workflows.check(is_idle=self._monitor_is_idle and self._is_idle)  # An attempt may have just arrived.
             self.state.beat_from_thread()
             if not self._async_slots or self.loop_awaits_transfer:
                 self.state.beat()

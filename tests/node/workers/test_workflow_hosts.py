@@ -3,13 +3,16 @@
 import itertools
 import math
 import operator
+import threading
 from unittest.mock import Mock
 
 import pytest
 
 from quorate.node.system.clock import RunningClock
-from quorate.node.workers import workflow_hosts
+from quorate.node.workers import runner, workflow_hosts
+from quorate.node.workers.worker import LocalWorker
 from quorate.node.workers.workflow_hosts import GARBAGE_BYTES, UNWIND_S, WorkflowHosts
+from tests.node.workers.harness import pool_harness
 
 
 def test_time_in_the_queue_does_not_count_as_unwinding() -> None:
@@ -47,3 +50,25 @@ def test_idle_worker_collects_garbage_sooner_than_a_busy_one(
     hosts.check(is_idle=is_idle)
 
     assert gc.collect.call_count == 1 + collects
+
+
+async def test_worker_is_no_longer_idle_when_an_attempt_wakes_its_monitor(monkeypatch: pytest.MonkeyPatch) -> None:
+    checks: list[bool] = []
+    monkeypatch.setattr(WorkflowHosts, "check", lambda _hosts, *, is_idle: checks.append(is_idle))
+    monkeypatch.setattr(runner, "HEARTBEAT_S", 0.01)
+    monkeypatch.setattr(runner, "IDLE_HEARTBEAT_S", 0.01)
+    async with pool_harness() as harness:
+        await harness.wait_until(lambda: True in checks, "the worker is idle")
+        (worker,) = harness.workers
+        assert isinstance(worker, LocalWorker)
+        assert worker._runner is not None
+        resume = threading.Event()
+        monkeypatch.setattr(worker._runner.clock, "tick", tick := Mock(side_effect=lambda _wait_s: resume.wait()))
+        try:
+            await harness.wait_until(lambda: tick.called, "the monitor sleeps")
+            await harness.wait_until_started(harness.start_gated())
+            checks.clear()
+        finally:
+            resume.set()
+        await harness.wait_until(lambda: bool(checks), "the monitor has woken")
+        assert not checks[0]
