@@ -97,11 +97,12 @@ def test_peer_forwards_to_the_current_leader_of_the_other_shard(tmp_path: Path) 
 
         def is_forwarded_to(leader: str) -> bool:
             cluster.send(leader, "POST", "/v1/cluster/leader", {"to": leader}, headers={"Quorate-Shard": "north"})
+            cluster.send("a", "POST", "/v1/tasks", echo("north"))  # Its response names the new leader.
             cluster.send("a", "GET", "/v1/cluster")  # Its probe also changes the order of the peers.
             return cluster.send("a", "POST", "/v1/tasks", echo("north")).headers["Quorate-Peer"] == leader
 
-        for leader in "db":
-            eventually(partial(is_forwarded_to, leader), 30.0, f"requests are forwarded to peer {leader}")
+        # A new leader is preferred only until it fails a request, so each try needs a change of the leader.
+        eventually(lambda: [is_forwarded_to(leader) for leader in "db"] == [True, True], 30.0, "the leaders are used")
 
 
 def test_idempotency_key_holds_across_direct_and_forwarded_requests(cluster: ShardedCluster) -> None:
