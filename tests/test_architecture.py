@@ -212,6 +212,7 @@ def test_state_machine_does_not_use_repr() -> None:
     assert not found, f"use `quoted`: {found}"
 
 
+@pytest.mark.slow
 def test_tests_do_not_sleep() -> None:
     def sleeps(path: Path) -> Iterator[str]:
         for name, call in calls(path):
@@ -228,6 +229,7 @@ def test_tests_do_not_sleep() -> None:
     assert found.keys() >= VIRTUAL_SLEEPS.keys(), "remove unused entries from VIRTUAL_SLEEPS"
 
 
+@pytest.mark.slow
 def test_dynamic_code_is_limited_to_listed_files() -> None:
     found = set()
     for path in code_files():
@@ -310,6 +312,7 @@ def test_queues_are_bounded() -> None:
     ],
     ids=["words", "paths"],
 )
+@pytest.mark.slow
 def test_repository_files_contain_no_details_of_the_development_machine(pattern: re.Pattern[str], why: str) -> None:
     found = [
         f"{relative(path)}:{number} {line.strip()[:80]}"

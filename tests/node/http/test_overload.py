@@ -17,6 +17,8 @@ from quorate.node.http.settings import HttpLimits
 from tests.node.http.conftest import OpenSite, Site
 from tests.polling import wait_until
 
+pytestmark = pytest.mark.sampled
+
 NOOP = {"handler": "builtin.noop"}
 LARGE = {"handler": "builtin.echo", "args": ["x" * 100_000]}
 BULK = {"tasks": [NOOP] * 2_100}

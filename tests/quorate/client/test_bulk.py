@@ -24,6 +24,8 @@ from quorate.scheduling.model.task import State
 from tests.node.http.conftest import Site, open_site, site  # noqa: F401  # fixtures
 from tests.polling import wait_until
 
+pytestmark = pytest.mark.sampled
+
 ADDRESS = "http://127.0.0.1:{}"
 
 

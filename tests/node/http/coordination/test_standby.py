@@ -14,6 +14,8 @@ from quorate.client.sync import Client
 from tests.node.http.conftest import Site
 from tests.polling import eventually, eventually_async
 
+pytestmark = pytest.mark.sampled
+
 NAME = "billing/invoices"
 
 
