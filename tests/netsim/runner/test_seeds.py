@@ -16,8 +16,6 @@ from quorate.scheduling.model.task import Task
 from quorate.testing.scripted import serve_scripts
 from tests.netsim.cluster import run
 
-pytestmark = pytest.mark.sampled
-
 ESSENTIAL = {
     "clocks",
     "compaction",
