@@ -11,9 +11,9 @@ RUNTIME_ENV := .venv/.installed-runtime
 TEST_ENV := .venv/.installed-test
 SOAK_S ?= 600
 FUZZ_S ?= 60
-# The paths that mypy checks. By default, it checks all that pyproject.toml lists.
-TYPED ?=
 FUZZ_TARGETS ?= frames commands wal snapshot backup
+# The paths that mypy checks. By default, it checks all that pyproject.toml lists.
+MYPY_PATHS ?=
 # Use one more process than there are cores, because tests of real peers mostly wait.
 JOBS ?= $(shell expr $$(nproc 2>/dev/null || echo 2) + 1)
 TESTS = $(BIN)/python -m pytest -n $(JOBS) --dist loadgroup --no-loadscope-reorder
@@ -39,10 +39,10 @@ upgrade: ## recreate .venv with the newest allowed versions and pin them
 check: $(TEST_ENV) ## run lint, type checks and import contracts
 	@$(BIN)/ruff check --quiet .
 	@$(BIN)/ruff format --check --quiet .
-	@$(BIN)/lint-imports --no-logo & layers=$$!; $(BIN)/mypy --no-error-summary $(TYPED); types=$$?; wait $$layers && exit $$types
+	@$(BIN)/lint-imports --no-logo & layers=$$!; $(BIN)/mypy --no-error-summary $(MYPY_PATHS); types=$$?; wait $$layers && exit $$types
 
 test: $(TEST_ENV) ## run the package's checks and the fast tests side by side (JOBS=... sets the number of processes)
-	@$(MAKE) --no-print-directory -j2 check test-fast TYPED=quorate
+	@$(MAKE) --no-print-directory -j2 check test-fast MYPY_PATHS=quorate
 
 test-fast: $(TEST_ENV)
 	@$(TESTS) -m "not slow and not soak" --hypothesis-profile=quick

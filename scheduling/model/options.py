@@ -225,7 +225,7 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False, forbid_unknown_f
     rollouts: tuple[str, ...] = ()
     """Names of the rollouts that assigned this task to their new variant instead of the old one."""
     has_lost_worker: bool = False
-    """Whether the task was running when a shared worker was lost."""
+    """Whether the task was running when a shared worker was lost. It is always set if `isolated` is."""
     isolated: bool = False
     """Whether the task is suspected of crashing workers, so that its later attempts each get a worker of their own."""
     debounce_limit_age: Instant = 0

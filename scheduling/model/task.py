@@ -504,7 +504,7 @@ class Returned(msgspec.Struct, frozen=True, array_like=True, tag=True):
 
     Either the handler never started, or it was stopped because the task was cancelled, the peer lost its session or the
     peer is being drained. `isolate` is true if the attempt was lost with a worker that it shared with other attempts.
-    With `only_if_repeated`, the task is isolated only if this has already happened to it.
+    With `only_if_repeated`, the task is isolated only if it has lost a worker before.
     """
 
     reason: str

@@ -119,7 +119,8 @@ class Requeue(LogStruct, frozen=True, tag="requeue"):
     """Make the task ready again without counting a failure, because its attempt never started or was interrupted.
 
     With `isolate`, every later attempt of the task gets a worker process of its own, on whichever peer it runs.
-    `only_if_repeated` defers that until the second such command. A workflow that suspends is cleared of both.
+    With `only_if_repeated`, that happens only if the task has lost a worker before. When a workflow suspends, its
+    isolation ends and its earlier losses no longer count.
     """
 
     reason: str
