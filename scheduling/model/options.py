@@ -254,6 +254,10 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False, forbid_unknown_f
     """For a workflow, whether another workflow of its namespace has called it. Lists select workflows by this field."""
     published: dict[str, VersionedValue] | None = None
     """The values that the workflow has published, by name. They stay with the task in the history."""
+    rerun_as: str = ""
+    """The task that runs this failed workflow again from the start. The failure then counts as handled."""
+    rerun_of: str = ""
+    """The failed workflow that this task runs again from the start."""
 
     @property
     def published_bytes(self) -> int:
