@@ -135,6 +135,7 @@ nav:
       - reference/cli.md
       - reference/http.md
       - reference/configuration.md
+      - reference/limits.md
       - reference/metrics.md
       - reference/compatibility.md
       - features.md

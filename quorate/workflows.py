@@ -13,6 +13,7 @@ from quorate.conversion.durations import Duration
 from quorate.conversion.plain import ConversionError, convert_named, encode_json
 from quorate.conversion.requests import normalize_request
 from quorate.conversion.restoration import restoring
+from quorate.conversion.text import shorten
 from quorate.scheduling.model.handler import Handler, SignalDefinition, describe_wrapper, record_in_module
 from quorate.scheduling.model.journal import (
     REJECTION_MAX,
@@ -301,13 +302,13 @@ class UpdateRequest(Generic[V, R]):
         """Make the caller's `update` raise `UpdateRejectedError`. The workflow continues.
 
         Args:
-            message: The reason, of which the caller receives the first 1,000 characters.
+            message: The reason for the caller. It is shortened to 1,000 characters.
 
         Raises:
             RuntimeError: The request has been answered already, or the caller is a step.
         """
         self._check_unanswered()
-        text = str(message)[:REJECTION_MAX].encode(errors="replace").decode()
+        text = shorten(str(message), REJECTION_MAX).encode(errors="replace").decode()
         self._body.answer(Replied(self._position, rejection=text))
         self._is_answered = True
 

@@ -101,5 +101,6 @@ def run_command(command: str) -> dict[str, Any]:
 
 def _read_tail(file: Any) -> str:
     size = file.seek(0, os.SEEK_END)
-    file.seek(max(0, size - OUTPUT_MAX_BYTES))
-    return str(file.read().decode("utf-8", "replace"))
+    omitted = file.seek(max(0, size - OUTPUT_MAX_BYTES))
+    notice = f"[the first {omitted:,} bytes were dropped]\n" if omitted else ""
+    return notice + str(file.read().decode("utf-8", "replace"))

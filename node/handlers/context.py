@@ -31,6 +31,7 @@ from quorate.consensus.protocol.rejections import expand_message
 from quorate.consensus.protocol.telemetry import MAX_PROGRESS, MAX_PROGRESS_MESSAGE_CHARS, Progress
 from quorate.conversion.blobs import BlobId, find_blobs
 from quorate.conversion.durations import Duration, to_seconds
+from quorate.conversion.text import shorten
 from quorate.conversion.untyped import decode_untyped
 from quorate.errors import QuorateError
 from quorate.node.handlers.effects import (
@@ -351,14 +352,14 @@ class Context:
         Args:
             done: Amount of work that is complete, in any unit.
             total: Total amount of work in the same unit, if it is known.
-            message: Description of the current step. Only the first 200 characters are kept.
+            message: Description of the current step. It is shortened to 200 characters.
 
         Raises:
             ValueError: `done` or `total` is not a number from 0 to 2**53.
         """
         amounts = _to_amount("done", done), None if total is None else _to_amount("total", total)
         text = str(message) if self.recorder is None or self.recorder.is_attributable() else ""
-        text = text[:MAX_PROGRESS_MESSAGE_CHARS].encode(errors="replace").decode()
+        text = shorten(text, MAX_PROGRESS_MESSAGE_CHARS).encode(errors="replace").decode()
         if self.workflow is not None:
             self.workflow.report_progress(*amounts, text)
         if self.recorder is not None and not self.is_replaying:

@@ -20,6 +20,7 @@ from quorate.conversion.exceptions.classes import (
 )
 from quorate.conversion.exceptions.declarations import list_unset
 from quorate.conversion.plain import encode_json
+from quorate.conversion.text import shorten
 from quorate.errors import find_origin
 from quorate.scheduling.model.task import TaskError
 from quorate.scheduling.model.types import RaisedError
@@ -189,5 +190,4 @@ def _is_frame(part: str) -> bool:
 
 def sanitize(text: str, limit: int) -> str:
     """Truncate text and escape lone surrogates so that it can be encoded as UTF-8."""
-    truncated = text if len(text) <= limit else f"{text[: limit - 3]}..."
-    return truncated.encode("utf-8", "backslashreplace").decode("utf-8")
+    return shorten(text, limit).encode("utf-8", "backslashreplace").decode("utf-8")

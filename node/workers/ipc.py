@@ -36,7 +36,7 @@ FRAME_MAX_BYTES = 1024 * 1024 * 1024
 """Maximum size of a message. No valid attempt or result comes near it, so a larger size indicates corruption."""
 _HEADER_BYTES = 4
 DELIVERIES_MAX = 10_000
-"""Maximum number of outbox deliveries that wait for their hooks, in the peer and in a worker. Others are dropped."""
+"""Maximum number of outbox deliveries that wait for their hooks, in the peer and in a worker. Others are logged."""
 NAMESPACE_WORKERS = 4
 """The number of shared workers beyond `max_processes` that may be started to keep namespaces apart."""
 DRAINING_WORKERS = 4

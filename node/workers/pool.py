@@ -590,9 +590,12 @@ class WorkerPool:
 
     def report_outbox_delivery(self, delivery: OutboxDelivery) -> None:
         """Have a shared worker run the `on_outbox_delivery` hooks, as soon as one is available."""
-        if self.manifest.has_outbox_hooks:
-            self._deliveries.append(delivery)
-            self._schedule_dispatch()
+        if not self.manifest.has_outbox_hooks:
+            return
+        if len(self._deliveries) == DELIVERIES_MAX:
+            log.warning("outbox_hook_skipped", task=self._deliveries[0].task, hint="no worker is available to run it")
+        self._deliveries.append(delivery)
+        self._schedule_dispatch()
 
     # --- Periodic checks ---
 

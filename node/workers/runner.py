@@ -419,14 +419,20 @@ class AttemptRunner:
                 reply(response)
             case LogFailure():
                 self._log_failure(message)
-            case OutboxDelivery() if self._deliveries.qsize() < DELIVERIES_MAX:
-                self._deliveries.put(message)
+            case OutboxDelivery():
+                self._queue_delivery(message)
             case StopWorker():
                 self.threads.close()
                 self.workflows.close()
                 self._stopped.set()
                 self._wake_monitor.set()
                 self._deliveries.put(None)
+
+    def _queue_delivery(self, delivery: OutboxDelivery) -> None:
+        if self._deliveries.qsize() < DELIVERIES_MAX:
+            self._deliveries.put(delivery)
+        else:
+            log.warning("The outbox hooks are too slow, and were skipped for task %s", delivery.task)
 
     def _log_failure(self, failure: LogFailure) -> None:
         task, handler, number = failure.task, failure.handler, failure.attempt

@@ -25,6 +25,7 @@ from quorate.api.shards import MergedListInfo
 from quorate.api.types import (
     MAX_QUOTA,
     MAX_TIMEOUT_S,
+    CancelReason,
     EmptyRequest,
     ErrorName,
     HandlerName,
@@ -33,7 +34,6 @@ from quorate.api.types import (
     Labels,
     Priority,
     ProblemInfo,
-    Reason,
     Ref,
     ScheduleName,
     SearchText,
@@ -312,7 +312,7 @@ class TaskCancelRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True,
         force: Whether a workflow ends at once, without its cleanup. Otherwise, it is only asked to cancel.
     """
 
-    reason: Reason = ""
+    reason: CancelReason = ""
     if_unstarted: bool = False
     force: bool = False
 

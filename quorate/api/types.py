@@ -86,6 +86,7 @@ Labels = Annotated[
     Meta(max_length=MAX_LABELS, description=f"at most {MAX_LABELS} names with string values"),
 ]
 Reason = Annotated[str, Meta(max_length=500, description="at most 500 characters")]
+CancelReason = Annotated[str, Meta(max_length=200, description="at most 200 characters")]
 ShortText = Annotated[str, Meta(max_length=256, description="at most 256 characters")]
 
 

@@ -1,4 +1,4 @@
-"""Make untrusted text safe to show on a terminal."""
+"""Shorten untrusted text, and make it safe to show on a terminal."""
 
 import re
 from typing import Final
@@ -13,3 +13,8 @@ def strip_control_characters(text: str) -> str:
     Tabs are kept.
     """
     return text if text.isprintable() else _CONTROL_CHARACTER.sub(" ", _ESCAPE_SEQUENCE.sub("", text))
+
+
+def shorten(text: str, max_chars: int) -> str:
+    """Return at most `max_chars` characters. A text that was longer ends with `...`, so that the reader can tell."""
+    return text if len(text) <= max_chars else f"{text[: max_chars - 3]}..."

@@ -109,7 +109,8 @@ def test_shell_keeps_tail_of_long_output() -> None:
     outcome = invoke_handler(handler, context)
     assert isinstance(outcome, Succeeded)
     result = context.open_values().load(outcome.result)
-    assert len(result["stdout"]) == 64 * 1024
+    notice, _, tail = result["stdout"].partition("\n")
+    assert (notice, len(tail)) == ("[the first 523,359 bytes were dropped]", 64 * 1024)
     assert result["stdout"].endswith("100000\n")
 
 

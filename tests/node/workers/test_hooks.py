@@ -9,6 +9,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 import pytest
+from structlog.testing import capture_logs
 
 import quorate
 from quorate.node.handlers.registry import HandlerRegistry
@@ -76,6 +77,21 @@ async def test_outbox_hooks_see_every_delivery_before_the_stop_hooks_even_if_one
             harness.pool.report_outbox_delivery(quorate.OutboxDelivery("t", "h", "n", "q", "", "a", entry, now, now))
         await asyncio.sleep(0)
     assert calls == [1, 2, "stop"]
+
+
+async def test_outbox_hooks_that_are_skipped_are_logged_with_their_task(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr("quorate.node.workers.pool.DELIVERIES_MAX", 1)
+    monkeypatch.setattr("quorate.node.workers.runner.DELIVERIES_MAX", 0)
+    now = datetime.now(UTC)
+    async with pool_harness(registry=registry_with(quorate.on_outbox_delivery(lambda _: None))) as harness:
+        with capture_logs() as lines:
+            for task in ("first", "second"):
+                harness.pool.report_outbox_delivery(quorate.OutboxDelivery(task, "h", "n", "q", "", "a", 1, now, now))
+        await asyncio.sleep(0)
+    assert [(line["event"], line["task"]) for line in lines] == [("outbox_hook_skipped", "first")]
+    assert "were skipped for task second" in caplog.text
 
 
 async def test_middleware_wraps_attempts_in_order_and_on_the_thread_of_the_handler() -> None:

@@ -1,0 +1,1 @@
+"""Checks that the page of limits lists every bound with its true value."""
