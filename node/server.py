@@ -31,7 +31,6 @@ from quorate.consensus.protocol.commands import MAX_SLOTS
 from quorate.consensus.protocol.handler_rpc import RpcRequest, RpcResponse
 from quorate.consensus.protocol.messages import Hello
 from quorate.consensus.protocol.ports import Ports
-from quorate.consensus.protocol.rejections import expand_message
 from quorate.consensus.protocol.revocations import Certificate
 from quorate.consensus.raft import StartupRecovery
 from quorate.consensus.raft.core.identity import NAME as IDENTITY_FILE
@@ -406,7 +405,7 @@ class Node:
         self.driver.wake()
 
     def _on_effects_rejected(self, task: Task, error: TaskError) -> None:
-        error = replace(error, message=expand_message(error.message))
+        error = error.with_message(error.text)
         self.pool.log_failure(LogFailure(task.id, task.handler, task.attempt, error, task.trace))
 
     def _on_handler_request(self, request: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:

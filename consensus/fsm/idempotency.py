@@ -95,6 +95,6 @@ def _store_result(store: Store, key: str, digest: bytes, result: Done, principal
         store.idempotency.drop(store.idempotency_index.next_eviction())
     store.now.idempotency_seq += 1
     until = store.now.elapsed + (WORKFLOW_CALL_RETENTION_MS if is_workflow_call else RETENTION_MS)
-    share = f"{principal} workflows" if is_workflow_call else principal
+    share = f"{principal}\0workflows" if is_workflow_call else principal
     store.idempotency.put(IdempotencyRecord(key, store.now.idempotency_seq, until, digest, result, share))
     store.timers.expect(until)

@@ -6,6 +6,7 @@ its position within the entry.
 
 import msgspec
 
+from quorate.scheduling.messages import Detail
 from quorate.scheduling.model.task import State, Task, TaskId
 
 
@@ -26,7 +27,7 @@ class TaskEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
     fence: int
     peer: str
     incarnation: int
-    detail: str
+    detail: Detail
     record: Task
 
 
@@ -78,7 +79,7 @@ class RolloutEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
     name: str
     new: str
     principal: str
-    detail: str
+    detail: Detail
     stamp: int
 
 
@@ -125,7 +126,7 @@ class LockEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
     owner: str
     fence: int
     data: bytes
-    detail: str
+    detail: Detail
     stamp: int
 
 
@@ -143,7 +144,7 @@ class BarrierEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
     number: int
     present: int
     parties: int
-    detail: str
+    detail: Detail
     stamp: int
 
 

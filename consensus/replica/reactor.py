@@ -222,7 +222,7 @@ def _payload_bytes(event: Event) -> int:
     """Return the size of the fields of a stripped event that can be large."""
     if type(event) is TaskEvent:
         labels = event.record.labels
-        size = len(event.detail)
+        size = len(str(event.detail))
         return size + sum([LABEL_BYTES + len(name) + len(text) for name, text in labels.items()]) if labels else size
     if type(event) is ValueEvent:
         return len(event.name) + len(event.value)

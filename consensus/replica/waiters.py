@@ -67,11 +67,11 @@ class CoordinationWaiters(Waiters[int, WaitResult]):
         for event in events:
             if isinstance(event, LockEvent) and event.request in self and event.kind != "proclaimed":
                 if event.kind != "granted":
-                    self._wake(event.request, WaitResult(event.kind, event.detail))
+                    self._wake(event.request, WaitResult(event.kind, str(event.detail)))
                 elif event.last:
                     self._wake(event.request, GRANTED)
             elif isinstance(event, BarrierEvent):
-                self._wake(event.number, WaitResult(event.kind, event.detail))
+                self._wake(event.number, WaitResult(event.kind, str(event.detail)))
 
     def on_settled(self, updates: Sequence[int]) -> None:
         for update in updates:
@@ -90,7 +90,7 @@ class CoordinationWaiters(Waiters[int, WaitResult]):
         coordination = self._machine().coordination
         record = coordination.generations.get(request) or coordination.votes.get(request)
         if record is not None:
-            return None if record.state == "open" else WaitResult(record.state, record.detail)
+            return None if record.state == "open" else WaitResult(record.state, str(record.detail))
         if not coordination.tickets_of(request):
             return GONE
         return GRANTED if coordination.is_fully_granted(request) else None

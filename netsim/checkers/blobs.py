@@ -51,7 +51,7 @@ class BlobsDurable(Checker):
             task = event.record
             self._task_blobs[task.id] = _blobs_of(task)
             if task.error is not None and task.error.type in (VALUE_LOST, "ValueNotStored"):
-                raise self.violation(f"log entry {index} fails an attempt of task {task.id}: {task.error.message}")
+                raise self.violation(f"log entry {index} fails an attempt of task {task.id}: {task.error.text}")
         peer = host.live_peer
         if peer.machine.index > self._applied:
             self._applied = peer.machine.index

@@ -27,7 +27,6 @@ import msgspec
 from quorate.consensus.protocol.commands import RejectCheckpoint, SaveCheckpoint
 from quorate.consensus.protocol.handler_rpc import GetValue, ValueReply
 from quorate.consensus.protocol.ports import Clock
-from quorate.consensus.protocol.rejections import expand_message
 from quorate.consensus.protocol.telemetry import MAX_PROGRESS, MAX_PROGRESS_MESSAGE_CHARS, Progress
 from quorate.conversion.blobs import BlobId, find_blobs
 from quorate.conversion.durations import Duration, to_seconds
@@ -223,7 +222,7 @@ class Context:
     def failure(self) -> TaskError | None:
         """The error that made the task fail, if this is its `on_failure` handler. In any other handler, None."""
         error = self.assignment.failure
-        return None if error is None else msgspec.structs.replace(error, message=expand_message(error.message))
+        return None if error is None else error.with_message(error.text)
 
     @property
     def trace(self) -> str:
@@ -250,7 +249,7 @@ class Context:
         """
         events = decode_timeline(self.assignment.timeline, self.assignment.event_count)
         return [
-            TimelineEntry(kind, to_datetime(wall_ms_of(stamp)), attempt, peer, expand_message(detail))
+            TimelineEntry(kind, to_datetime(wall_ms_of(stamp)), attempt, peer, str(detail))
             for kind, stamp, attempt, peer, detail in map(msgspec.structs.astuple, events)
         ]
 

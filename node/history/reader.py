@@ -26,9 +26,11 @@ from quorate.node.history.database import (
     translate_errors,
 )
 from quorate.node.history.failures import FailureGroup, FailureQuery, FailureSummary, build_failure_query
+from quorate.scheduling.messages import MESSAGE_TAG
 from quorate.scheduling.model.task import State, Task, TaskId, UniqueKey, unique_key_of
 
 SqlValue = str | int | bytes
+_CODED = msgspec.msgpack.encode(MESSAGE_TAG)
 _HAS_LABEL = "EXISTS (SELECT 1 FROM label WHERE name = ? AND value = ? AND label.seq = ended.seq)"
 
 
@@ -98,7 +100,8 @@ def _conditions(
     if task_filter.omits_child_workflows:
         yield "workflow_role = 'top_level'", ()
     if task_filter.search is not None:
-        yield "instr(record, ?)", (task_filter.search.encode(),)
+        # The wording of a coded error is not in the record.
+        yield "(instr(record, ?) OR error <> '' AND instr(record, ?))", (task_filter.search.encode(), _CODED)
     for comparison, at_ms in (
         ("submitted_ms < ?", task_filter.submitted_before_ms),
         ("submitted_ms > ?", task_filter.submitted_after_ms),

@@ -12,6 +12,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 import msgspec
 
 from quorate.conversion.uploads import add_links
+from quorate.scheduling.messages import Message
 
 T = TypeVar("T", bound=msgspec.Struct)
 
@@ -24,9 +25,13 @@ encode: Final = msgspec.json.Encoder().encode
 
 
 def copy_fields(response: type[T], record: object, /, **converted: object) -> T:
-    """Build a response from the `converted` fields, and take each other field from the record's attribute."""
+    """Build a response from the `converted` fields, and take each other field from the record's attribute.
+
+    A coded message is shown in English.
+    """
     copied = {name: getattr(record, name) for name in response.__struct_fields__ if name not in converted}
-    return response(**copied, **converted)
+    worded = {name: str(value) for name, value in copied.items() if isinstance(value, Message)}
+    return response(**copied | worded, **converted)
 
 
 def render_value(stored: bytes) -> msgspec.Raw:

@@ -26,7 +26,6 @@ from quorate.consensus.fsm import StateMachine
 from quorate.consensus.fsm.queries.holds import BlockedSchedule
 from quorate.consensus.fsm.records.resources import PauseRecord
 from quorate.consensus.protocol.events import TaskEvent
-from quorate.consensus.protocol.rejections import expand_message
 from quorate.node.http.serialization import (
     NULL,
     OMITTED,
@@ -49,7 +48,7 @@ _OPTIONAL_FIELDS: Final = (OMITTED,) * len(TaskInfo.__struct_fields__[TaskInfo._
 def render_error(error: TaskError | None) -> ErrorInfo | None:
     if error is None:
         return None
-    return msgspec.convert(error.to_fields() | {"message": expand_message(error.message)}, ErrorInfo)
+    return msgspec.convert(error.to_fields(), ErrorInfo)
 
 
 def render_retry(retry: Retry) -> RetryInfo:
@@ -66,7 +65,8 @@ def render_recovery(task: Task) -> list[RecoveryPlanInfo]:
 
 def _render_plan(plan: RecoveryPlan) -> RecoveryPlanInfo:
     times = {"delay": plan.delay_ms / 1000, "recovery": plan.recovery_ms / 1000}
-    return copy_fields(RecoveryPlanInfo, plan, impact=plan.dependents, outcome=plan.outcome or None, **times)
+    outcome = plan.outcome.replace("_", " ") or None
+    return copy_fields(RecoveryPlanInfo, plan, impact=plan.dependents, outcome=outcome, **times)
 
 
 def render_task(task: Task, machine: StateMachine, caller: Caller) -> TaskInfo:
@@ -186,7 +186,8 @@ def describe_event(event: TaskEvent | TimelineEvent) -> dict[str, Any]:
 
     For an event that a handler emitted, `detail` is the event's name. Built-in events have a message and no payload.
     """
-    detail, _, data = event.detail.partition(" ") if event.kind == "event" else (expand_message(event.detail), "", "")
+    text = str(event.detail)
+    detail, _, data = text.partition(" ") if event.kind == "event" else (text, "", "")
     payload, description = msgspec.Raw(data.encode()) if data else None, EVENT_DESCRIPTIONS.get(event.kind, "")
     return {"peer": event.peer or None, "detail": detail, "data": payload, "description": description}
 
@@ -202,7 +203,7 @@ def render_timeline(task: Task) -> TimelineInfo:
 def current_reason(task: Task, machine: StateMachine) -> str | None:
     """Return why the task is in its current state. For a ready task, this can be what prevents it from starting."""
     if task.reason:
-        return expand_message(task.reason)
+        return task.reason
     if task.state is State.READY:
         return machine.blocking_reason(task) or None
     return None

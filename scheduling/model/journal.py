@@ -29,7 +29,7 @@ SIGNAL_NAME_DESCRIPTION = "1 to 128 letters, digits or `_.:-`"
 Text = Annotated[str, msgspec.Meta(max_length=TEXT_MAX)]
 SignalNames = Annotated[tuple[Text, ...], msgspec.Meta(max_length=MAX_REPORTED_SIGNALS)]
 CallKind = Literal["task", "detached", "step", "timer", "signal", "find", "send"]
-ObservedKind = Literal["argument", "defaults", "result", "signal", "types", "random", "uuid", "difference"]
+ObservedKind = Literal["argument", "defaults", "result", "signal", "types", "random", "uuid", "difference", "message"]
 UpdateState = Literal["pending", "replied", "rejected", "unread", "unanswered", "expired"]
 Hold = Literal["", "diverged", "value_lost", "journal_full", "needs_intervention"]
 
@@ -154,6 +154,7 @@ class Observed(_Event, frozen=True, tag="observed"):
     | `defaults` | Empty | The defaults of the workflow's omitted parameters, by name |
     | `random`, `uuid` | `Replay.moment` | How far the generator had advanced |
     | `difference` | The ID of the call | The fingerprint of other arguments, which an operator has accepted |
+    | `message` | The position of a call's `Ended` entry | The wording of its coded error, which a release may change |
     """
 
     kind: ObservedKind

@@ -173,7 +173,7 @@ class RecoveryPlan(msgspec.Struct, frozen=True, array_like=True, gc=False, forbi
     recovery_ms: Ms
     """Estimated time until the task succeeds."""
     outcome: str = ""
-    """Empty while the recovery is in progress, then `succeeded`, `failed again` or `ended`."""
+    """Empty while the recovery is in progress, then `succeeded`, `failed_again` or `ended`."""
 
 
 class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False, forbid_unknown_fields=True):

@@ -16,6 +16,7 @@ from msgspec import UNSET, Meta
 from msgspec.structs import force_setattr
 
 from quorate.conversion.durations import Duration, to_seconds
+from quorate.scheduling.messages import Detail
 from quorate.scheduling.model.effects import Effect, SavedCheckpoint
 from quorate.scheduling.model.journal import FinalWrite, JournalPage, Text, WorkflowOutcome
 from quorate.scheduling.model.options import HandlerCall, OnPartition, TaskOptions, TaskRuntime, Throttle
@@ -379,7 +380,7 @@ class TimelineEvent(msgspec.Struct, frozen=True, array_like=True, gc=False, forb
     stamp: HlcTimestamp
     attempt: Count = 0
     peer: str = ""
-    detail: str = ""
+    detail: Detail = ""
 
 
 MAX_TIMELINE_EVENTS = 64

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from quorate.consensus.protocol.rejections import MESSAGES
 from quorate.netsim.checkers import attempts, deadlines
 from quorate.netsim.workload.coordination.base import TRANSIENT_REJECTIONS
 from quorate.netsim.workload.tasks import PERMANENT_REJECTIONS
+from quorate.scheduling.messages.rejections import MESSAGES
 
 pytestmark = pytest.mark.slow
 

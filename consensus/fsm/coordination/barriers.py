@@ -25,6 +25,7 @@ from quorate.consensus.fsm.store.tables import record_from
 from quorate.consensus.protocol.commands import Done, Rejection
 from quorate.consensus.protocol.commands.coordination import Arrive, Depart, ResolveBarrier
 from quorate.consensus.protocol.events import BarrierEvent
+from quorate.scheduling.messages import Detail, coded
 from quorate.scheduling.model.limits import MAX_BARRIER_TIMEOUT_MS
 
 MAX_GENERATIONS = 200_000
@@ -55,7 +56,7 @@ def arrive(store: Store, command: Arrive) -> Done:
 
 
 def result_of(record: BarrierGeneration | VoteRecord) -> Done:
-    return Done([str(record.number), record.state, record.detail])
+    return Done([str(record.number), record.state], record.detail)
 
 
 def _replay_result(store: Store, known: BarrierArrival, key: str) -> Done:
@@ -147,7 +148,7 @@ def depart(store: Store, command: Depart) -> Done:
     if known is not None and not known.is_lost:
         entered = store.generations.records[known.generation]
         if entered.state == "open" and not entered.entry_generation:
-            remove_party(store, known, "withdrew")  # The party withdraws before the barrier is complete.
+            remove_party(store, known, has_withdrawn=True)  # The barrier is not complete yet.
             return result_of(entered)
         leaving = store.generations.records.get(entered.exit_generation or entered.number)
         if leaving is not None and leaving.entry_generation:
@@ -168,7 +169,7 @@ def _open_exit(store: Store, entered: BarrierGeneration) -> None:
     store.generations.put(leaving)
 
 
-def _end(store: Store, generation: BarrierGeneration, state: GenerationState, detail: str = "") -> None:
+def _end(store: Store, generation: BarrierGeneration, state: GenerationState, detail: Detail = "") -> None:
     is_entry = generation.style == "double" and not generation.entry_generation
     opens_exit = state == "passed" and is_entry and generation.present > 0
     retained_until = max(1, store.now.elapsed + generation.retention_ms)
@@ -194,13 +195,13 @@ def force_end(store: Store, command: ResolveBarrier) -> Done:
     current = current_generation(store, command.namespace, command.name)
     if current is None:
         raise Rejection("not_found.barrier", field="name", name=command.name)
-    by = f" by {command.principal}" if command.principal else ""
+    ended = coded("barrier.ended_by", principal=command.principal) if command.principal else coded("barrier.ended")
     state: GenerationState = command.outcome if current.state == "open" else "cleared"
-    _end(store, current, state, f"ended{by}: {command.reason}" if command.reason else f"ended{by or ' by an operator'}")
+    _end(store, current, state, ended.because(command.reason))
     return Done([str(current.number)])
 
 
-def remove_party(store: Store, arrival: BarrierArrival, reason: str = "lost its session") -> None:
+def remove_party(store: Store, arrival: BarrierArrival, *, has_withdrawn: bool = False) -> None:
     """Remove a party whose lease has ended or that has stopped waiting."""
     generation = store.generations.records[arrival.generation]
     current = current_generation(store, arrival.namespace, arrival.name)
@@ -213,16 +214,18 @@ def remove_party(store: Store, arrival: BarrierArrival, reason: str = "lost its 
     _drop_arrival(store, arrival)
     if current is None or not (was_waiting or current.entry_generation == generation.number):
         return
-    if current.on_death == "break":
-        _end(store, current, "broken", f"{arrival.party} {reason}")
-    else:
+    if current.on_death != "break":
         _count(store, current, 0, lost=1)
+    elif has_withdrawn:
+        _end(store, current, "broken", coded("barrier.party_withdrew", party=arrival.party))
+    else:
+        _end(store, current, "broken", coded("barrier.party_lost", party=arrival.party))
 
 
 def on_timer(store: Store, generation: BarrierGeneration) -> None:
     """Time out a waiting barrier, or delete one of the records of a barrier that is past its retention."""
     if generation.state == "open":
-        detail = f"{generation.present} of {generation.parties} parties arrived before the timeout"
+        detail = coded("barrier.timed_out", present=generation.present, parties=generation.parties)
         _end(store, generation, "timed_out", detail)
     elif members := store.barrier_index.members.get(generation.number):
         _drop_arrival(store, store.arrivals.records[members[0]])

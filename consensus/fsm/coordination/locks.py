@@ -36,6 +36,7 @@ from quorate.consensus.protocol.commands.coordination import (
     Release,
     Withdraw,
 )
+from quorate.scheduling.messages import coded
 
 MAX_PRIMITIVES = 200_000
 MAX_TICKETS = 1_000_000
@@ -148,7 +149,7 @@ def _holder_name(store: Store, ticket: LockTicket) -> str:
     """Return a display name built from the holder's owner name and session label."""
     session = store.client_sessions.records.get(ticket.lease)
     label = "" if session is None or session.label == ticket.owner else session.label
-    return " of ".join([name for name in (ticket.owner, label) if name]) or ticket.lease
+    return f"{ticket.owner} ({label})" if ticket.owner and label else ticket.owner or label or ticket.lease
 
 
 def release(store: Store, command: Release) -> None:
@@ -234,9 +235,9 @@ def _find_ticket(store: Store, command: Acquire | Withdraw, name: str) -> LockTi
 def time_out(store: Store, ticket: LockTicket) -> None:
     """Remove a waiter that has timed out, or a holder that has exceeded its maximum hold time."""
     if ticket.fence:
-        remove_ticket(store, ticket, "overdue", "the hold time limit was reached")
+        remove_ticket(store, ticket, "overdue", coded("lock.overdue"))
     else:
-        remove_ticket(store, ticket, "abandoned", "the wait timed out")
+        remove_ticket(store, ticket, "abandoned", coded("lock.timed_out"))
 
 
 def end_lock_delay(store: Store, primitive: Primitive) -> None:

@@ -12,6 +12,7 @@ from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import record_from
 from quorate.consensus.protocol.commands import Done, Rejection
 from quorate.consensus.protocol.commands.coordination import CastVote, CloseVote, OpenVote
+from quorate.scheduling.messages import Message, coded
 from quorate.scheduling.policy.votes import VoteDecision, decide_vote, default_quorum
 
 MAX_VOTES = 10_000
@@ -53,7 +54,7 @@ def cast(store: Store, command: CastVote) -> Done:
     store.votes.touch(vote.number)
     vote.cast = {**vote.cast, voter.name: command.choice}
     if voter.may_veto and command.choice == "no":
-        _decide(store, vote, "rejected", f"vetoed by {voter.name}")
+        _decide(store, vote, "rejected", coded("vote.vetoed", voter=voter.name))
     else:
         _decide_if_clear(store, vote, is_over=False)
     return result_of(vote)
@@ -71,13 +72,15 @@ def _decide_if_clear(store: Store, vote: VoteRecord, *, is_over: bool) -> None:
     decision = decide_vote(vote.rule, vote.quorum, tally, is_over=is_over)
     if decision is None:
         return
-    detail = f"{tally.yes} for, {tally.no} against, {tally.abstained} abstained, of {tally.total}"
+    yes, no, abstained, total = tally.yes, tally.no, tally.abstained, tally.total
     if decision == "undecided":
-        detail += f"; the quorum is {vote.quorum}"
+        detail = coded("vote.tally_below_quorum", yes=yes, no=no, abstained=abstained, total=total, quorum=vote.quorum)
+    else:
+        detail = coded("vote.tally", yes=yes, no=no, abstained=abstained, total=total)
     _decide(store, vote, decision, detail)
 
 
-def _decide(store: Store, vote: VoteRecord, decision: VoteDecision, detail: str) -> None:
+def _decide(store: Store, vote: VoteRecord, decision: VoteDecision, detail: Message) -> None:
     with store.votes.edit(vote):
         vote.state, vote.detail, vote.until = decision, detail, store.now.elapsed + vote.retention_ms
     emit_outcome(store, vote, len(vote.cast), len(vote.voters))

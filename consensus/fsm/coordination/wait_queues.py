@@ -15,6 +15,7 @@ from quorate.consensus.fsm.records.coordination import Address, LockTicket, Part
 from quorate.consensus.fsm.store.quotes import quoted
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.events import LockEvent
+from quorate.scheduling.messages import Detail, coded
 from quorate.scheduling.policy.deadlock import SEARCH_LIMIT, WaitEdge, find_deadlock
 
 MAX_INHERITANCE_VISITS = 1_000
@@ -117,7 +118,7 @@ def _acquire_next(store: Store, ticket: LockTicket) -> None:
     name, remaining = ticket.remaining[0], ticket.remaining[1:]
     address = (ticket.kind, ticket.namespace, name)
     if store.lock_index.by_identity.get((*address, *ticket.party, ticket.identity[-1])):
-        remove_ticket(store, ticket, "abandoned", f"the owner has another request for {quoted(name)}")
+        remove_ticket(store, ticket, "abandoned", coded("lock.other_request", name=name))
         return
     if not is_free_for(store, address, ticket.share, ticket.priority):
         cycle = describe_deadlock(store, ticket.party, address)
@@ -142,7 +143,7 @@ def open_primitive(store: Store, address: Address, limit: int) -> None:
         primitive.limit = limit
 
 
-def remove_ticket(store: Store, ticket: LockTicket, kind: str, detail: str = "") -> None:
+def remove_ticket(store: Store, ticket: LockTicket, kind: str, detail: Detail = "") -> None:
     """Remove a lock holder or waiter.
 
     If it belongs to a request for several locks that is not fully granted yet, the whole request is removed.
@@ -161,7 +162,7 @@ def remove_ticket(store: Store, ticket: LockTicket, kind: str, detail: str = "")
             siblings[-1].remaining = ()
 
 
-def _remove_one(store: Store, ticket: LockTicket, kind: str, detail: str) -> None:
+def _remove_one(store: Store, ticket: LockTicket, kind: str, detail: Detail) -> None:
     store.tickets.drop(ticket.number)
     primitive = store.primitives.records[ticket.address]
     if ticket.is_revoked and kind == "released":
@@ -193,6 +194,7 @@ def refresh(store: Store, address: Address) -> None:
 def describe_deadlock(store: Store, party: Party, address: Address, taken: Sequence[Address] = ()) -> str:
     """Describe the deadlock that would result if the owner `party` waited for the lock at `address`.
 
+    In the description, an arrow leads from each owner to the lock that it waits for, and from there to its holder.
     Return "" if there would be none. `taken` lists the locks that the request acquires before it starts to wait.
     The description is visible in the namespace of `address`, so it omits the waits in other namespaces.
     """
@@ -210,8 +212,8 @@ def describe_deadlock(store: Store, party: Party, address: Address, taken: Seque
         return wait._replace(holders=[*wait.holders, party]) if other in taken else wait
 
     found = find_deadlock(party, _wait_at(store, address), waits_of)
-    waits = [f"{owner or lease} waits for {resource}" if resource else "..." for (lease, owner), resource in found]
-    return ", ".join(waits)
+    waits = [f"{owner or lease} -> {resource}" if resource else "..." for (lease, owner), resource in found]
+    return " -> ".join([*waits, party[1] or party[0]]) if waits else ""
 
 
 def _wait_at(store: Store, address: Address) -> WaitEdge[Party]:
@@ -252,7 +254,7 @@ def inherited_priority(store: Store, party: Party) -> int:
     return highest
 
 
-def emit(store: Store, kind: str, ticket: LockTicket, detail: str = "") -> None:
+def emit(store: Store, kind: str, ticket: LockTicket, detail: Detail = "") -> None:
     store.output.events.append(
         LockEvent(
             kind,

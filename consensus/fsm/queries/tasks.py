@@ -203,7 +203,7 @@ def _contains_text(task: Task, text: str) -> bool:
     return (
         text in task.handler
         or text in task.key
-        or (task.error is not None and (text in task.error.type or text in task.error.message))
+        or (task.error is not None and (text in task.error.type or text in task.error.text))
         or task.args.find(text.encode(), 0, SEARCHED_BYTES) >= 0
     )
 

@@ -14,6 +14,7 @@ from quorate.consensus.fsm.tasks.submit import SubmissionPlan, apply_submission,
 from quorate.consensus.protocol.commands import Finish, Refused, Rejection, SetError, SetResult
 from quorate.consensus.protocol.commands.outcomes import rejection_of
 from quorate.consensus.protocol.commands.reconciliation import OfflineResult
+from quorate.scheduling.messages import Message, coded
 from quorate.scheduling.model.hlc import format_rfc3339, wall_ms_of
 from quorate.scheduling.model.task import NewTask, State, Task
 
@@ -101,12 +102,12 @@ def _begin(store: Store, task: Task, offline_result: OfflineResult) -> None:
     runtime_of(task).island_stamp = max(1, offline_result.ended_stamp)
     store.enter(task)
     transitions.adjust_running(store, task.peer, 1)
-    transitions.record_event(store, task, "reconciled", f"ended offline at {_format_stamp(offline_result.ended_stamp)}")
+    transitions.record_event(store, task, "reconciled", _describe_end(offline_result.ended_stamp))
 
 
-def _format_stamp(stamp: int) -> str:
-    """Format a timestamp for display. Return a placeholder if a faulty peer clock produced an invalid date."""
+def _describe_end(stamp: int) -> Message:
+    """Say when an offline attempt ended, unless a faulty peer clock produced an invalid date."""
     try:
-        return format_rfc3339(wall_ms_of(stamp))
+        return coded("attempt.offline", time=format_rfc3339(wall_ms_of(stamp)))
     except OverflowError:
-        return "an unknown time"
+        return coded("attempt.offline_at_unknown_time")

@@ -21,7 +21,6 @@ from functools import partial
 from quorate.consensus.fsm.reconciliation import adoption, conflicts
 from quorate.consensus.fsm.records.conflicts import ConflictRecord, ConflictSide, Outcome
 from quorate.consensus.fsm.records.core import unpack_task
-from quorate.consensus.fsm.store.quotes import summarize
 from quorate.consensus.fsm.store.retention import is_purged
 from quorate.consensus.fsm.store.store import CANCELLED, FAILED, Store
 from quorate.consensus.fsm.tasks.submit import SubmissionPlan, apply_submission, restore_tombstone
@@ -33,6 +32,7 @@ from quorate.consensus.protocol.commands import (
     SetResult,
 )
 from quorate.consensus.protocol.commands.reconciliation import OfflineResult
+from quorate.scheduling.messages import Message, coded
 from quorate.scheduling.model import ulid
 from quorate.scheduling.model.options import OnConflict
 from quorate.scheduling.model.shards import derive_tag
@@ -50,7 +50,7 @@ def merge(store: Store, conflict: ConflictRecord) -> None:
     """
     task, options = current_task(store, conflict), conflict.options
     if task is None or options is None or not options.merge:
-        _escalate(store, conflict, "the task was purged or has no merge handler")
+        _escalate(store, conflict, coded("conflict.no_merge_handler"))
         return
     results = _store_result(store, task.result), _store_result(store, conflict.island.result)
     args = b'{"cluster":{"$result":"%s"},"island":{"$result":"%s"}}' % (results[0].encode(), results[1].encode())
@@ -80,7 +80,7 @@ def compensate(store: Store, conflict: ConflictRecord) -> None:
     """
     offline_result, spec = conflict.offline_result, None if conflict.options is None else conflict.options.compensation
     if offline_result is None or spec is None:
-        _escalate(store, conflict, "the task has no compensation")
+        _escalate(store, conflict, coded("conflict.no_compensation"))
         return
     result = _store_result(store, conflict.island.result)
     new = NewTask(
@@ -138,7 +138,7 @@ def decide(store: Store, conflict: ConflictRecord) -> None:
     if not _may_have_effects(island):
         conflicts.settle(store, conflict, "cluster")
     elif rule == "ask":
-        _escalate(store, conflict, "the conflict policy requires manual resolution")
+        _escalate(store, conflict, coded("conflict.manual"))
     elif rule == "compensate":
         compensate(store, conflict)
     elif cluster is None or conflict.cause == "key_reused" or island.state is FAILED or _has_majority(store, conflict):
@@ -151,7 +151,7 @@ def decide(store: Store, conflict: ConflictRecord) -> None:
         conflicts.set_phase(store, conflict, "waiting", conflict.task)
 
 
-def _escalate(store: Store, conflict: ConflictRecord, detail: str) -> None:
+def _escalate(store: Store, conflict: ConflictRecord, detail: Message) -> None:
     conflicts.set_phase(store, conflict, "needs_intervention", detail=detail)
 
 
@@ -164,7 +164,7 @@ def _compare(store: Store, conflict: ConflictRecord, rule: OnConflict, cluster: 
         else:
             conflicts.settle(store, conflict, "cluster")
     elif cluster.state is CANCELLED:
-        conflicts.settle(store, conflict, "cluster", "cannot merge because the task was cancelled")
+        conflicts.settle(store, conflict, "cluster", coded("conflict.cancelled"))
     else:
         merge(store, conflict)
 
@@ -207,7 +207,7 @@ def _replace_result(store: Store, conflict: ConflictRecord, offline_result: Offl
     try:
         task = _replaceable_task(store, conflict, offline_result)
     except Rejection as rejection:
-        conflicts.settle(store, conflict, "cluster", f"the cluster's result was kept: {summarize(rejection.outcome)}")
+        conflicts.settle(store, conflict, "cluster", coded("conflict.kept").because(rejection.outcome.message))
         return
     if task.state in TERMINAL_STATES:
         adoption.revive(store, task)
@@ -223,7 +223,7 @@ def _replaceable_task(store: Store, conflict: ConflictRecord, offline_result: Of
     if conflict.cause == "key_reused":
         raise Rejection("impossible.key_reused", field="keep")
     if (rejection := adoption.check_effects(store, offline_result)) is not None:
-        raise Rejection("impossible.replace", field="keep", cause=summarize(rejection))
+        raise Rejection("impossible.replace", field="keep", cause=rejection.message)
     return task
 
 
@@ -231,14 +231,14 @@ def advance(store: Store, conflict: ConflictRecord) -> None:
     """Continue resolving a conflict that was waiting for a task that has now ended."""
     ended = store.find_task(conflict.awaits)
     if ended is None and conflict.phase == "waiting":
-        conflicts.settle(store, conflict, "cluster", "the task ended and was purged")
+        conflicts.settle(store, conflict, "cluster", coded("conflict.purged"))
     elif ended is None:
-        _escalate(store, conflict, f"{conflict.phase} task {conflict.awaits} was purged")
+        _escalate(store, conflict, coded("conflict.helper_purged", phase=conflict.phase, task=conflict.awaits))
     elif conflict.phase == "waiting":
         _decide_again(store, conflict, ended)
     elif ended.state is not State.SUCCEEDED:
-        message = "" if ended.error is None else ended.error.message
-        _escalate(store, conflict, f"{conflict.phase} task {conflict.awaits} {ended.state}: {message}")
+        message = coded("conflict.helper_ended", phase=conflict.phase, task=conflict.awaits, state=ended.state)
+        _escalate(store, conflict, message if ended.error is None else message.because(ended.error.detail))
     elif conflict.phase == "compensating":
         conflicts.settle(store, conflict, "compensated")
     else:

@@ -31,6 +31,7 @@ from quorate.consensus.fsm.tasks.failures import is_in_failure_handler
 from quorate.consensus.fsm.tasks.submit import is_plausible
 from quorate.consensus.protocol.commands import SetError, SetResult
 from quorate.consensus.protocol.commands.reconciliation import OfflineResult
+from quorate.scheduling.messages import Detail
 from quorate.scheduling.model.options import PartitionOptions
 from quorate.scheduling.model.task import TERMINAL_STATES, State, Task, TaskId
 
@@ -157,13 +158,15 @@ def create(
     return conflict
 
 
-def set_phase(store: Store, conflict: ConflictRecord, phase: Phase, awaits: TaskId = NO_TASK, detail: str = "") -> None:
+def set_phase(
+    store: Store, conflict: ConflictRecord, phase: Phase, awaits: TaskId = NO_TASK, detail: Detail = ""
+) -> None:
     """Move a conflict to another phase, optionally waiting for the task `awaits` to end."""
     with store.conflicts.edit(conflict):
         conflict.phase, conflict.awaits, conflict.detail = phase, awaits, detail
 
 
-def settle(store: Store, conflict: ConflictRecord, outcome: Outcome, detail: str = "") -> None:
+def settle(store: Store, conflict: ConflictRecord, outcome: Outcome, detail: Detail = "") -> None:
     """Record a conflict's outcome and discard the data that was retained to resolve it."""
     with store.conflicts.edit(conflict):
         conflict.phase, conflict.awaits, conflict.detail = "settled", NO_TASK, detail

@@ -11,6 +11,7 @@ import msgspec
 from quorate.consensus.fsm.records.sorted_index import Groups, SortedIndex, SortedSet
 from quorate.consensus.protocol.commands.reconciliation import OfflineResult, PartitionEpisode
 from quorate.consensus.protocol.levels import pack
+from quorate.scheduling.messages import Detail
 from quorate.scheduling.model.options import OnConflict, PartitionOptions
 from quorate.scheduling.model.task import Count, HlcTimestamp, Instant, State, TaskError, TaskId
 
@@ -122,7 +123,7 @@ class ConflictRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_f
 
     If the number changes during the merge, the task has a newer outcome, so the merged result is discarded.
     """
-    detail: str = ""
+    detail: Detail = ""
     """Why the conflict needs an operator, or why its policy could not be applied."""
     by: str = ""
     """The principal that resolved the conflict."""

@@ -15,6 +15,7 @@ import msgspec
 
 from quorate.consensus.fsm.records.sorted_index import Counts, Groups, LargeGroups, Lookup, SortedIndex, SortedSet
 from quorate.consensus.protocol.commands.coordination import Voter
+from quorate.scheduling.messages import Detail
 from quorate.scheduling.model.task import Count, HlcTimestamp, Instant, Ms, Task, attempt_owner_id
 from quorate.scheduling.model.types import FencingToken
 from quorate.scheduling.policy.votes import Choice, Tally, VoteRule
@@ -239,7 +240,7 @@ class BarrierGeneration(msgspec.Struct, array_like=True, gc=False, forbid_unknow
     lost: Count = 0
     """Number of parties that are no longer awaited because their lease ended."""
     state: GenerationState = "open"
-    detail: str = ""
+    detail: Detail = ""
     entry_generation: Count = 0
     """For the exit phase of a double barrier, the generation number of the matching entry phase. Otherwise 0."""
     exit_generation: Count = 0
@@ -296,7 +297,7 @@ class VoteRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_field
     """Choices by voter name."""
     state: str = OPEN
     """`open`, or a `VoteDecision`."""
-    detail: str = ""
+    detail: Detail = ""
 
     @property
     def address(self) -> Address:

@@ -12,6 +12,7 @@ from typing import Literal
 import msgspec
 
 from quorate.consensus.fsm.records.sorted_index import Lookup, SortedIndex
+from quorate.scheduling.messages import Detail
 from quorate.scheduling.model.breaker import BreakerRule, WindowBucket
 from quorate.scheduling.model.rollout import RolloutKind, RolloutState, Share
 from quorate.scheduling.model.task import Count, HlcTimestamp, Instant, Ms
@@ -167,7 +168,7 @@ class RolloutStep(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid
     stamp: HlcTimestamp
     action: str
     principal: str
-    detail: str
+    detail: Detail
 
 
 class RolloutRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):

@@ -8,6 +8,7 @@ import msgspec
 
 from quorate.consensus.fsm.records.sorted_index import Groups, Lookup, SortedIndex, SortedSet
 from quorate.scheduling.cron.schedule import FiredSpan, QueuedOccurrence, ScheduleSpec
+from quorate.scheduling.messages import Detail
 from quorate.scheduling.model.task import Count, HlcTimestamp, Ms, TaskId
 
 Address = tuple[str, str]
@@ -44,7 +45,7 @@ class ScheduleRecord(msgspec.Struct, array_like=True, forbid_unknown_fields=True
     """Time of the next occurrence, or 0 if there is none."""
     set_stamp: HlcTimestamp
     paused: bool = False
-    problem: str = ""
+    problem: Detail = ""
     """Why the next occurrence could not be computed, or why the last one created no task."""
     last_ms: Ms = 0
     """Time of the last occurrence that fired."""

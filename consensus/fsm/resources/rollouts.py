@@ -20,6 +20,7 @@ from quorate.consensus.fsm.store.versions import pinned_version, version_for
 from quorate.consensus.protocol.commands import Rejection
 from quorate.consensus.protocol.commands.resources import MAX_ROLLOUTS, DeleteRollout, FinishRollout, SetRollout
 from quorate.consensus.protocol.events import RolloutEvent
+from quorate.scheduling.messages import Detail, Message, coded, truncate
 from quorate.scheduling.model.breaker import record_outcomes, should_trip, window_totals
 from quorate.scheduling.model.rollout import RolloutState, in_scope, select_variant
 from quorate.scheduling.model.task import Task, TaskRuntime
@@ -150,10 +151,11 @@ def _roll_back_if_failing(store: Store, rollout: RolloutRecord) -> None:
     old = window_totals(rollout.old_stats.slots, rule, elapsed)
     is_worse = not old.failed or new.failed * sum(old) > old.failed * sum(new)
     if should_trip(rule, new) and is_worse:
-        _finish(store, rollout, "rolled_back", "", f"{new.failed} of {sum(new)} attempts with {rollout.new} failed")
+        reason = coded("rollout.failing", failed=new.failed, total=sum(new), variant=rollout.new)
+        _finish(store, rollout, "rolled_back", "", reason)
 
 
-def _finish(store: Store, rollout: RolloutRecord, state: RolloutState, principal: str, reason: str) -> None:
+def _finish(store: Store, rollout: RolloutRecord, state: RolloutState, principal: str, reason: Detail) -> None:
     store.rollouts.touch(rollout.name)
     rollout.state = state
     rollout.old_stats, rollout.new_stats = _without_window(rollout.old_stats), _without_window(rollout.new_stats)
@@ -164,26 +166,31 @@ def _without_window(stats: VariantStats) -> VariantStats:
     return VariantStats(stats.succeeded, stats.failed, stats.lost, stats.run_ms)
 
 
-def _record_step(store: Store, rollout: RolloutRecord, action: str, principal: str, detail: str) -> None:
+def _record_step(store: Store, rollout: RolloutRecord, action: str, principal: str, detail: Detail) -> None:
     """Append to the rollout's history and emit an event.
 
     The caller must have marked the record as changed with `touch`.
     """
-    principal, detail = principal[:TEXT_CHARS], detail[:TEXT_CHARS]
+    principal, detail = principal[:TEXT_CHARS], truncate(detail, TEXT_CHARS)
     rollout.history = [*rollout.history[1 - MAX_HISTORY :], RolloutStep(store.now.stamp, action, principal, detail)]
     rollout.steps += 1
     _emit(store, rollout, action, principal, detail)
 
 
-def _emit(store: Store, rollout: RolloutRecord, action: str, principal: str, detail: str) -> None:
+def _emit(store: Store, rollout: RolloutRecord, action: str, principal: str, detail: Detail) -> None:
     event = RolloutEvent(action, rollout.kind, rollout.name, rollout.new, principal, detail, store.now.stamp)
     store.output.events.append(event)
 
 
-def _describe(command: SetRollout) -> str:
-    parts = [f"{command.new} for {command.share / 100:g} %"]
-    if command.namespaces:
-        parts.append(f"of {', '.join(command.namespaces)}")
-    if command.peers:
-        parts.append(f"on {', '.join(command.peers)}")
-    return " ".join(parts)
+def _describe(command: SetRollout) -> Message:
+    variant, percent = command.new, f"{command.share / 100:g}"
+    namespaces, peers = ", ".join(command.namespaces), ", ".join(command.peers)
+    if namespaces and peers:
+        return coded(
+            "rollout.share_of_namespaces_on_peers", variant=variant, percent=percent, namespaces=namespaces, peers=peers
+        )
+    if namespaces:
+        return coded("rollout.share_of_namespaces", variant=variant, percent=percent, namespaces=namespaces)
+    if peers:
+        return coded("rollout.share_on_peers", variant=variant, percent=percent, peers=peers)
+    return coded("rollout.share", variant=variant, percent=percent)

@@ -6,8 +6,6 @@ interpreter's Unicode tables do not know, so a new emoji in a lock name would ma
 
 import re
 
-from quorate.consensus.protocol.commands import Refused
-
 _ESCAPED = re.compile(r"[\\\x00-\x1f\x7f-\xa0\xad\u200b-\u200f\u2028-\u202f\u2060-\u206f\ufeff]")
 """Matches backslashes, control characters, bidirectional overrides and invisible characters."""
 
@@ -18,12 +16,3 @@ def quoted(name: str) -> str:
     if "'" in name and '"' not in name:
         return f'"{shown}"'
     return "'" + shown.replace("'", "\\'") + "'"
-
-
-def summarize(rejection: Refused) -> str:
-    """Format a rejection for storage without its English message, as in `not_found.vote (name='plan')`.
-
-    `rejections.expand_summary` parses this format to restore the message for display.
-    """
-    arguments = ", ".join([f"{name}={quoted(value)}" for name, value in rejection.arguments.items()])
-    return f"{rejection.code} ({arguments})" if arguments else rejection.code

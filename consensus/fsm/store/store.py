@@ -566,7 +566,7 @@ class Store(Tables):
 
     def _index_schedule(self, schedule: ScheduleRecord, change: int) -> None:
         self.live_bytes += change * len(schedule.spec.task.args)
-        self.blob_index.count(f"schedule {schedule.full_name}", all_arguments(schedule.spec.task), change)
+        self.blob_index.count(f"schedule:{schedule.full_name}", all_arguments(schedule.spec.task), change)
         self.schedule_index.adjust(schedule, change)
 
     def _index_value(self, value: KvRecord, change: int) -> None:

@@ -23,6 +23,7 @@ from quorate.consensus.protocol.commands import (
     SetResult,
     SnoozeAttempt,
 )
+from quorate.scheduling.messages import coded
 from quorate.scheduling.model.journal import Released, Restart, Suspend, WorkflowOutcome
 from quorate.scheduling.model.lifecycle import is_held
 from quorate.scheduling.model.task import Task, TaskError
@@ -64,7 +65,8 @@ def finish(store: Store, command: Finish) -> Done | None:
 def _finish_workflow_attempt(store: Store, task: Task, outcome: WorkflowOutcome) -> None:
     record = journals.find_open(store, task.id)
     if failures.is_in_failure_handler(task):
-        failures.fail_by_policy(store, task, TaskError("BadArguments", "a failure handler cannot be a workflow"))
+        error = TaskError.detected("BadArguments", coded("task.workflow_as_failure_handler"))
+        failures.fail_by_policy(store, task, error)
     elif isinstance(outcome, Suspend):
         workflows.suspend(store, task, outcome)
     elif isinstance(outcome, Restart):

@@ -5,6 +5,7 @@ checkpoint committed with its result. A cancelled task keeps none.
 """
 
 from quorate.consensus.fsm.store.store import SUCCEEDED, Store
+from quorate.scheduling.messages import Detail, coded
 from quorate.scheduling.model.effects import SavedCheckpoint
 from quorate.scheduling.model.task import State, TaskId
 
@@ -29,10 +30,10 @@ def cancel_retention(store: Store, task: TaskId) -> None:
             record.until_elapsed = 0
 
 
-def describe_resume_point(store: Store, task: TaskId) -> str:
+def describe_resume_point(store: Store, task: TaskId) -> Detail:
     """Return a note such as "from checkpoint 3" for the task's timeline, or "" if there is no checkpoint to resume."""
     candidates = resume_candidates(store, task)
-    return f"from checkpoint {candidates[0].number}" if candidates else ""
+    return coded("attempt.from_checkpoint", number=candidates[0].number) if candidates else ""
 
 
 def resume_candidates(store: Store, task: TaskId) -> tuple[SavedCheckpoint, ...]:

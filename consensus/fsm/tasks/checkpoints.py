@@ -20,6 +20,7 @@ from quorate.consensus.protocol.commands import (
     SaveCheckpoint,
 )
 from quorate.conversion.blobs import value_size
+from quorate.scheduling.messages import coded
 from quorate.scheduling.model.effects import Checkpoint, SavedCheckpoint, checksum_of
 from quorate.scheduling.model.task import Task
 
@@ -83,7 +84,8 @@ def reject_checkpoint(store: Store, command: RejectCheckpoint) -> None:
     store.checkpoints.touch(task.id)
     store.tasks.touch(task.id)
     saved.rejected = command.reason[:DETAIL_CHARS] or "rejected"
-    record_event(store, task, "checkpoint_rejected", f"{command.number}: {saved.rejected}")
+    detail = coded("checkpoint.invalid", number=command.number, reason=saved.rejected)
+    record_event(store, task, "checkpoint_rejected", detail)
 
 
 def restore_from(store: Store, command: RestoreCheckpoint) -> None:
@@ -97,7 +99,7 @@ def restore_from(store: Store, command: RestoreCheckpoint) -> None:
     task = store.tasks.records.get(command.task)
     if task is not None:
         store.tasks.touch(task.id)
-        record_event(store, task, "restoring", f"the next attempt resumes from checkpoint {saved.number}")
+        record_event(store, task, "restoring", coded("checkpoint.chosen", number=saved.number))
 
 
 def _find(store: Store, command: RejectCheckpoint | RestoreCheckpoint) -> tuple[TaskCheckpoints, SavedCheckpoint]:

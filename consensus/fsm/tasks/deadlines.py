@@ -10,6 +10,7 @@ from quorate.consensus.fsm.tasks import transitions, workflows
 from quorate.consensus.fsm.tasks.failures import decision_for, fail_task, is_in_failure_handler
 from quorate.consensus.fsm.tasks.peer_failures import add_plan
 from quorate.consensus.protocol.commands import PlannedRecovery
+from quorate.scheduling.messages import coded
 from quorate.scheduling.model.task import Task, TaskError
 from quorate.scheduling.model.types import MAX_MS
 from quorate.scheduling.policy.recovery import BUILT_IN
@@ -69,7 +70,7 @@ def restart_total_timeout(store: Store, task: Task) -> None:
 def enforce_total_timeout(store: Store, task: Task) -> None:
     """Fail a task whose total timeout has expired, whether it is running or waiting."""
     total_ms = task.options.total_timeout_ms if task.options is not None else 0
-    error = TaskError("TotalTimeout", f"the task did not finish within {total_ms} ms of submission")
+    error = TaskError.detected("TotalTimeout", coded("task.total_timeout", timeout_ms=total_ms))
     is_held = decision_for(task, "deadline", "fail").action == "hold"
     if is_held or not workflows.request_cancellation(store, task, "total_timeout", error):
         fail_task(store, task, error, "", "deadline")

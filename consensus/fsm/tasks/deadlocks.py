@@ -18,11 +18,11 @@ from collections.abc import Collection
 
 from quorate.consensus.fsm.store import journals
 from quorate.consensus.fsm.store.indexes import EMPTY_RUNTIME, runtime_of
-from quorate.consensus.fsm.store.quotes import quoted
 from quorate.consensus.fsm.store.store import BLOCKED, READY, Store
 from quorate.consensus.fsm.store.throttles import WaitNode, held_key_of, queue_key_of
 from quorate.consensus.fsm.tasks import transitions, workflows
 from quorate.consensus.fsm.tasks.failures import is_in_failure_handler
+from quorate.scheduling.messages import coded
 from quorate.scheduling.model.journal import decode_subset
 from quorate.scheduling.model.task import Task, TaskError
 
@@ -144,12 +144,11 @@ def _admit(store: Store, task: Task) -> None:
 
 def _fail(store: Store, victim: Task) -> None:
     key = queue_key_of(victim) if victim.state is READY else None
-    throttle = "the throttle of a dependency" if key is None else f"the throttle {quoted(key[1])}"
-    message = (
-        f"{victim.current_handler} can never start, because every workflow that holds {throttle} waits for it, "
-        "directly or through other tasks; give the call another throttle key, or do not wait for it"
-    )
-    error = TaskError(ERROR_TYPE, message)
+    if key is None:
+        message = coded("throttle.deadlock_of_dependency", handler=victim.current_handler)
+    else:
+        message = coded("throttle.deadlock", handler=victim.current_handler, key=key[1])
+    error = TaskError.detected(ERROR_TYPE, message)
     if is_in_failure_handler(victim):
         store.tasks.touch(victim.id)
         runtime_of(victim).handling_error = error

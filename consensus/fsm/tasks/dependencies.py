@@ -12,6 +12,7 @@ from quorate.consensus.fsm.store.store import BLOCKED, SUCCEEDED, Store
 from quorate.consensus.fsm.tasks.failures import fail_task
 from quorate.consensus.fsm.tasks.tombstones import drop_if_unused
 from quorate.consensus.fsm.tasks.transitions import unblock
+from quorate.scheduling.messages import coded
 from quorate.scheduling.model.lifecycle import DEPENDENCY_FAILED
 from quorate.scheduling.model.task import State, Task, TaskError
 
@@ -64,11 +65,11 @@ def fails_dependent(task: Task, ended: Tombstone) -> bool:
 
 def fail_dependent(store: Store, task: Task, ended: Tombstone) -> None:
     """Fail a task with an error that names the unsuccessful dependency."""
-    message = f"dependency {ended.id} {_OUTCOME_TEXT[ended.state]}"
-    fail_task(store, task, TaskError("DependencyFailed", message), DEPENDENCY_FAILED + ended.id, "dependency")
-
-
-_OUTCOME_TEXT = {State.FAILED: "has failed", State.CANCELLED: "was cancelled"}
+    if ended.state is State.FAILED:
+        message = coded("dependency.failed", task=ended.id)
+    else:
+        message = coded("dependency.cancelled", task=ended.id)
+    fail_task(store, task, TaskError.detected("DependencyFailed", message), DEPENDENCY_FAILED + ended.id, "dependency")
 
 
 def retract_notifications(store: Store, ended: Tombstone) -> None:

@@ -17,12 +17,12 @@ from quorate.consensus.fsm.coordination.wait_queues import find_holder, remove_t
 from quorate.consensus.fsm.records.conflicts import NO_TASK
 from quorate.consensus.fsm.records.coordination import LockTicket, attempt_lease
 from quorate.consensus.fsm.resources import kv
-from quorate.consensus.fsm.store.quotes import summarize
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import record_from
 from quorate.consensus.fsm.tasks import checkpoints, transitions
 from quorate.consensus.fsm.tasks.submit import SubmissionPlan, apply_submission, plan_submission
 from quorate.consensus.protocol.commands import Arrive, Refused, Rejection, StageTasks
+from quorate.scheduling.messages import coded
 from quorate.scheduling.model.effects import (
     Checkpoint,
     CustomEvent,
@@ -122,4 +122,5 @@ def commit(store: Store, task: Task, staged: list[Operation]) -> TaskError | Non
 
 
 def error_of(kind: str, rejection: Refused) -> TaskError:
-    return TaskError("StagedRefused", f"a staged {kind} was rejected: {summarize(rejection)}", rejection.reason)
+    message = coded("attempt.staged_rejection", kind=kind).because(rejection.message)
+    return TaskError.detected("StagedRefused", message, rejection.reason)

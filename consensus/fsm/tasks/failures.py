@@ -18,6 +18,7 @@ from quorate.consensus.fsm.store.tables import record_from
 from quorate.consensus.fsm.tasks import transitions, workflows
 from quorate.consensus.fsm.tasks.peer_failures import add_plan, close_plan
 from quorate.consensus.protocol.commands import PlannedRecovery, Requeue, SnoozeAttempt
+from quorate.scheduling.messages import Message, coded
 from quorate.scheduling.model.lifecycle import DIVERGED
 from quorate.scheduling.model.outcomes import SNOOZES_MAX
 from quorate.scheduling.model.task import State, Task, TaskError
@@ -85,9 +86,9 @@ def _built_in_plan(task: Task, failure: FailureType, delay_ms: int | None) -> Pl
 
 def time_out(store: Store, task: Task) -> None:
     """Revoke an attempt that its peer did not finish within the timeout and grace period."""
-    message = f"attempt {task.attempt} exceeded its timeout of {task.timeout_ms} ms and the grace period"
+    message = coded("attempt.overdue", attempt=task.attempt, timeout_ms=task.timeout_ms)
     transitions.keep_until_stopped(store, task, needs_stack=True)
-    fail_by_policy(store, task, TaskError(TIMEOUT_ERROR_TYPE, message), "timeout")
+    fail_by_policy(store, task, TaskError.detected(TIMEOUT_ERROR_TYPE, message), "timeout")
 
 
 def fail_task(
@@ -97,7 +98,7 @@ def fail_task(
     if not has_stopped:
         transitions.keep_until_stopped(store, task, needs_stack=True)
     store.tasks.touch(task.id)
-    close_plan(task, "failed again")
+    close_plan(task, "failed_again")
     planned = decision_for(task, failure, _final_action(task))
     if failure == "deadline" or planned.action != "fail" or planned.strategy != BUILT_IN:
         add_plan(store, task, planned)
@@ -111,7 +112,7 @@ def fail_task(
     _give_up(store, task, error, planned, reason)
 
 
-def recover_lost_attempt(store: Store, task: Task, failure: FailureType, detail: str) -> None:
+def recover_lost_attempt(store: Store, task: Task, failure: FailureType, detail: Message) -> None:
     """Requeue a task whose peer failed, or put it on hold if it is suspected of crashing peers.
 
     If a recovery strategy chose another action for this case when the task was submitted, that action is taken instead.
@@ -123,9 +124,9 @@ def recover_lost_attempt(store: Store, task: Task, failure: FailureType, detail:
     elif planned.action == "retry":
         transitions.requeue(store, task, "requeued", detail)
     elif planned.action == "hold" and failure == "poison":
-        transitions.quarantine(store, task, f"{detail}; {task.peer_failures} peers have failed while running this task")
+        transitions.quarantine(store, task, coded("peer.lost_repeatedly", peer=task.peer, count=task.peer_failures))
     else:
-        _apply_decision(store, task, TaskError("PeerLost", detail), planned)
+        _apply_decision(store, task, TaskError.detected("PeerLost", detail), planned)
 
 
 def decision_for(task: Task, failure: FailureType, default_action: RecoveryAction) -> PlannedRecovery:
@@ -142,8 +143,8 @@ def snooze(store: Store, task: Task, outcome: SnoozeAttempt) -> None:
     store.tasks.touch(task.id)
     runtime = runtime_of(task)
     if runtime.snoozes >= SNOOZES_MAX:
-        message = f"the task reached the limit of {SNOOZES_MAX:,} snoozes"
-        fail_by_policy(store, task, TaskError("TooManySnoozes", message))
+        message = coded("task.snoozed_too_often", limit=f"{SNOOZES_MAX:,}")
+        fail_by_policy(store, task, TaskError.detected("TooManySnoozes", message))
         return
     runtime.snoozes += 1
     workflows.end_stall(store, task)
@@ -196,7 +197,7 @@ def _apply_decision(store: Store, task: Task, error: TaskError, planned: Planned
 def _give_up(store: Store, task: Task, error: TaskError, planned: PlannedRecovery, reason: str) -> None:
     """Hold a task that is not retried, start its failure handler or fail it."""
     if planned.action == "hold":
-        transitions.park(store, task, f"{planned.strategy}: {error.type}")
+        transitions.park(store, task, coded("task.parked", strategy=planned.strategy, error=error.type))
     elif is_in_failure_handler(task):
         _end_failed(store, task)
     elif planned.action == "failure_handler" and _has_failure_handler(task):
@@ -219,4 +220,4 @@ def _start_failure_handler(store: Store, task: Task, error: TaskError) -> None:
 
 
 def _end_failed(store: Store, task: Task) -> None:
-    transitions.fail(store, task, task.error or TaskError("Failed", "the task failed"), "")
+    transitions.fail(store, task, task.error or TaskError.detected("Failed", coded("task.failed")), "")

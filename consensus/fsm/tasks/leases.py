@@ -44,6 +44,7 @@ from quorate.consensus.protocol.commands import (
 )
 from quorate.consensus.protocol.commands.entry import Expiry
 from quorate.consensus.protocol.events import SessionEvent
+from quorate.scheduling.messages import coded
 from quorate.scheduling.model.task import State, Task, TaskError, TaskId, attempt_owner_id
 
 
@@ -72,7 +73,8 @@ def _record_stack(store: Store, attempt: StoppingAttempt, stack: str) -> None:
     if tombstone is None or (task := tombstone.record) is None or task.fence != attempt.fence:
         return
     if task.state is State.CANCELLED:
-        task.error = TaskError("Cancelled", task.reason or "the task was cancelled", traceback=stack)
+        message = None if task.reason else coded("task.cancelled")
+        task.error = TaskError("Cancelled", task.reason, traceback=stack, coded=message)
     elif task.error is not None:
         task.error = replace(task.error, traceback=stack)
     if is_retained(store, task.end_seq):
@@ -93,17 +95,16 @@ def record_peer_loss(store: Store, session: PeerSession, lost: list[Task]) -> bo
 
     Return whether the peer probably failed together with another peer.
     """
-    detail = f"peer {session.peer} was lost"
     if _correlate_with_earlier_losses(store, session.peer):
         for task in lost:
-            recover_lost_attempt(store, task, "peer_lost", f"{detail} together with other peers")
+            recover_lost_attempt(store, task, "peer_lost", coded("peer.lost_with_others", peer=session.peer))
         return True
     for task in lost:
         store.tasks.touch(task.id)
         task.peer_failures += 1
         record_outcome(store, task, "lost")
         is_poison = task.peer_failures >= store.bounds.poison_limit
-        recover_lost_attempt(store, task, "poison" if is_poison else "peer_lost", detail)
+        recover_lost_attempt(store, task, "poison" if is_poison else "peer_lost", coded("peer.lost", peer=session.peer))
     awaited = sorted([peer for peer in store.sessions.records if peer != session.peer])
     if awaited:
         store.peer_losses.put(PeerLoss(session.peer, session.incarnation, [task.id for task in lost], awaited))
@@ -153,7 +154,7 @@ def _uncount_loss(store: Store, task_id: TaskId) -> None:
         store.leave(task)
         task.state, task.reason = READY, ""
         store.enter(task)
-        record_event(store, task, "unquarantined", "several peers were lost together")
+        record_event(store, task, "unquarantined", coded("peer.several_lost"))
 
 
 MAX_SESSIONS = 1_000
@@ -262,7 +263,7 @@ def close(store: Store, command: CloseSession) -> None:
     """Close a session gracefully, requeueing its attempts without counting a peer failure."""
     session = store.session_of(command)
     for task in held_by(store, session):
-        requeue(store, task, "requeued", f"peer {session.peer} left")
+        requeue(store, task, "requeued", coded("peer.left", peer=session.peer))
     _drop_session(store, session, "closed")
 
 

@@ -115,7 +115,7 @@ MAX_PLANS = 4
 def add_plan(store: Store, task: Task, planned: PlannedRecovery, action: str = "") -> None:
     """Record the recovery decision for the task's latest failure. `action` is one that no strategy can choose."""
     store.tasks.touch(task.id)
-    close_plan(task, "failed again")
+    close_plan(task, "failed_again")
     runtime, dependents = runtime_of(task), len(store.dependents.get(task.id, ()))
     plan = record_from(
         planned,

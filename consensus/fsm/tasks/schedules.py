@@ -24,7 +24,6 @@ from quorate.consensus.fsm.codec import decode_retry
 from quorate.consensus.fsm.records.conflicts import NO_TASK
 from quorate.consensus.fsm.records.schedules import ScheduleRecord, ScheduleSource, TriggerRecord
 from quorate.consensus.fsm.store.ownership import check_owned, is_replaced
-from quorate.consensus.fsm.store.quotes import summarize
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import encode
 from quorate.consensus.fsm.tasks import workflows
@@ -44,7 +43,6 @@ from quorate.consensus.protocol.commands import (
 from quorate.consensus.protocol.commands.outcomes import rejection_of
 from quorate.consensus.protocol.commands.schedules import ScheduleCommand
 from quorate.consensus.protocol.events import OccurrenceEvent
-from quorate.consensus.protocol.rejections import expand_summary
 from quorate.scheduling.cron.schedule import (
     MAX_CLOCK_ERROR_MS,
     DeclaredSchedule,
@@ -53,6 +51,7 @@ from quorate.scheduling.cron.schedule import (
     add_fired,
     fired_until_ms,
 )
+from quorate.scheduling.messages import Detail, coded
 from quorate.scheduling.model.configs import apply_config
 from quorate.scheduling.model.hlc import format_rfc3339
 from quorate.scheduling.model.task import NewTask, TaskId, TaskOptions
@@ -66,7 +65,8 @@ This bounds the number of tasks that a new run must cancel if the schedule's ove
 """
 MAX_WAITING = 100
 MAX_RECENT_KEYS = 32
-REPLACED = "replaced by the next occurrence"
+REPLACED = "replaced"
+"""The `reason` of a run that was cancelled in favor of the next occurrence of its schedule."""
 
 
 def set_schedule(store: Store, command: SetSchedule) -> None:
@@ -292,7 +292,7 @@ def release_queued(store: Store, schedule: ScheduleRecord) -> None:
     if (rejection := rejection_of(_create, store, schedule, occurrence)) is not None:
         with store.schedules.edit(schedule):
             schedule.skipped += 1
-            schedule.problem = summarize(rejection)[:500]
+            schedule.problem = rejection.message
         _emit(store, schedule, "skipped", occurrence.occurrence_ms)
 
 
@@ -406,12 +406,12 @@ class ScheduleQueries:
         """Return the schedules whose next occurrence could not be computed, sorted by name."""
         return [self.records[address] for address in sorted(self._store.schedule_index.stalled)]
 
-    def problem_of(self, schedule: ScheduleRecord) -> str:
+    def problem_of(self, schedule: ScheduleRecord) -> Detail:
         """Return why a schedule is stalled or its last occurrence created no task, or "" if it is healthy."""
         if until_ms := self.repeats_until_ms(schedule):
-            return f"the clock was set back, and the occurrences until {format_rfc3339(until_ms)} have already run"
+            return coded("schedule.clock_set_back", until=format_rfc3339(until_ms))
         rejection = None if schedule.problem else validate_next(self._store, schedule)
-        return expand_summary(schedule.problem) if rejection is None else f"{rejection.reason}: {rejection.detail}"
+        return schedule.problem if rejection is None else rejection.message
 
     def repeats_until_ms(self, schedule: ScheduleRecord) -> int:
         """Return the time until which an active schedule's next occurrences have already fired, or 0."""

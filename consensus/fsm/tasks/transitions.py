@@ -44,6 +44,7 @@ from quorate.consensus.protocol.commands import Rejection
 from quorate.consensus.protocol.commands.entry import AttemptCommand
 from quorate.consensus.protocol.events import TaskEvent
 from quorate.conversion.blobs import find_blobs
+from quorate.scheduling.messages import Detail, truncate
 from quorate.scheduling.model.journal import TEXT_MAX, Ended, JournalEvent
 from quorate.scheduling.model.lifecycle import RETRIED_HOLDS, RETRYING
 from quorate.scheduling.model.task import (
@@ -73,14 +74,14 @@ TOMBSTONE_STEP_MS = 1_000
 _timeline_decoder = msgspec.msgpack.Decoder(list[msgspec.Raw])
 
 
-def record_event(store: Store, task: Task, kind: str, detail: str = "") -> None:
+def record_event(store: Store, task: Task, kind: str, detail: Detail = "") -> None:
     """Append an event to the task's timeline and publish it to the event stream.
 
     A long `detail` is truncated. Events that handlers emit are exempt, because their size has already been checked.
     """
     stamp = store.now.stamp
-    if len(detail) > DETAIL_CHARS and kind != CUSTOM_EVENT:
-        detail = detail[:DETAIL_CHARS]
+    if detail and kind != CUSTOM_EVENT:
+        detail = truncate(detail, DETAIL_CHARS)
     if task.event_count >= MAX_TIMELINE_EVENTS:
         task.timeline = _without_oldest(task.timeline)
     task.timeline += encode(TimelineEvent(kind, stamp, task.attempt, task.peer, detail))
@@ -243,28 +244,28 @@ def stop(store: Store, task: Task) -> None:
     task.due_ms, task.due_by_age = 0, False
 
 
-def _leave_peer(store: Store, task: Task, kind: str, detail: str) -> None:
+def _leave_peer(store: Store, task: Task, kind: str, detail: Detail) -> None:
     """Index a task in its new state, and clear its peer once the timeline event has recorded it."""
     store.enter(task)
     record_event(store, task, kind, detail)
     task.peer, task.incarnation = "", 0
 
 
-def requeue(store: Store, task: Task, kind: str, detail: str) -> None:
+def requeue(store: Store, task: Task, kind: str, detail: Detail) -> None:
     """Put a running task back in the ready queue, at the position that it had before it started."""
     stop(store, task)
     task.state = READY
     _leave_peer(store, task, kind, detail)
 
 
-def quarantine(store: Store, task: Task, detail: str) -> None:
+def quarantine(store: Store, task: Task, detail: Detail) -> None:
     """Hold a running task that is suspected of crashing peers."""
     stop(store, task)
     task.state, task.reason = HELD, "quarantined"
     _leave_peer(store, task, "quarantined", detail)
 
 
-def reschedule(store: Store, task: Task, delay_ms: int, kind: str, detail: str) -> None:
+def reschedule(store: Store, task: Task, delay_ms: int, kind: str, detail: Detail) -> None:
     """Schedule another attempt after `delay_ms`. `kind` is `retrying`, `snoozed` or, if a peer was lost, `requeued`."""
     stop(store, task)
     task.state, task.due_ms, task.due_by_age = SCHEDULED, store.age + delay_ms, True
@@ -272,14 +273,14 @@ def reschedule(store: Store, task: Task, delay_ms: int, kind: str, detail: str) 
     _leave_peer(store, task, kind, detail)
 
 
-def park(store: Store, task: Task, detail: str) -> None:
+def park(store: Store, task: Task, detail: Detail) -> None:
     """Hold an unfinished task until an operator intervenes."""
     stop(store, task)
     task.state, task.reason = HELD, NEEDS_INTERVENTION
     _leave_peer(store, task, "parked", detail)
 
 
-def end_attempt(store: Store, task: Task, kind: str, detail: str) -> None:
+def end_attempt(store: Store, task: Task, kind: str, detail: Detail) -> None:
     """Complete a suspension, a restart or the change to the failure handler, after `stop` and the change of state."""
     if task.state is READY:
         _mark_ready(store, task)
@@ -399,7 +400,7 @@ def cancel(store: Store, task: Task, reason: str, *, has_stopped: bool = False) 
     _end(store, task, CANCELLED, reason)
 
 
-def _end(store: Store, task: Task, state: State, detail: str) -> None:
+def _end(store: Store, task: Task, state: State, detail: Detail) -> None:
     """Move a task to a terminal state, and queue its final record to be written to the task history."""
     if task.runtime is not None:
         close_plan(task, "ended")

@@ -22,6 +22,7 @@ from quorate.consensus.fsm.store.throttles import held_key_of, queue_key_of
 from quorate.consensus.fsm.store.versions import versions_of
 from quorate.consensus.fsm.tasks import transitions
 from quorate.consensus.protocol.commands import Rejection, SendSignal
+from quorate.scheduling.messages import coded
 from quorate.scheduling.model.journal import (
     CLOCK_RESET_MS,
     TEXT_MAX,
@@ -270,7 +271,7 @@ def survive(store: Store, task: Task, record: WorkflowRecord, error: TaskError) 
     if error.type == TIMEOUT_ERROR_TYPE and not record.timed_out:
         record.timed_out = True
         journals.append(store, record, TimedOut(error.traceback))
-        transitions.requeue(store, task, "suspended", "the attempt timed out")
+        transitions.requeue(store, task, "suspended", coded("attempt.timed_out"))
     elif error.type == "ProcessDied":
         task.peer_failures += 1
         if task.peer_failures < store.bounds.poison_limit:

@@ -5,7 +5,7 @@ from typing import ParamSpec
 
 import msgspec
 
-from quorate.consensus.protocol.rejections import format_rejection
+from quorate.scheduling.messages import Detail, Message, Phrase, format_rejection
 
 P = ParamSpec("P")
 
@@ -14,6 +14,8 @@ class Done(msgspec.Struct, frozen=True, array_like=True, tag="done", forbid_unkn
     """The command was applied. The meaning of `value` depends on the command."""
 
     value: list[str] = []
+    detail: Detail = ""
+    """Why a barrier or vote has ended."""
 
 
 class Refused(msgspec.Struct, frozen=True, array_like=True, tag="refused", forbid_unknown_fields=True):
@@ -32,25 +34,34 @@ class Refused(msgspec.Struct, frozen=True, array_like=True, tag="refused", forbi
     code: str = ""
     """The key of the message in `rejections.MESSAGES`, or "" if the rejection is not from the state machine."""
     arguments: dict[str, str] = {}
+    causes: tuple[Phrase, ...] = ()
 
     @property
     def detail(self) -> str:
         """The English message. The state machine must not store it, because its wording can change."""
-        return format_rejection(self.code, self.arguments) if self.code else self.text
+        if not self.code:
+            return self.text
+        return ": ".join([format_rejection(self.code, self.arguments), *map(str, self.causes)])
+
+    @property
+    def message(self) -> Message:
+        """A rejection by the state machine, in the form in which a record stores it."""
+        return Message((Phrase(self.code, tuple(self.arguments.items())), *self.causes))
 
 
-def reject(code: str, *, field: str = "", **arguments: str | int) -> Refused:
+def reject(code: str, *, field: str = "", cause: Message | None = None, **arguments: str | int) -> Refused:
     """Build a rejection from a code in `rejections.MESSAGES` and the arguments of its message."""
     reason = code.partition(".")[0]
-    return Refused(reason, "", field, code, {name: str(arguments[name]) for name in sorted(arguments)})
+    causes = () if cause is None else cause.phrases
+    return Refused(reason, "", field, code, {name: str(arguments[name]) for name in sorted(arguments)}, causes)
 
 
 class Rejection(Exception):
     """Raised by the state machine to reject a command before it has changed anything. See `reject`."""
 
-    def __init__(self, code: str, *, field: str = "", **arguments: str | int) -> None:
+    def __init__(self, code: str, *, field: str = "", cause: Message | None = None, **arguments: str | int) -> None:
         super().__init__(code)
-        self.outcome = reject(code, field=field, **arguments)
+        self.outcome = reject(code, field=field, cause=cause, **arguments)
 
 
 def rejection_of(check: Callable[P, object], *args: P.args, **kwargs: P.kwargs) -> Refused | None:

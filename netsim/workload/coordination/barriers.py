@@ -72,7 +72,7 @@ class BarrierClient(SessionClient):
         if isinstance(response.outcome, Refused):
             self.stop()
             return
-        number, state, _ = response.outcome.value
+        number, state = response.outcome.value
         self._arrival.generation = int(number)
         if state != "open":
             self._on_outcome(state, [])
@@ -135,7 +135,7 @@ class VoteClient(CoordinationClient):
         if isinstance(response.outcome, Refused):  # The vote was decided before this ballot arrived.
             self._ballot.is_finished = True
             return
-        number, state, _ = response.outcome.value
+        number, state = response.outcome.value
         self._ballot.vote = int(number)
         if state != "open":
             self._on_outcome(state, [])

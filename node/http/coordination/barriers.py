@@ -19,8 +19,8 @@ from quorate.api.barriers import (
 )
 from quorate.api.parameters import ListingQuery
 from quorate.consensus.fsm.records.coordination import Address, BarrierArrival
-from quorate.consensus.protocol.commands import Arrive, Depart, ResolveBarrier
-from quorate.node.admission.errors import ProblemError
+from quorate.consensus.protocol.commands import Arrive, Depart, Done, ResolveBarrier
+from quorate.node.admission.errors import ProblemError, problem_from_outcome
 from quorate.node.http.coordination.owners import authorize_session, parse_address, select_page
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
@@ -114,8 +114,10 @@ async def _propose_and_wait(
 
     The wait ends when the barrier releases its waiters or fails, or after the time given in `Prefer: wait`.
     """
-    value = await service.gateway.propose(command, request.timeout_s())
-    number, state, detail = int(value[0]), value[1], value[2]
+    outcome = await service.gateway.try_propose(command, request.timeout_s())
+    if not isinstance(outcome, Done):
+        raise problem_from_outcome(outcome)
+    number, state, detail = int(outcome.value[0]), outcome.value[1], str(outcome.detail)
     if state == "open":
         result = await service.waiters.wait_for_result(number, request.queue_wait_s(timeout_s))
         if result is not None:

@@ -70,7 +70,7 @@ async def list_and_group_failures(history: HistoryList, query: FailureQuery) -> 
 
 def _render_group(group: FailureGroup) -> FailureGroupInfo:
     task = group.latest
-    error, message = ("", "") if task.error is None else (task.error.type, task.error.message[:MAX_MESSAGE_CHARS])
+    error, message = ("", "") if task.error is None else (task.error.type, task.error.text[:MAX_MESSAGE_CHARS])
     ended_at = format_hlc(task.ended_stamp)
     return FailureGroupInfo(task.namespace, task.handler, error, group.size, task.id, message, ended_at)
 

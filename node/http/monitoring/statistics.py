@@ -199,7 +199,7 @@ def _count_events(counters: list[int], events: Iterable[TaskEvent], stamp: int) 
         elif kind == "running":
             # The search starts at 1, so that a negative duration falls into the first bin.
             counters[_WAIT_BINS - 1 + bisect_right(_BOUNDS_MS, (stamp - event.record.ready_stamp) >> 16, 1)] += 1
-        elif kind in _OUTCOME_COUNTERS and not (kind == "failed" and is_skipped(event.state, event.detail)):
+        elif kind in _OUTCOME_COUNTERS and not (kind == "failed" and is_skipped(event.state, str(event.detail))):
             counters[_OUTCOME_COUNTERS[kind]] += 1
             if event.peer and (started := event.record.started_stamp):
                 counters[_RUN_BINS - 1 + bisect_right(_BOUNDS_MS, (stamp - started) >> 16, 1)] += 1

@@ -24,7 +24,6 @@ from quorate.api.reconciliation import (
 from quorate.consensus.fsm.reconciliation.conflicts import ReconciliationQueries
 from quorate.consensus.fsm.records.conflicts import ConflictRecord, ConflictSide, ReconciliationRecord
 from quorate.consensus.protocol.commands import ResolveConflict
-from quorate.consensus.protocol.rejections import expand_message
 from quorate.node.admission.errors import ProblemError, not_found
 from quorate.node.http.parameters import decode_number_cursor
 from quorate.node.http.request import HttpRequest
@@ -89,7 +88,6 @@ def render_conflict(conflict: ConflictRecord, records: ReconciliationQueries) ->
         reconciliation=None if episode is None else str(episode.number),
         on_conflict=conflict.rule,
         outcome=conflict.outcome or None,
-        detail=expand_message(conflict.detail),
         resolver_task=conflict.awaits if conflict.phase in ("merging", "compensating") else None,
         since=format_hlc(conflict.since),
         settled_at=format_optional_hlc(conflict.settled_stamp),

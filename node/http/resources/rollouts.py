@@ -115,7 +115,7 @@ def _render_rollout(service: HttpService, name: str) -> RolloutInfo:
         auto_rollback=None if rule is None else RollbackRuleInfo(rule.percent, rule.failures, rule.window_ms / 1000),
         variants=[_render_variant(rollout.old, rollout.old_stats), _render_variant(rollout.new, rollout.new_stats)],
         history=[
-            RolloutChangeInfo(format_hlc(step.stamp), step.action, step.principal or None, step.detail)
+            RolloutChangeInfo(format_hlc(step.stamp), step.action, step.principal or None, str(step.detail))
             for step in rollout.history
         ],
         missing_versions=missing_versions(rollout, service.peer.machine.sessions),

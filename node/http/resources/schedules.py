@@ -85,7 +85,7 @@ def render_schedule(schedule: ScheduleRecord, machine: StateMachine) -> Schedule
         last_task=schedule.last_task or None,
         live=[str(task) for task in schedules.live(schedule)],
         waiting=len(schedule.waiting),
-        problem=schedules.problem_of(schedule) or (None if blocked is None else describe_blocking_run(blocked)),
+        problem=str(schedules.problem_of(schedule)) or (None if blocked is None else describe_blocking_run(blocked)),
         changed_at=format_hlc(schedule.set_stamp),
         declared_by=[source.peer for source in schedule.sources],
         occurrences=[],

@@ -26,7 +26,6 @@ from quorate.api.pauses import PauseInfo
 from quorate.consensus.fsm import StateMachine, TaskExplanation
 from quorate.consensus.fsm.records.workflows import WorkflowRecord
 from quorate.consensus.fsm.store.versions import versions_of
-from quorate.consensus.protocol.rejections import expand_message
 from quorate.consensus.replica.cluster_time import ClusterNow
 from quorate.node.http.serialization import copy_fields, format_hlc, format_optional_time, format_time
 from quorate.node.http.task_info import current_reason, has_ended, read_timeline, render_pause, render_recovery
@@ -76,7 +75,7 @@ class _Explainer:
         if task.failures or self.runtime.snoozes:
             error, retries = task.error or TaskError("", ""), task.retry.max if task.retry else 0
             self.info.retry = RetryProgressInfo(
-                task.failures, task.failures, retries, error.type, expand_message(error.message), self.runtime.snoozes
+                task.failures, task.failures, retries, error.type, error.text, self.runtime.snoozes
             )
         if task.state is State.READY:
             yield from self._ready()
@@ -250,7 +249,7 @@ class _Explainer:
             yield f"{self._attempt_name} succeeded{_optional(' on peer ', task.peer)} at {at}"
             return
         if task.state is State.CANCELLED:
-            yield f"the task was cancelled at {at}{_optional(': ', expand_message(task.reason))}"
+            yield f"the task was cancelled at {at}{_optional(': ', task.reason)}"
             return
         yield f"the task failed permanently at {at}{_error_suffix(task.error)}"
         if plan := self.info.plan:
@@ -366,7 +365,7 @@ def _optional(prefix: str, text: str) -> str:
 
 
 def _error_suffix(error: TaskError | None) -> str:
-    return f": {error.type}: {expand_message(error.message)}".rstrip(". ") if error is not None else ""
+    return f": {error.type}: {error.text}".rstrip(". ") if error is not None else ""
 
 
 def _describe_pause(pause: PauseInfo) -> str:

@@ -53,6 +53,7 @@ from quorate.scheduling.model.journal import (
     SIGNAL_NAME_DESCRIPTION,
     SIGNAL_NAME_PATTERN,
     CallKind,
+    Observed,
     Released,
     Replied,
     Suspend,
@@ -376,12 +377,23 @@ class Body:
         """Return the exception of a failed call. Hold the workflow if an `except` clause could now miss it."""
         if call.record.kind in ("find", "send"):
             return restore_rejection(call, error)
-        fields = error.to_fields()
+        fields = self._fix_wording(call, error).to_fields()
         if not self.handler.name.startswith("builtin."):  # A ready-made workflow treats all errors alike.
             change = describe_change(fields, was_raised_here=call.record.kind == "step")
             if change:
                 self.diverge(DivergenceError(f"{describe_call(call.record)} failed with {error.type}, but {change}"))
         return make_task_error(call.id, fields, functools.partial(self._note_new_attribute, call))
+
+    def _fix_wording(self, call: Call, error: TaskError) -> TaskError:
+        """Return an error in the words in which the workflow first saw it, even if this release has other words."""
+        assert call.outcome is not None
+        name = str(call.position)
+        for observed in self.replay.observations.find("message", name):
+            return error.with_message(msgspec.json.decode(observed.value or b'""', type=str))
+        if error.coded is not None:
+            wording = msgspec.json.encode(error.text)
+            self.replay.observations.record(Observed("message", name, wording, namespace=call.outcome.namespace))
+        return error
 
     def _note_new_attribute(self, call: Call, missing: AttributeError) -> None:
         if self.is_in_body:
@@ -777,7 +789,7 @@ class Body:
             yield call
             while call.outcome is not None and call.outcome.result is None:
                 error = call.outcome.error
-                cause = "was cancelled" if error is None else f"failed with {error.type}: {error.message}"
+                cause = "was cancelled" if error is None else f"failed with {error.type}: {error.text}"
                 is_named = not interventions  # An operator sees, and can skip, only the first.
                 interventions.append(problem := f"the compensation {describe_call(call.record)} {cause}")
                 yield (release := self.replay.release)

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.consensus.fsm.store.quotes import quoted, summarize
+from quorate.consensus.fsm.store.quotes import quoted
 from quorate.consensus.protocol.commands import CastVote, Refused
 from tests.consensus.fsm.harness import LogHarness
 
@@ -21,7 +21,7 @@ def test_quoting_is_independent_of_unicode_version(name: str) -> None:
     rejection = LogHarness().do(CastVote("default", name, "x", "yes", ""))
     assert isinstance(rejection, Refused)
     assert (rejection.text, rejection.arguments) == ("", {"name": name})
-    assert summarize(rejection) == f"not_found.vote (name='{name}')"
+    assert quoted(name) == f"'{name}'"
 
 
 @pytest.mark.slow

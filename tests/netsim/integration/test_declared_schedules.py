@@ -54,7 +54,7 @@ def test_schedule_reports_a_time_zone_that_the_leader_lacks_and_recovers() -> No
     world = cluster(seed=3)
     leader = leader_id(world)
     deploy(world, leader, ScheduleDeclaration("beat", "* * * * *", zone="Etc/New"))
-    assert "Etc/New" in schedule_at(world, leader).problem
+    assert "Etc/New" in str(schedule_at(world, leader).problem)
     for host in world.hosts.values():
         host.zones = lambda _name: UTC
     for peer in world.ids:

@@ -206,7 +206,7 @@ def test_schedule_reports_a_problem_when_leader_does_not_know_its_time_zone() ->
     create_schedule(world, "* * * * *", zone="Test/Zone")
     world.run(70.0)
     schedule = schedule_at(world, leader)
-    assert "Test/Zone" in schedule.problem
+    assert "Test/Zone" in str(schedule.problem)
     assert schedule.next_ms == 0
     assert len(occurrences(world, leader)) == 1
 

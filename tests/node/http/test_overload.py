@@ -7,13 +7,13 @@ import pytest
 
 from quorate.consensus.protocol.commands import Refused
 from quorate.consensus.protocol.events import Event
-from quorate.consensus.protocol.rejections import MESSAGES
 from quorate.node.admission.errors import problem_from_outcome
 from quorate.node.http import HttpSettings, event_info, overload
 from quorate.node.http.event_info import encode_event
 from quorate.node.http.overload import TimeSlice, WorkLimiter
 from quorate.node.http.route import ROUTES
 from quorate.node.http.settings import HttpLimits
+from quorate.scheduling.messages.rejections import MESSAGES
 from tests.node.http.conftest import OpenSite, Site
 from tests.polling import wait_until
 

@@ -102,7 +102,7 @@ def test_barrier_breaks_when_waiting_party_loses_its_session(log: LogHarness) ->
     assert arrive(log, "b") == (number, "broken")
     found = log.machine.coordination.generations.get(number)
     assert found is not None
-    assert found.detail == "a lost its session"
+    assert str(found.detail) == "a lost its session"
     assert arrive(log, "c")[0] > number
     check_invariants(log.machine)
 

@@ -250,7 +250,7 @@ def test_deadlock_rejection_describes_cycle(log: LogHarness) -> None:
     acquire(log, "a", "y")
     acquire(log, "b", "z")
     detail = log.rejected(acquire_command("c", "x"), "deadlock", "name").detail
-    assert detail.endswith("c waits for lock 'x', a waits for lock 'y', b waits for lock 'z'")
+    assert detail.endswith("c -> lock 'x' -> a -> lock 'y' -> b -> lock 'z' -> c")
 
 
 def test_request_for_several_locks_is_aborted_if_waiting_for_its_next_lock_would_deadlock(log: LogHarness) -> None:

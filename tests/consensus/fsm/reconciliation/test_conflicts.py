@@ -198,7 +198,7 @@ def test_operator_can_retry_failed_compensation() -> None:
     heal(log, options)
     finish(log, resolution_task(log).id, SetError(TaskError("Down", "no connection"), None))
     assert only_conflict(log).phase == "needs_intervention"
-    assert "no connection" in only_conflict(log).detail
+    assert "no connection" in str(only_conflict(log).detail)
     assert log.done(ResolveConflict(only_conflict(log).number, "compensate", "ann")) == ["compensating", ""]
     finish(log, resolution_task(log).id, SetResult(b"null"))
     assert (only_conflict(log).outcome, only_conflict(log).by) == ("compensated", "ann")

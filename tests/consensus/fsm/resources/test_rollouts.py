@@ -126,7 +126,7 @@ def test_promotion_and_rollback_affect_only_new_attempts() -> None:
     log.done(FinishRollout("h", "promoted", "", "ann"))
     assert {claim_version(log, number, "a") for number in range(31, 41)} == {"2"}
     history = log.machine.rollouts["h"].history
-    assert [(step.action, step.principal, step.detail) for step in history] == [
+    assert [(step.action, step.principal, str(step.detail)) for step in history] == [
         ("started", "", "2 for 50 %"),
         ("rolled_back", "ann", "it looks wrong"),
         ("promoted", "ann", ""),
@@ -180,7 +180,7 @@ def test_failing_new_version_is_rolled_back_automatically() -> None:
     run(log, 30, {"2": 1})
     rolled = log.machine.rollouts["h"]
     assert (rolled.state, rolled.new_stats.failed) == ("rolled_back", 3)
-    assert rolled.history[-1].detail == "3 of 3 attempts with 2 failed"
+    assert str(rolled.history[-1].detail) == "3 of 3 attempts with 2 failed"
     assert "rolled_back" in [
         event.kind for change in log.changes for event in change.events if isinstance(event, RolloutEvent)
     ]

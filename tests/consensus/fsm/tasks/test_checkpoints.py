@@ -84,7 +84,7 @@ def test_task_start_event_reports_which_checkpoint_the_attempt_resumes_from() ->
     log.wait(1)
     log.claim(1)
     details = [getattr(event, "detail", "") for event in log.changes[-1].events if event.kind == "running"]
-    assert details == ["from checkpoint 1"]
+    assert list(map(str, details)) == ["from checkpoint 1"]
 
 
 def test_next_attempt_resumes_from_manually_selected_checkpoint_even_if_newer_ones_exist() -> None:

@@ -74,7 +74,7 @@ def test_task_records_which_action_was_taken_when_its_deadline_or_total_timeout_
         assert plans(ended(log, number))[-1:] == [("deadline", "cancel", "ended")]
     assert plans(ended(log, 6)) == [("deadline", "fail", "ended")]
     assert plans(log.task(7)) == [("deadline", "failure_handler", "")]
-    assert plans(ended(log, 8)) == [("handler_error", "retry", "failed again"), ("deadline", "cancel", "ended")]
+    assert plans(ended(log, 8)) == [("handler_error", "retry", "failed_again"), ("deadline", "cancel", "ended")]
     check_invariants(log.machine)
 
 

@@ -32,7 +32,7 @@ def test_failure_propagates_along_dependency_chain() -> None:
     for row, cause in zip(rows[1:], rows, strict=False):
         assert row.error is not None
         assert (row.error.type, row.reason) == ("DependencyFailed", f"dependency_failed: {cause.id}")
-        assert cause.id in row.error.message
+        assert cause.id in row.error.text
     check_invariants(log.machine)
 
 

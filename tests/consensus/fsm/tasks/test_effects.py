@@ -116,7 +116,7 @@ def test_attempt_fails_without_changing_data_if_a_staged_side_effect_is_invalid(
     error = log.machine.tombstones[id_of(1)].record.error  # type: ignore[union-attr]
     assert error is not None
     assert (error.type, error.code) == ("StagedRefused", reason)
-    assert f"a staged {WORDS.get(reason, '')}" in error.message
+    assert f"a staged {WORDS.get(reason, '')}" in error.text
     assert not [event for event in log.changes[-1].events if event.kind in ("event", "submitted")]
     check_invariants(log.machine)
 

@@ -116,7 +116,8 @@ def test_snoozing_task_counts_towards_snooze_limit_but_not_retry_limit(
     finish(log, 1, SnoozeAttempt(500))
     assert log.state(1) == "failed"
     error = record(log, 1).error
-    assert error == TaskError("TooManySnoozes", "the task reached the limit of 2 snoozes")
+    assert error is not None
+    assert (error.type, error.text) == ("TooManySnoozes", "the task reached the limit of 2 snoozes")
 
 
 def test_task_can_be_cancelled_during_failure_handler() -> None:
@@ -176,9 +177,9 @@ def test_task_keeps_its_latest_recovery_decisions_with_their_outcomes() -> None:
     runtime = record(log, 1).runtime
     assert runtime is not None
     assert [(entry.attempt, entry.outcome, entry.dependents) for entry in runtime.plans] == [
-        (2, "failed again", 1),
-        (3, "failed again", 1),
-        (4, "failed again", 1),
+        (2, "failed_again", 1),
+        (3, "failed_again", 1),
+        (4, "failed_again", 1),
         (5, "succeeded", 1),
     ]
 

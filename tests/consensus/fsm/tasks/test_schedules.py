@@ -193,7 +193,7 @@ def test_replace_policy_cancels_unfinished_task_of_previous_run() -> None:
     assert [task.id for task in driver.live()] != [first]
     record = driver.log.machine.tombstones[first].record
     assert record is not None
-    assert (str(record.state), record.reason) == ("cancelled", "replaced by the next occurrence")
+    assert (str(record.state), record.reason) == ("cancelled", "replaced")
 
 
 def test_queue_policy_runs_occurrences_in_order_up_to_limit() -> None:
@@ -328,7 +328,7 @@ def test_scheduled_task_uses_current_config() -> None:
     log, next_ms = driver.log, driver.schedule.next_ms
     spec = ScheduleSpec("every 1s", "UTC", TEMPLATE, overlap="allow", config="c", overrides=("retry",))
     log.rejected(driver.fire_of(spec), "unknown_config", "config")
-    assert "config 'c' does not exist" in log.machine.schedules.problem_of(driver.schedule)
+    assert "config 'c' does not exist" in str(log.machine.schedules.problem_of(driver.schedule))
     for timeout_ms in (60_000, 90_000):
         (version,) = log.done(PutConfig("c", TaskConfig(timeout_ms=timeout_ms, retries=3)))
         assert log.machine.schedules.problem_of(driver.schedule) == ""

@@ -1,12 +1,8 @@
 """English messages for the rejections that the state machine returns.
 
-The state machine stores only a code and its arguments. The message is formatted when a rejection is reported, so it can
-be reworded without changing the replicated state. Codes and argument names are replicated and must stay stable.
-
 A code has the form `reason` or `reason.variant`. Clients see only the reason.
 """
 
-import re
 from collections.abc import Mapping
 from typing import Final
 
@@ -62,7 +58,7 @@ MESSAGES: Final[Mapping[str, str]] = {
         "the task has no merge handler; keep the majority's result (`cluster`) or the minority partition's (`island`)"
     ),
     "impossible.purged": "cannot use the minority partition's result because the task was purged",
-    "impossible.replace": "the minority partition's result cannot replace the cluster's result: {cause}",
+    "impossible.replace": "the minority partition's result cannot replace the cluster's result",
     "in_progress": "task {task} is already resolving this conflict; cancel it to choose another resolution",
     "inactive_config": "config {name!r} is not active; activate it or use another",
     "join_token_exhausted": "the join token has reached its use limit; create a new one",
@@ -241,44 +237,3 @@ MESSAGES: Final[Mapping[str, str]] = {
     "wrong_shard.group": "another Raft group serves shard {shard!r}; see docs/operations/sharding.md",
     "wrong_shard.new": ("the new default shard {shard!r} has not yet reached all other shards; retry shortly"),
 }
-
-_ESCAPE: Final = re.compile(r"\\(?:[\\'nrt]|x[0-9a-f]{2}|u[2f][0-9a-f]{3})")
-"""The escape sequences that `quotes.quoted` produces. Surrogates are excluded because JSON cannot encode them."""
-_ARGUMENT: Final = re.compile(r"""(\w+)=('(?:[^'\\]|\\.)*'|"[^"]*")""")
-_SUMMARY: Final = re.compile(rf"([a-z_.]+)(?: \(((?:{_ARGUMENT.pattern}(?:, )?)+)\))?")
-_SUMMARY_PREFIX: Final = re.compile(r"a staged [a-z]+ was rejected: |the cluster's result was kept: ")
-
-
-def format_rejection(code: str, arguments: Mapping[str, str]) -> str:
-    """Return the message for a rejection, or the code itself if this version has no matching message."""
-    # `cause` holds the summary of another rejection. Only one level is expanded, which bounds the recursion.
-    if "cause" in arguments and "cause=" not in arguments["cause"]:
-        arguments = {**arguments, "cause": expand_summary(arguments["cause"])}
-    try:
-        return MESSAGES[code].format_map(arguments)
-    except KeyError:
-        return code
-
-
-def expand_summary(summary: str) -> str:
-    """Turn a rejection that is stored as a code and arguments into readable text of the form `reason: message`.
-
-    The input is normally the output of `quotes.summarize`. If it is truncated, has an unknown code or is some other
-    text, it is returned unchanged.
-    """
-    match = _SUMMARY.fullmatch(summary)
-    if match is None:
-        return summary
-    code = match[1]
-    message = format_rejection(code, {name: _unquote(value) for name, value in _ARGUMENT.findall(match[2] or "")})
-    return summary if message == code else f"{code.partition('.')[0]}: {message}"
-
-
-def expand_message(text: str) -> str:
-    """If a stored message ends with a rejection code and its arguments, replace them with readable text."""
-    prefix = _SUMMARY_PREFIX.search(text)
-    return text if prefix is None else text[: prefix.end()] + expand_summary(text[prefix.end() :])
-
-
-def _unquote(literal: str) -> str:
-    return _ESCAPE.sub(lambda escape: escape[0].encode().decode("unicode_escape"), literal[1:-1])
