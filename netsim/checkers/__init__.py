@@ -1,7 +1,7 @@
 """Checkers that verify safety invariants during a run and liveness at its end.
 
 Checkers observe the actions, responses and flushed bytes of peers. They do not rely on the peers' own logic. Every
-checker must detect at least one deliberate bug in `tests/netsim/checkers/test_injected_bugs.py`.
+checker must detect at least one deliberate bug in `tests/mutation/mutants/registry.py`.
 """
 
 from quorate.netsim.checkers.attempts import (

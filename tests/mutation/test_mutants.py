@@ -57,7 +57,7 @@ def test_registry_entries_are_valid_and_documented() -> None:
         assert mutant.description, mutant.name
         assert set(mutant.scenarios) <= set(SCENARIOS), mutant.name
         assert {profile for profile, _ in mutant.seeds} <= set(PROFILES), mutant.name
-        assert mutant.scenarios or mutant.seeds, mutant.name
+        assert mutant.scenarios or mutant.seeds or mutant.checkers, mutant.name
     assert all(scenario.__doc__ for scenario in SCENARIOS.values())
     assert len(MUTANTS) >= 35
 

@@ -16,6 +16,7 @@ from quorate.netsim.checkers.core.liveness import detect_busy_loop
 from quorate.netsim.runner.play import play
 from quorate.netsim.runner.profiles import PROFILES
 from quorate.netsim.runner.swarm import generate_scenario
+from quorate.netsim.scenario.scenario import Scenario
 from quorate.netsim.scenario.violation import Violation
 from quorate.testing.scripted import serve_scripts
 from tests.mutation.mutants.registry import MUTANTS, Mutant
@@ -107,16 +108,17 @@ def _seeds_of(profile: str, seeds: int) -> range:
     return range(seeds * PROFILES[profile].seed_factor)
 
 
-def _run_until_caught(mutant: Mutant, candidates: Sequence[tuple[str, int | None]]) -> MutantResult:
+def _run_until_caught(mutant: Mutant, candidates: Sequence[tuple[str | Scenario, int | None]]) -> MutantResult:
     started_at = time.perf_counter()
-    for tried, (scenario_or_profile, seed) in enumerate(candidates, 1):
-        violation_found = run(mutant, scenario_or_profile, seed)
+    candidates = [*candidates, *[(each, None) for _, each in mutant.checkers if isinstance(each, Scenario)]]
+    for tried, (simulation, seed) in enumerate(candidates, 1):
+        violation_found = run(mutant, simulation, seed)
         if violation_found is not None and violation_found.check != SETUP:
             return MutantResult(
                 mutant=mutant.name,
                 defect=mutant.defect,
                 description=mutant.description,
-                caught_by=scenario_or_profile,
+                caught_by=simulation if isinstance(simulation, str) else simulation.name,
                 check=violation_found.check,
                 text=violation_found.text,
                 seed=seed,
@@ -132,19 +134,22 @@ def _run_until_caught(mutant: Mutant, candidates: Sequence[tuple[str, int | None
     )
 
 
-def run(mutant: Mutant | None, scenario_or_profile: str, seed: int | None) -> Violation | None:
+def run(mutant: Mutant | None, simulation: str | Scenario, seed: int | None) -> Violation | None:
     """Run one simulation with the mutant applied, and return the invariant violation that it finds, if any.
 
-    If the mutant is None, the simulation runs on unmodified code.
+    `simulation` is a scenario, or the name of a scripted scenario or, with a seed, of a profile. If the mutant is None,
+    the simulation runs on unmodified code.
     """
     with Patch() as patch:
         if mutant is not None:
             mutant.apply(patch)
+        if isinstance(simulation, Scenario):
+            return play(simulation, runtime=serve_scripts).violation
         if seed is not None:
-            scenario = generate_scenario(seed, PROFILES[scenario_or_profile])
+            scenario = generate_scenario(seed, PROFILES[simulation])
             return play(scenario, runtime=serve_scripts, observers=[detect_busy_loop]).violation
         try:
-            SCENARIOS[scenario_or_profile]()
+            SCENARIOS[simulation]()
         except Violation as violation:
             return violation
         except Exception as error:  # noqa: BLE001 - any exception from a peer counts as a detection

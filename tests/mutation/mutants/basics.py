@@ -1,7 +1,6 @@
-"""Deliberate bugs that prove that the simulator's invariant checkers can fail.
+"""Deliberate bugs in Raft, the state machine, responses and liveness, each of which proves that one checker can fail.
 
-These bugs cover the checkers that the bugs in `tests/mutation` do not trigger. Each function patches production code in
-memory. None of them changes a checker or a client.
+None of them changes a checker or a client.
 """
 
 from collections.abc import Callable, Sequence
@@ -9,7 +8,6 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 import msgspec
-import pytest
 from msgspec.structs import replace
 
 from quorate.consensus.execution.planner import Planner
@@ -34,8 +32,7 @@ from quorate.consensus.storage.wal import WriteAheadLog
 from quorate.netsim.world.history import SimHistory
 from quorate.scheduling.model.task import Task
 from tests.mutation.mutants.elections import grant_two_votes_in_a_term
-
-Patch = pytest.MonkeyPatch
+from tests.mutation.patch import Patcher
 
 
 def always(value: Any) -> Callable[..., Any]:
@@ -58,7 +55,8 @@ class FirstInstance:
 # --- Raft
 
 
-def reset_commit_index_on_step_down(patch: Patch) -> None:
+def reset_commit_index_on_step_down(patch: Patcher) -> None:
+    """Forget the commit index when a leader steps down."""
     role_changed = Raft.role_changed
 
     def patched(self: Raft, role: str) -> None:
@@ -69,14 +67,15 @@ def reset_commit_index_on_step_down(patch: Patch) -> None:
     patch.setattr(Raft, "role_changed", patched)
 
 
-def vote_twice_per_term(patch: Patch) -> None:
+def vote_twice_per_term(patch: Patcher) -> None:
     """Make voters forget their vote, and give all peers the same election timeout so that they compete."""
     grant_two_votes_in_a_term(patch)
     load, entropy = pysyncobj_adapter.load_engine_class, cast("Entropy", SimpleNamespace(random=always(0.5)))
     patch.setattr(pysyncobj_adapter, "load_engine_class", lambda clock, _, log: load(clock, entropy, log))
 
 
-def corrupt_entries_on_one_follower(patch: Patch) -> None:
+def corrupt_entries_on_one_follower(patch: Patcher) -> None:
+    """Change the entries that one follower stores."""
     take, instances = RaftFollower.on_append, FirstInstance()
 
     def take_changed(self: RaftFollower, sender: str, message: AppendEntries) -> None:
@@ -87,7 +86,8 @@ def corrupt_entries_on_one_follower(patch: Patch) -> None:
     patch.setattr(RaftFollower, "on_append", take_changed)
 
 
-def truncate_one_entry_too_many(patch: Patch) -> None:
+def truncate_one_entry_too_many(patch: Patcher) -> None:
+    """Remove one entry too many when the log is truncated."""
     truncate = WriteAheadLog.truncate
     patch.setattr(WriteAheadLog, "truncate", lambda self, index, term_before: truncate(self, index - 1, term_before))
 
@@ -95,7 +95,8 @@ def truncate_one_entry_too_many(patch: Patch) -> None:
 # --- State machine
 
 
-def diverge_on_one_peer(patch: Patch) -> None:
+def diverge_on_one_peer(patch: Patcher) -> None:
+    """Apply entries differently on one peer."""
     apply, instances = StateMachine.apply, FirstInstance()
 
     def apply_late(self: StateMachine, index: int, term: int, entry: bytes) -> Any:
@@ -106,7 +107,8 @@ def diverge_on_one_peer(patch: Patch) -> None:
     patch.setattr(StateMachine, "apply", apply_late)
 
 
-def omit_sessions_from_hash(patch: Patch) -> None:
+def omit_sessions_from_hash(patch: Patcher) -> None:
+    """Leave the sessions out of the state hash."""
     rehash = tables.Tables.rehash
 
     def without_sessions(self: tables.Tables) -> None:
@@ -116,7 +118,8 @@ def omit_sessions_from_hash(patch: Patch) -> None:
     patch.setattr(tables.Tables, "rehash", without_sessions)
 
 
-def reverse_events_on_one_peer(patch: Patch) -> None:
+def reverse_events_on_one_peer(patch: Patcher) -> None:
+    """Emit the events of an entry in reverse order on one peer."""
     publish, instances = Reactor.publish, FirstInstance()
 
     def publish_backwards(self: Reactor, index: int, events: Sequence[Event]) -> None:
@@ -128,7 +131,7 @@ def reverse_events_on_one_peer(patch: Patch) -> None:
 # --- Attempts and results
 
 
-def requeue_from_live_session(patch: Patch) -> None:
+def requeue_from_live_session(patch: Patcher) -> None:
     """Make every submission requeue a running task as if its session had expired."""
     submit = dispatch.APPLY[Submit]
 
@@ -141,7 +144,8 @@ def requeue_from_live_session(patch: Patch) -> None:
     patch.setitem(dispatch.APPLY, Submit, submit_and_requeue)
 
 
-def report_false_divergence(patch: Patch) -> None:
+def report_false_divergence(patch: Patcher) -> None:
+    """Report a divergence although the replicas agree."""
     applied, instances = DivergenceDetector.verify, FirstInstance()
 
     def patched(self: DivergenceDetector, result: ApplyResult) -> bool:
@@ -155,12 +159,13 @@ def report_false_divergence(patch: Patch) -> None:
 # --- Responses
 
 
-def ignore_idempotency_keys(patch: Patch) -> None:
+def ignore_idempotency_keys(patch: Patcher) -> None:
+    """Accept a submission although its idempotency key is in use."""
     patch.setattr(submit, "_first_with_key", always(None))
     patch.setattr(lookup, "_find_by_key", always(None))
 
 
-def reply_before_apply(patch: Patch) -> None:
+def reply_before_apply(patch: Patcher) -> None:
     """Inject a bug that acknowledges a submission when it is sent to the leader, before it is committed."""
     sent = Proposer.mark_sent
 
@@ -174,7 +179,7 @@ def reply_before_apply(patch: Patch) -> None:
     patch.setattr(Proposer, "mark_sent", sent_and_done)
 
 
-def acknowledge_late_cancel(patch: Patch) -> None:
+def acknowledge_late_cancel(patch: Patcher) -> None:
     """Inject a bug that reports a cancellation as successful although the task had already ended."""
     cancel = attempts.cancel
 
@@ -185,7 +190,8 @@ def acknowledge_late_cancel(patch: Patch) -> None:
     patch.setitem(dispatch.APPLY, Cancel, cancel_anything)
 
 
-def reply_twice(patch: Patch) -> None:
+def reply_twice(patch: Patcher) -> None:
+    """Report the outcome of a proposal twice."""
     applied = Proposer.on_applied
 
     def applied_twice(self: Proposer, number: int, outcome: Applied, index: int) -> None:
@@ -200,22 +206,25 @@ def reply_twice(patch: Patch) -> None:
 # --- Liveness
 
 
-def wake_only_first_waiter(patch: Patch) -> None:
+def wake_only_first_waiter(patch: Patcher) -> None:
     """When a log entry produces several events, wake only the callers that wait for the first event."""
     wake = Reactor._wake
     patch.setattr(Reactor, "_wake", lambda self, events: wake(self, events[:1]))
 
 
-def skip_waiters_on_snapshot_install(patch: Patch) -> None:
+def skip_waiters_on_snapshot_install(patch: Patcher) -> None:
+    """Wake no waiters after a snapshot is installed."""
     patch.setattr(Reactor, "awaited_tasks", always([]))
 
 
-def never_claim_retries(patch: Patch) -> None:
+def never_claim_retries(patch: Patcher) -> None:
+    """Never claim a task that has already had an attempt."""
     choose = Planner.choose
     patch.setattr(Planner, "choose", lambda self, *rest: [task for task in choose(self, *rest) if not task.attempt])
 
 
-def stop_applying_on_one_peer(patch: Patch) -> None:
+def stop_applying_on_one_peer(patch: Patcher) -> None:
+    """Stop applying committed entries on one peer."""
     may_apply, instances = Peer.can_apply, FirstInstance()
 
     def can_apply(self: Peer) -> bool:
@@ -224,7 +233,8 @@ def stop_applying_on_one_peer(patch: Patch) -> None:
     patch.setattr(Peer, "can_apply", can_apply)
 
 
-def skew_history_timestamps(patch: Patch) -> None:
+def skew_history_timestamps(patch: Patcher) -> None:
+    """Store different times in the history of one peer."""
     append, instances = SimHistory.append, FirstInstance()
 
     def append_late(self: SimHistory, index: int, rows: Sequence[Task]) -> None:
@@ -240,7 +250,8 @@ def skew_history_timestamps(patch: Patch) -> None:
 # --- Scheduling
 
 
-def serve_namespaces_alphabetically(patch: Patch) -> None:
+def serve_namespaces_alphabetically(patch: Patcher) -> None:
+    """Serve namespaces in alphabetical order instead of fairly."""
 
     def in_name_order(self: Any, keys_of: Callable[[Any], Any], _weight_of: object) -> Any:
         for name in sorted(self.members):

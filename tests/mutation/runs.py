@@ -1,0 +1,343 @@
+"""Short simulations in each of which a particular checker is the first to detect some mutants."""
+
+from msgspec.structs import replace
+
+from quorate.netsim.runner.profiles import HETEROGENEOUS_PEERS, PROFILES
+from quorate.netsim.runner.swarm import generate_scenario
+from quorate.netsim.scenario.operations import DeployParams, LockParams, OutboxParams, ScheduleParams, WorkflowParams
+from quorate.netsim.scenario.scenario import (
+    Conditions,
+    Fault,
+    Load,
+    Operation,
+    Scenario,
+    TaskFlow,
+)
+from quorate.scheduling.model.breaker import BreakerRule
+
+
+def repeat_fault(do: str, on: str, at: tuple[float, ...], for_s: float) -> tuple[Fault, ...]:
+    return tuple(Fault(at=start, do=do, on=(on,), for_s=for_s) for start in at)
+
+
+QUIET = Scenario(name="quiet", seed=3, seconds=5.0, load=Load(rate=25.0))
+WORKFLOWS = Scenario(
+    name="workflows run while the leader dies",
+    seconds=6.0,
+    load=Load(rate=3.0, controls={"workflows": 6.0}),
+    conditions=Conditions(workflows=True),
+    faults=repeat_fault("kill", "leader", (3.0,), 1.0),
+)
+
+
+def one_workflow(name: str, params: WorkflowParams) -> Scenario:
+    operations = (Operation(at=2.0, do="run_workflow", key="workflow", params=params),)
+    return replace(WORKFLOWS, name=name, load=Load(rate=3.0), faults=(), operations=operations)
+
+
+SLOW_STEPS = one_workflow("steps outlast their attempts", WorkflowParams(actions=("step",) * 3, run_s=1.0))
+LATE_WRITES = replace(
+    one_workflow("journal writes arrive late", WorkflowParams(actions=("step", "sleep") * 15, run_s=0.01)),
+    conditions=Conditions(workflows=True, unknown_write_share=0.5),
+)
+LATE_WRITES_OF_ONE_ATTEMPT = replace(
+    one_workflow("journal writes overtake each other", WorkflowParams(actions=("step",) * 8, run_s=0.001)),
+    conditions=Conditions(workflows=True, unknown_write_share=0.3),
+)
+UNCACHED = replace(
+    WORKFLOWS, name="uncached workflows run", conditions=Conditions(workflows=True, workflow_cache=False)
+)
+CANCELLED_AT_RESTART = one_workflow(
+    "a workflow is cancelled as it restarts",
+    WorkflowParams(actions=("restart", "restart", "restart", "restart", "hang"), stop="cancel", stop_s=0.0, stop_at=1),
+)
+REVIVED = one_workflow(
+    "a workflow is retried after its total timeout, and then cancelled",
+    WorkflowParams(actions=("long_sleep",), stop="revive", stop_s=0.2),
+)
+CANCELLED_SAGA = one_workflow(
+    "a saga is cancelled while its children run",
+    WorkflowParams(actions=("step", "spawn", "spawn", "hang"), is_saga=True, run_s=0.5, stop="cancel", stop_s=1.0),
+)
+EVICTED_SAGA = replace(
+    one_workflow("a sleeping saga is evicted", WorkflowParams(actions=("sleep",), is_saga=True, run_s=1.0)),
+    faults=(Fault(at=2.5, do="evict"),),
+)
+SPAWNS = replace(
+    one_workflow(
+        "a child outlives a restart", WorkflowParams(actions=("spawn", "restart", "sleep", "sleep", "sleep", "sleep"))
+    ),
+    load=None,
+    conditions=Conditions(workflows=True, workflows_only=True),
+)
+RESTARTED = one_workflow(
+    "a workflow restarts with unread signals",
+    WorkflowParams(actions=("signal", "sleep", "restart", "race"), run_s=2.0, signals=3),
+)
+UPDATED = replace(
+    WORKFLOWS,
+    name="each run answers one update",
+    load=Load(rate=3.0),
+    operations=(
+        Operation(
+            at=2.0,
+            do="send_updates",
+            key="cart",
+            params=WorkflowParams(actions=("sleep", "sleep", "serve"), run_s=0.2, signals=5),
+        ),
+    ),
+)
+PUBLISHES = replace(
+    one_workflow(
+        "a workflow publishes around a restart",
+        WorkflowParams(actions=(*("step", "sleep") * 4, "restart", "step", "step"), run_s=0.01),
+    ),
+    conditions=Conditions(workflows=True, workflow_cache=False),
+)
+QUICK_CHILDREN = one_workflow("children end at once", WorkflowParams(actions=("child",) * 30, run_s=0.001))
+DEPLOYED = one_workflow("a deploy overtakes a child", WorkflowParams(actions=("child", "step"), change_s=0.5))
+CHANGED = replace(
+    one_workflow("a deploy overtakes a sleep", WorkflowParams(actions=("step", "sleep"), run_s=0.3, change_s=0.1)),
+    conditions=UNCACHED.conditions,
+)
+SLEEPS = replace(
+    one_workflow("a workflow sleeps between steps", WorkflowParams(actions=("step", "sleep", "step"))),
+    conditions=UNCACHED.conditions,
+)
+CLOCKS_GO_BACK_DURING_CLEANUP = replace(
+    one_workflow(
+        "the clocks go back while a workflow cleans up after its deadline",
+        WorkflowParams(actions=("hang",), is_saga=True, run_s=0.5, stop="deadline", stop_s=1.5),
+    ),
+    faults=(Fault(at=3.7, do="clock_jump", on=("a", "b", "c"), for_s=2.2, amount=-600.0),),
+)
+FAULTY_RELEASE = replace(QUIET, faults=(Fault(at=2.0, do="faulty_release", on=("b", "c"), for_s=2.5),))
+LEADER_DIES = Scenario(
+    name="the leader dies",
+    seed=5,
+    seconds=6.0,
+    load=Load(rate=20.0),
+    faults=repeat_fault("kill", "leader", (2.0,), 2.0),
+)
+IMAGES = Scenario(
+    name="a disk is cloned, and two are reverted",
+    seconds=9.0,
+    load=Load(rate=10.0),
+    faults=(
+        Fault(at=2.0, do="clone", on=("follower",), for_s=1.0),
+        Fault(at=3.5, do="revert", on=("follower",), for_s=1.0),
+        Fault(at=6.0, do="revert", on=("leader",), for_s=1.5, amount="stopped"),
+    ),
+)
+LARGE_VALUES = Scenario(
+    name="tasks with large values are purged, and a disk is replaced",
+    seconds=7.0,
+    load=Load(rate=15.0, controls={"purges": 4.0}),
+    conditions=Conditions(large_share=0.8),
+    faults=repeat_fault("wipe", "follower", (5.0,), 0.1),
+)
+CLOCK_AHEAD = Scenario(
+    name="the leader's clock jumps ahead",
+    seconds=9.0,
+    faults=(Fault(at=2.0, do="clock_jump", on=("leader",), amount=600.0),),
+)
+YEAR_AHEAD = Scenario(
+    name="all clocks jump a year ahead",
+    seconds=6.0,
+    faults=(Fault(at=3.0, do="clock_jump_all", for_s=2.0, amount=31_536_000.0),),
+)
+ALL_DIE = Scenario(
+    name="all peers crash at once",
+    seed=5,
+    seconds=6.0,
+    load=Load(rate=20.0),
+    faults=repeat_fault("kill", "all", (3.0,), 0.5),
+)
+LEADER_PARTITIONED = Scenario(
+    name="the leader is partitioned",
+    seed=1,
+    seconds=9.0,
+    load=Load(rate=25.0),
+    faults=repeat_fault("partition", "leader", (2.0, 5.0), 2.0),
+)
+FROZEN = Scenario(
+    name="peers freeze while they work",
+    seed=2,
+    seconds=20.0,
+    load=Load(rate=15.0),
+    conditions=Conditions(run_s=(0.5, 3.0)),
+    faults=(*repeat_fault("freeze", "follower", (2.0,), 7.0), *repeat_fault("freeze", "leader", (11.0,), 7.0)),
+)
+SHORT_DEADLINES = Scenario(
+    name="the leader freezes for longer than clients wait",
+    seed=4,
+    seconds=6.0,
+    load=Load(rate=40.0),
+    conditions=Conditions(deadline_s=0.3),
+    faults=repeat_fault("freeze", "leader", (1.5, 2.3, 3.1, 3.9, 4.7), 0.5),
+)
+LAGGING_FOLLOWER = Scenario(
+    name="a follower needs a snapshot to catch up",
+    seed=7,
+    seconds=10.0,
+    load=Load(rate=30.0),
+    conditions=Conditions(run_s=(0.5, 2.0), snapshot_entries=30, keep_entries=3),
+    faults=repeat_fault("partition", "follower", (2.0, 6.0), 2.5),
+)
+SUBSCRIBERS = Scenario(
+    name="many event subscribers",
+    seed=7,
+    seconds=6.0,
+    load=Load(rate=30.0),
+    operations=tuple(Operation(at=1.0 + n / 10, do="subscribe", via="abc"[n % 3]) for n in range(6)),
+    faults=repeat_fault("partition", "follower", (3.0,), 1.0),
+)
+TASK_OPTIONS = Scenario(
+    name="task options on heterogeneous peers",
+    seed=5,
+    seconds=6.0,
+    conditions=replace(
+        HETEROGENEOUS_PEERS, breaker=BreakerRule(failures=3, percent=30, window_ms=1_500, open_ms=400, probes=2)
+    ),
+    load=Load(
+        rate=35.0,
+        option_share=0.8,
+        controls={"pauses": 0.6, "tenants": 1.0, "priorities": 0.5, "kv": 8.0, "purges": 0.7},
+    ),
+    faults=repeat_fault("kill", "follower", (3.0,), 1.0),
+)
+DEPLOYING = Scenario(
+    name="one peer runs older code",
+    seed=5,
+    seconds=5.0,
+    conditions=Conditions(outdated=("a",)),
+    load=Load(rate=25.0, reads=0.1),
+    faults=repeat_fault("kill", "a", (1.5,), 0.2),
+)
+ROLLED_OUT = Scenario(
+    name="rollouts and rollbacks",
+    seed=5,
+    seconds=5.0,
+    conditions=Conditions(versions={"b": ("1", "2"), "c": ("2",)}),
+    load=Load(rate=25.0, reads=0.1, controls={"rollouts": 1.5}),
+)
+THROTTLED = Scenario(
+    name="tasks that share throttles",
+    seed=3,
+    seconds=5.0,
+    conditions=Conditions(run_s=(0.3, 0.8)),
+    load=Load(rate=40.0, reads=0.1, option_share=1.0),
+)
+LONG_TASK_OPTIONS = replace(TASK_OPTIONS, conditions=replace(TASK_OPTIONS.conditions, run_s=(0.3, 0.8)))
+FLOODED = Scenario(
+    name="one namespace is flooded and others are not",
+    seed=3,
+    seconds=4.0,
+    conditions=Conditions(run_s=(0.3, 0.6)),
+    load=Load(rate=40.0),
+    faults=(Fault(at=1.5, do="overload", amount=300.0),),
+)
+CALENDAR = Scenario(
+    name="schedules during a full outage",
+    seed=3,
+    seconds=9.0,
+    load=Load(rate=5.0, controls={"schedules": 2.0}),
+    faults=repeat_fault("kill", "all", (3.0,), 3.5),
+)
+REPLACED_SAGA, REPLACED_TASK = (
+    Scenario(
+        name=f"a schedule replaces a {params.runs}",
+        seconds=5.0,
+        load=Load(rate=1.0),
+        operations=(Operation(at=1.0, do="set_schedule", key="report", params=params),),
+        conditions=Conditions(workflows=True),
+    )
+    for params in (
+        ScheduleParams(overlap="replace", runs="saga", run_s=0.4),
+        ScheduleParams(overlap="replace", run_s=1.4),
+    )
+)
+DEPLOYS = Scenario(
+    name="unique keys, and a peer that restarts with old code during a deploy",
+    seconds=10.0,
+    load=Load(rate=1.0, controls={"unique_keys": 5.0}),
+    operations=tuple(
+        Operation(at=at, do="deploy", key="report", params=DeployParams(peer=peer, version=version))
+        for at, peer, version in ((1.0, "a", 1), (1.0, "b", 1), (3.0, "a", 4))
+    ),
+    faults=repeat_fault("kill", "b", (4.0,), 0.5),
+)
+DEBOUNCED = Scenario(
+    name="bursts of debounced submissions", seconds=6.0, load=Load(rate=1.0, controls={"debounce": 1.5})
+)
+LOCKED = Scenario(
+    name="locks, barriers and counters during a leader crash",
+    seed=8,
+    seconds=6.0,
+    conditions=Conditions(delay_s=(0.001, 0.05)),
+    load=Load(rate=4.0, controls={"locks": 4.0, "barriers": 1.0, "counters": 3.0}),
+    faults=repeat_fault("kill", "leader", (3.0,), 1.0),
+)
+# Every client has given up its session by the end of this outage, so an early expiry cannot violate mutual exclusion.
+LOCKED_OUTAGE = replace(
+    LOCKED,
+    name="locks during an outage that outlasts every session",
+    seed=1,
+    seconds=9.0,
+    faults=repeat_fault("kill", "all", (3.0,), 4.0),
+)
+ONE_LOCK = Scenario(
+    name="holders of one lock freeze before they write",
+    seed=1,
+    seconds=8.0,
+    operations=(
+        Operation(at=1.0, do="submit", key="k1", flow=TaskFlow()),
+        *[
+            Operation(at=1.5 + n / 4, do="acquire", key="ledger", params=LockParams(ttl_s=1.0, freeze_s=2.5 * (n % 2)))
+            for n in range(8)
+        ],
+    ),
+)
+ONE_ELECTION = replace(
+    ONE_LOCK,
+    name="elected clients freeze",
+    operations=tuple(
+        replace(start, params=replace(start.params, kind="election")) if isinstance(start.params, LockParams) else start
+        for start in ONE_LOCK.operations
+    ),
+)
+ISLANDS = Scenario(
+    name="two of five peers are partitioned and one of them crashes",
+    seed=4,
+    seconds=12.0,
+    conditions=Conditions(peers=5),
+    load=Load(rate=3.0, controls={"outbox": 8.0}),
+    faults=(
+        Fault(at=2.0, do="partition", on=("a", "b"), for_s=9.0),
+        Fault(at=9.0, do="kill", on=("b",), for_s=1.0),
+    ),
+    operations=tuple(
+        Operation(at=7.5 + n / 10, do="submit_outbox", via=via, key=f"twin{n}", params=OutboxParams(run_s=0.5))
+        for n in range(3)
+        for via in "ab"
+    ),
+)
+MULTI_LOCK = Scenario(
+    name="a client requests two locks that others hold",
+    seed=1,
+    seconds=3.0,
+    operations=(
+        Operation(at=1.0, do="submit", key="k1", flow=TaskFlow()),
+        Operation(at=1.2, do="acquire", key="left", params=LockParams(for_s=0.6)),
+        Operation(at=1.2, do="acquire", key="right", params=LockParams(for_s=1.5)),
+        Operation(at=1.4, do="acquire", key="left", params=LockParams(also=("right",))),
+    ),
+)
+MEMBERS = generate_scenario(0, PROFILES["members"])
+COORDINATION = generate_scenario(1, PROFILES["coordination"])
+SHARDED = generate_scenario(0, PROFILES["shards"])
+RESEEDED_QUIET = replace(QUIET, seed=1)
+RESEEDED_THROTTLED = replace(THROTTLED, seed=1)
+FEW_TOMBSTONES = replace(QUIET, conditions=Conditions(tombstone_bytes=1000))
+SHORT_THROTTLED = replace(THROTTLED, seed=4, seconds=2.0)
+RESEEDED_TASK_OPTIONS = replace(TASK_OPTIONS, seed=2)
