@@ -18,7 +18,6 @@ from typing import NamedTuple
 from xxhash import xxh3_64_intdigest
 
 from quorate.node.system.private_files import open_private, restrict_file
-from quorate.scheduling.model.lifecycle import DEPENDENCY_FAILED
 
 FILE_NAME = "history.sqlite"
 BUSY_TIMEOUT_S = 5
@@ -36,10 +35,7 @@ RetentionFloor = tuple[int, int]
 A task at or below either value has expired. The cutoff comes from replicated state, so it is the same on every peer.
 """
 
-IS_FAILURE = f"state = 'failed' AND reason NOT GLOB '{DEPENDENCY_FAILED}*'"
-"""The condition that a task has failed and was not merely skipped."""
-
-_SCHEMA = f"""
+_SCHEMA = """
 CREATE TABLE ended (
     end_seq INTEGER PRIMARY KEY,
     id TEXT NOT NULL,
@@ -59,6 +55,8 @@ CREATE TABLE ended (
     error TEXT NOT NULL,
     reason TEXT NOT NULL,
     workflow_role TEXT NOT NULL,
+    failure_group TEXT NOT NULL,
+    retried INTEGER NOT NULL,
     labelled INTEGER NOT NULL,
     checksum INTEGER NOT NULL,
     record BLOB NOT NULL
@@ -76,16 +74,17 @@ CREATE INDEX ended_by_parent ON ended (parent, seq, state) WHERE parent <> '';
 CREATE INDEX ended_by_root ON ended (root, seq, state) WHERE root <> '';
 CREATE INDEX ended_by_error ON ended (error, seq) WHERE error <> '';
 CREATE INDEX ended_workflows ON ended (seq, workflow_role, state, namespace) WHERE workflow_role <> '';
-CREATE INDEX failed_by_time ON ended (ended_ms, ended_age, namespace, handler, error, state, reason) WHERE {IS_FAILURE};
-CREATE INDEX failed_by_namespace ON ended (namespace, ended_ms, ended_age, handler, error, state, reason)
-    WHERE {IS_FAILURE};
+CREATE INDEX ended_retried ON ended (seq, state, namespace, retried) WHERE retried;
+CREATE INDEX ended_by_failure_group ON ended (failure_group, seq) WHERE failure_group <> '';
+CREATE INDEX failed_by_end ON ended (end_seq, ended_age, namespace, failure_group) WHERE failure_group <> '';
+CREATE INDEX failed_by_namespace ON ended (namespace, end_seq, ended_age, failure_group) WHERE failure_group <> '';
 CREATE TABLE label (name TEXT, value TEXT, seq INTEGER, PRIMARY KEY (name, value, seq)) WITHOUT ROWID;
 CREATE INDEX label_by_seq ON label (seq);
 CREATE TRIGGER unlabel AFTER DELETE ON ended WHEN old.labelled BEGIN DELETE FROM label WHERE seq = old.seq; END;
 CREATE TABLE span (first INTEGER PRIMARY KEY, last INTEGER NOT NULL);
 CREATE TABLE progress (name TEXT PRIMARY KEY, value INTEGER NOT NULL);
 CREATE TABLE migration (format INTEGER PRIMARY KEY, oldest_format INTEGER NOT NULL, needs_backfill INTEGER NOT NULL);
-"""  # noqa: S608 - only constants
+"""
 """The SQL schema of format 1. Never change it; add to `MIGRATIONS` instead.
 
 In the `ended` table, the `record` column holds the encoded task, and the other columns are derived from it.

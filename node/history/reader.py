@@ -14,8 +14,10 @@ from itertools import islice
 from pathlib import Path
 
 import msgspec
+from msgspec.structs import astuple
 
 from quorate.consensus.fsm import SeqRange, TaskFilter, payload_bytes
+from quorate.consensus.fsm.queries.tasks import CallFilter
 from quorate.node.history.database import (
     CorruptHistoryError,
     RetentionFloor,
@@ -25,7 +27,7 @@ from quorate.node.history.database import (
     translate_error,
     translate_errors,
 )
-from quorate.node.history.failures import FailureGroup, FailureQuery, FailureSummary, build_failure_query
+from quorate.node.history.failures import FailureQuery, build_failure_query
 from quorate.scheduling.messages import MESSAGE_TAG
 from quorate.scheduling.model.task import State, Task, TaskId, UniqueKey, unique_key_of
 
@@ -39,7 +41,8 @@ def build_list_query(
 ) -> tuple[str, tuple[SqlValue, ...]]:
     """Return the SQL and parameters that select `(checksum, record)` for the matching tasks, in index order.
 
-    For a search, the query also selects tasks that have the text in other fields. The caller must filter them out.
+    For a search or a failed call, the query also selects tasks that have the text in other fields. The caller must
+    filter them out.
     """
     index, labels = _choose_index(task_filter), task_filter.labels
     source, conditions = f"ended INDEXED BY {index}", list(_conditions(task_filter, window, floor))
@@ -62,10 +65,12 @@ def _choose_index(task_filter: TaskFilter) -> str:
     candidates = (
         ("ended_by_parent", task_filter.parent is not None),
         ("ended_by_root", task_filter.root is not None),
+        ("ended_by_failure_group", task_filter.failure_group is not None),
+        ("ended_retried", task_filter.retried),
         ("ended_by_schedule", task_filter.schedule is not None),
         ("ended_by_error", task_filter.error is not None),
         ("ended_workflows", task_filter.workflows and task_filter.handler is None and not task_filter.labels),
-        ("ended_by_state", task_filter.state not in (None, State.SUCCEEDED)),
+        ("ended_by_state", task_filter.state not in (None, State.SUCCEEDED) or task_filter.open_failures),
         ("ended_by_seq", bool(task_filter.labels)),
         ("ended_by_handler", task_filter.handler is not None),
         ("ended_by_queue", task_filter.queue not in (None, "default")),
@@ -89,6 +94,7 @@ def _conditions(
         ("parent", task_filter.parent, ""),
         ("root", task_filter.root, ""),
         ("error", task_filter.error, ""),
+        ("failure_group", task_filter.failure_group, ""),
     ):
         if value is not None:
             yield f"{column} = ?", (value,)
@@ -102,6 +108,12 @@ def _conditions(
     if task_filter.search is not None:
         # The wording of a coded error is not in the record.
         yield "(instr(record, ?) OR error <> '' AND instr(record, ?))", (task_filter.search.encode(), _CODED)
+    if task_filter.open_failures:
+        yield "state = 'failed' AND state <> 'succeeded' AND failure_group <> ''", ()
+    if task_filter.retried:
+        yield "retried", ()
+    for text in filter(None, astuple(task_filter.failed_call or CallFilter())):
+        yield "instr(record, ?)", (text.encode(),)
     for comparison, at_ms in (
         ("submitted_ms < ?", task_filter.submitted_before_ms),
         ("submitted_ms > ?", task_filter.submitted_after_ms),
@@ -254,11 +266,13 @@ class HistoryReader:
             rows = (self._decode_record(checksum, record) for checksum, record in cursor)
             return take_bytes(islice(filter(task_filter.matches, rows), limit), LIST_BYTES)
 
-    def summarize_failures(self, query: FailureQuery) -> FailureSummary:
+    def list_failures(self, query: FailureQuery) -> dict[str, set[int]]:
+        """Return the completion sequence numbers of the open failures, by group."""
         rows = self._execute(*build_failure_query(query))
-        latest = [(size, self._fetch_task(_BY_END, (end_seq,))) for size, end_seq in rows[: query.max_groups]]
-        groups = [FailureGroup(size, task) for size, task in latest if task is not None]
-        return FailureSummary(sum(size for size, _ in rows), groups)
+        return {str(group): set(map(int, end_seqs.split(b","))) for group, end_seqs in rows}
+
+    def task_at(self, end_seq: int) -> Task | None:
+        return self._fetch_task(_BY_END, (end_seq,))
 
     def count_entries(self, index: str) -> int:
         """Return the size of an index that covers `seq` for all rows."""

@@ -42,9 +42,10 @@ from quorate.node.history.database import (
     open_for_writing,
     translate_errors,
 )
-from quorate.node.history.failures import FailureQuery, FailureSummary
+from quorate.node.history.failures import FailureQuery, FailureSummary, summarize
 from quorate.node.history.reader import LIST_BYTES, MAX_END_SEQ, HistoryReader, take_bytes
 from quorate.node.history.writer import HistoryBatch, HistoryWriter
+from quorate.scheduling.model.failures import failure_group_of
 from quorate.scheduling.model.task import Task, TaskId, UniqueKey
 
 BATCH_ROWS = 2_000
@@ -281,12 +282,20 @@ class SqliteHistory:
         return take_bytes(ordered[:limit], LIST_BYTES)
 
     def summarize_failures(self, query: FailureQuery) -> FailureSummary:
-        """Group the recently failed tasks. Call this in a thread. Raises HistoryError.
-
-        Unlike the other reads, this one ignores pending writes, so it lags by about `BATCH_WAIT_S`.
-        """
+        """Count and group the open failures. Call this in a thread. Raises HistoryError."""
+        # See `list_ended` for the order of these reads.
+        purged = Spans(span for spans in list(self._pending_purges) for span in spans.ranges)
+        task_filter = TaskFilter(namespace=query.namespace, open_failures=True)
+        buffered = {
+            row.end_seq: row for row in self._buffer.rows() if row_matches(row, task_filter, SeqRange(), query.floor)
+        }
         with self._borrow_reader() as reader:
-            return reader.summarize_failures(query)
+            groups = reader.list_failures(query)
+            if purged.ranges:
+                groups = {name: {end for end in ends if end not in purged} for name, ends in groups.items()}
+            for row in buffered.values():
+                groups.setdefault(failure_group_of(row), set()).add(row.end_seq)
+            return summarize(groups.values(), lambda end: buffered.get(end) or reader.task_at(end), query.max_groups)
 
     def shrink(self, floor: RetentionFloor) -> None:
         """Delete all expired rows and shrink the files, in small batches whenever no other writes are pending."""

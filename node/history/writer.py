@@ -17,6 +17,7 @@ import msgspec
 from quorate.consensus.protocol.levels import pack
 from quorate.node.history.buffer import Spans
 from quorate.node.history.database import BUSY_TIMEOUT_S, checksum_of
+from quorate.scheduling.model.failures import failure_group_of, was_retried
 from quorate.scheduling.model.task import Task
 
 PRUNE_BATCH_ROWS = 500
@@ -29,19 +30,20 @@ SPARE_DIVISOR = 32
 """Free pages are retained for reuse until they exceed both `SPARE_PAGES` and 1/32 of the file."""
 
 _ROWS_PER_CALL = (512, 64, 8, 1)
-_COLUMNS = 21
+_COLUMNS = 23
 _ROW = f"({', '.join('?' * _COLUMNS)})"
 _INSERT = """
 INSERT INTO ended (
     end_seq, id, seq, namespace, queue, handler, state, key, unique_key, ended_ms, ended_age, submitted_ms, schedule,
-    parent, root, error, reason, workflow_role, labelled, checksum, record
+    parent, root, error, reason, workflow_role, failure_group, retried, labelled, checksum, record
 ) VALUES {}
 ON CONFLICT (end_seq) DO NOTHING
 ON CONFLICT (id) DO UPDATE SET
     end_seq = excluded.end_seq, seq = excluded.seq, namespace = excluded.namespace, queue = excluded.queue,
     handler = excluded.handler, state = excluded.state, key = excluded.key, ended_ms = excluded.ended_ms,
     ended_age = excluded.ended_age, error = excluded.error, reason = excluded.reason, checksum = excluded.checksum,
-    unique_key = excluded.unique_key, workflow_role = excluded.workflow_role, record = excluded.record
+    unique_key = excluded.unique_key, workflow_role = excluded.workflow_role, record = excluded.record,
+    failure_group = excluded.failure_group, retried = excluded.retried
 WHERE excluded.end_seq > ended.end_seq
 """
 _STATEMENTS = {count: _INSERT.format(", ".join([_ROW] * count)) for count in _ROWS_PER_CALL}
@@ -197,6 +199,8 @@ def _to_columns(row: Task) -> tuple[int | str | bytes, ...]:
         "" if row.error is None else row.error.type,
         row.reason,
         "" if row.runtime is None else row.runtime.workflow_role,
+        failure_group_of(row),
+        int(was_retried(row)),
         1 if row.labels else 0,
         checksum_of(record),
         record,

@@ -12,6 +12,7 @@ from quorate.api.pauses import PauseInfo
 from quorate.api.task_options import render_options
 from quorate.api.tasks import (
     ErrorInfo,
+    FailedCallInfo,
     HandlerCallInfo,
     PublishedValueInfo,
     RecoveryPlanInfo,
@@ -36,6 +37,7 @@ from quorate.node.http.serialization import (
     render_value,
 )
 from quorate.node.security.authorization import Caller
+from quorate.scheduling.model.failures import failed_calls_of
 from quorate.scheduling.model.lifecycle import EVENT_DESCRIPTIONS, describe_hold
 from quorate.scheduling.model.options import RecoveryPlan, TaskRuntime
 from quorate.scheduling.model.task import TERMINAL_STATES, Retry, State, Task, TaskError, TimelineEvent, decode_timeline
@@ -49,6 +51,11 @@ def render_error(error: TaskError | None) -> ErrorInfo | None:
     if error is None:
         return None
     return msgspec.convert(error.to_fields(), ErrorInfo)
+
+
+def render_cause(task: Task) -> FailedCallInfo | None:
+    calls = failed_calls_of(task)
+    return FailedCallInfo(calls[0].handler, calls[0].error) if calls else None
 
 
 def render_retry(retry: Retry) -> RetryInfo:
@@ -120,6 +127,7 @@ def render_task(task: Task, machine: StateMachine, caller: Caller) -> TaskInfo:
         info.parent, info.root = task.lineage.visible_in(caller.permissions.namespaces)
     if workflow is not None:
         info.workflow = workflow
+        info.cause = render_cause(task) or OMITTED
     if task.has_recorded_arguments:
         info.has_recorded_arguments = True
     return info

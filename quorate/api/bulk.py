@@ -16,6 +16,7 @@ from quorate.api.parameters import SignalName
 from quorate.api.tasks import MAX_FILTER_LABELS, StateFilter
 from quorate.api.types import (
     ErrorName,
+    FailureGroupName,
     HandlerName,
     Identifier,
     LabelValue,
@@ -36,6 +37,8 @@ BulkAction = Literal["cancel", "retry", "ready", "priority", "purge"]
 class TaskFilterRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, kw_only=True):
     """Selects the tasks that match all of the given fields.
 
+    In a retry, `handler`, `queue` and `error` also select the workflows that a matching call has made fail.
+
     Attributes:
         namespace: Namespace name.
         queue: Queue name.
@@ -55,6 +58,9 @@ class TaskFilterRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True,
         workflows: Selects only workflows. Those that another workflow of their namespace has called are omitted,
             unless `handler`, `awaiting`, `parent` or `root` is given.
         awaiting: Selects only workflows that are now waiting for a signal or an update of this name.
+        open_failures: Selects only the failed tasks that `GET /v1/statistics/failures` counts.
+        failure_group: Selects only the open failures in the group of this name.
+        retried: Selects only tasks that a manual retry has resumed or run again, and the new runs.
         ids: Selects only tasks with these IDs.
     """
 
@@ -75,6 +81,9 @@ class TaskFilterRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True,
     ended_after: Timestamp | None = None
     workflows: bool = False
     awaiting: SignalName | None = None
+    open_failures: bool = False
+    failure_group: FailureGroupName | None = None
+    retried: bool = False
     ids: Annotated[tuple[UlidString, ...], Meta(min_length=1, max_length=MAX_IDS)] | None = None
 
     @property

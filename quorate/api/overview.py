@@ -5,12 +5,16 @@ Each peer computes statistics and problems from its own replica, so they are ava
 
 from collections.abc import Sequence
 from datetime import datetime
-from typing import Final, Literal
+from typing import Annotated, Final, Literal
 
 import msgspec
 
 from quorate.api.endpoint import read, read_local
 from quorate.api.parameters import NamespaceFilterQuery
+from quorate.api.tasks import FailedCallInfo
+from quorate.api.types import integer_range
+
+MAX_FAILURE_GROUPS: Final = 1_000
 
 Window = Literal["5m", "1h", "24h"]
 Severity = Literal["critical", "warning"]
@@ -52,7 +56,7 @@ class IntervalInfo(msgspec.Struct):
         duration: Seconds of the interval for which the peer has data. It has none while it lacks a quorum.
         submitted: Tasks that were accepted.
         succeeded: Tasks that succeeded.
-        failed: Tasks that failed permanently, except those that were skipped because a dependency did not succeed.
+        failed: Tasks that failed permanently, except skipped tasks and the calls for which a workflow was waiting.
         retried: Attempts that failed and were scheduled for an automatic retry.
         wait_time: Time from ready to running, of the attempts that started. Null if there were none.
         run_time: Run time of the attempts that ended. Null if there were none.
@@ -88,15 +92,18 @@ class StatisticsInfo(msgspec.Struct):
 
 
 class FailureGroupInfo(msgspec.Struct):
-    """The failed tasks that have the same namespace, handler and error type.
+    """The open failures that have the same namespace, handler, error type and cause.
 
     Attributes:
         namespace: Namespace of the tasks.
-        error: Error type.
+        handler: The task or workflow that was submitted.
+        error: The type of its error.
         count: Number of tasks.
         latest_task: ID of the task that failed last.
         latest_message: The beginning of its error message.
         latest_at: When it failed.
+        name: The value of the filter `failure_group` that selects exactly these tasks.
+        cause: The call that made the workflows fail. Null if the error came from the handler's own code.
     """
 
     namespace: str
@@ -106,22 +113,27 @@ class FailureGroupInfo(msgspec.Struct):
     latest_task: str
     latest_message: str
     latest_at: datetime
+    name: str = ""
+    cause: FailedCallInfo | None = None
 
 
 class FailureSummaryInfo(msgspec.Struct):
-    """The tasks that failed in the last 24 hours and have not been retried or purged.
+    """The open failures: the failed tasks that are still retained and have been neither retried nor purged.
 
-    Tasks that were skipped because a dependency did not succeed are left out.
+    A workflow counts once, and the calls for which it waited do not count. Neither do tasks that were skipped because
+    a dependency did not succeed.
 
     Attributes:
         total: Number of tasks, including those of groups that are not listed.
-        truncated: Whether only the latest 5,000 failures were counted, so that the counts are lower bounds.
-        groups: The 10 groups with the latest failures, newest first.
+        truncated: Whether only the latest 100,000 failures were counted, so that the counts are lower bounds.
+        groups: The largest groups, in descending order of size.
+        total_groups: Number of groups, including those that are not listed.
     """
 
     total: int
     truncated: bool
     groups: list[FailureGroupInfo]
+    total_groups: int = 0
 
 
 class RunbookStepInfo(msgspec.Struct):
@@ -174,6 +186,16 @@ class StatisticsQuery(NamespaceFilterQuery, kw_only=True):
     """
 
     window: Window = "5m"
+
+
+class FailureSummaryQuery(NamespaceFilterQuery, kw_only=True):
+    """Selects the failures to report.
+
+    Attributes:
+        limit: Maximum number of groups to list.
+    """
+
+    limit: Annotated[int, integer_range(1, MAX_FAILURE_GROUPS)] = 10
 
 
 class FailureAssessmentInfo(msgspec.Struct):
@@ -262,9 +284,9 @@ STATISTICS: Final = read_local(
 FAILURES: Final = read_local(
     "/v1/statistics/failures",
     "failure_summary",
-    "Count recently failed tasks by handler and error type",
+    "Count the open failures by handler, error type and cause",
     FailureSummaryInfo,
-    NamespaceFilterQuery,
+    FailureSummaryQuery,
 )
 HEALTH: Final = read_local(
     "/v1/health", "health", "List current health problems with their runbooks", HealthInfo, NamespaceFilterQuery

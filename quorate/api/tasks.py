@@ -28,6 +28,7 @@ from quorate.api.types import (
     CancelReason,
     EmptyRequest,
     ErrorName,
+    FailureGroupName,
     HandlerName,
     Identifier,
     Key,
@@ -353,6 +354,18 @@ class GroupedErrorInfo(msgspec.Struct):
     unset: tuple[str, ...] = ()
 
 
+class FailedCallInfo(msgspec.Struct):
+    """A task or step whose failure has made a workflow fail.
+
+    Attributes:
+        handler: Name of the task's handler, or of the step.
+        error: Type of its error.
+    """
+
+    handler: str
+    error: str
+
+
 class ErrorInfo(msgspec.Struct):
     """The exception that failed an attempt.
 
@@ -570,6 +583,7 @@ class TaskInfo(msgspec.Struct):
         workflow: The wait, journal and progress of a workflow. Null for other tasks.
         has_recorded_arguments: Whether a workflow has produced the arguments, by a call or a restart. The task is then
             held instead of failed if its handler no longer accepts them.
+        cause: The call that made a workflow fail. If that was a child workflow, this is the call that made it fail.
         warnings: Possible mistakes in the request that this object answers, such as a signal with an unknown name.
     """
 
@@ -624,6 +638,7 @@ class TaskInfo(msgspec.Struct):
     root: str | None = None
     workflow: WorkflowInfo | None = None
     has_recorded_arguments: bool = False
+    cause: FailedCallInfo | None = None
     warnings: tuple[str, ...] = ()
 
     @property
@@ -872,6 +887,9 @@ class TaskListQuery(FilteredPageQuery, kw_only=True):
         workflows: Match only workflows. Those that another workflow of their namespace has called are omitted,
             unless `handler`, `awaiting`, `parent` or `root` is given.
         awaiting: Match only workflows that are now waiting for a signal or an update of this name.
+        open_failures: Match only the failed tasks that `GET /v1/statistics/failures` counts.
+        failure_group: Match only the open failures in the group of this name.
+        retried: Match only tasks that a manual retry has resumed or run again, and the new runs.
         counts: Also count the matching tasks by state.
     """
 
@@ -891,6 +909,9 @@ class TaskListQuery(FilteredPageQuery, kw_only=True):
     ended_after: Timestamp | None = None
     workflows: bool = False
     awaiting: SignalName | None = None
+    open_failures: bool = False
+    failure_group: FailureGroupName | None = None
+    retried: bool = False
     counts: bool = False
 
 

@@ -69,6 +69,7 @@ Ref = Annotated[
     ),
 ]
 LabelValue = Annotated[str, Meta(max_length=256, description="at most 256 characters")]
+FailureGroupName = Annotated[str, Meta(min_length=1, max_length=2_000, description="the name of a failure group")]
 SearchText = Annotated[str, Meta(min_length=1, max_length=200, description="1 to 200 characters")]
 Timestamp = Annotated[
     datetime, Meta(tz=True, description="an RFC 3339 timestamp with a time zone, e.g. 2026-11-20T18:00:00Z")

@@ -83,11 +83,12 @@ class Coordination(BlockingWrapper[AsyncCoordination]):
 
 
 class Diagnostics(BlockingWrapper[AsyncDiagnostics]):
-    """Details of how a task runs, available as `client.diagnostics`."""
+    """Details of how tasks run and fail, available as `client.diagnostics`."""
 
     timeline = blocking(AsyncDiagnostics.timeline)
     progress = blocking(AsyncDiagnostics.progress)
     placement = blocking(AsyncDiagnostics.placement)
+    open_failures = blocking(AsyncDiagnostics.open_failures)
 
 
 class KeyValues(BlockingWrapper[AsyncKeyValues]):
@@ -222,7 +223,7 @@ class Resources(BlockingWrapper[AsyncResources]):
         self.coordination = Coordination(runner, target.coordination)
         """Lists of the locks, barriers and votes that are in use."""
         self.diagnostics = Diagnostics(runner, target.diagnostics)
-        """The timeline, progress and placement of a task."""
+        """The timeline, progress and placement of a task, and the open failures."""
         self.kv = KeyValues(runner, target.kv)
         """The key-value store."""
         self.namespaces = Namespaces(runner, target.namespaces)

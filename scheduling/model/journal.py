@@ -9,7 +9,7 @@ from typing import Annotated, Literal
 import msgspec
 
 from quorate.scheduling.model.published import Publication
-from quorate.scheduling.model.types import Count, Ms, TaskError, TaskId
+from quorate.scheduling.model.types import Count, FailedCalls, Ms, TaskError, TaskId
 
 MAX_UNFINISHED_CHILDREN = 1_000
 MAX_DEPTH = 32
@@ -88,6 +88,8 @@ class Ended(_Event, frozen=True, tag="ended"):
     peer: Text = ""
     namespace: Text = ""
     """The child's namespace, if it differs from the workflow's."""
+    failed_calls: FailedCalls = ()
+    """For a failed child, the calls that made it fail, and then the child itself."""
 
 
 class CallCancelled(_Event, frozen=True, tag="call_cancelled"):
@@ -194,6 +196,8 @@ class Raised(_Event, frozen=True, tag="raised"):
     """Why the workflow cannot be retried, or "" if it can."""
     error_type: Text = ""
     """The type of the error, or "" after a cancellation. An attempt that fails with another was interrupted."""
+    failed_calls: FailedCalls = ()
+    """The calls that led to the error, including those that child workflows have made."""
 
 
 class Retried(_Event, frozen=True, tag="retried"):

@@ -13,7 +13,7 @@ import msgspec
 from msgspec.structs import astuple
 
 from quorate.scheduling.model.published import VersionedValue
-from quorate.scheduling.model.types import Count, HlcTimestamp, Instant, Ms, Priority, TaskError, TaskId
+from quorate.scheduling.model.types import Count, FailedCalls, HlcTimestamp, Instant, Ms, Priority, TaskError, TaskId
 
 Amount = Annotated[int, msgspec.Meta(ge=0, le=1 << 56)]
 """A resource amount in thousandths of a unit: `{"cpu": 1500}` is 1.5 CPUs. The unit of memory is the byte."""
@@ -246,6 +246,10 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False, forbid_unknown_f
     """The workflow that received the unread signals with start when this one ended."""
     failed_while_awaited: bool = False
     """Whether the task has failed while a workflow waited for it, so that the workflow may have acted on the error."""
+    failed_calls: FailedCalls = ()
+    """`Raised.failed_calls`, if the task is a workflow whose function has raised an exception."""
+    was_resumed: bool = False
+    """Whether a manual retry has let the task continue under its own ID."""
     dependency_results: tuple[tuple[TaskId, bytes | None, tuple[str, str] | None], ...] = ()
     """The ID, result and producer of a failed task's dependencies, for a retry after they have left the history."""
     is_woken_by_timer: bool = False

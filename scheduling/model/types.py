@@ -135,6 +135,20 @@ class TaskError(RaisedError, frozen=True, gc=False):
         return cls(**_encode_attributes(fields | {"members": tuple(members)}))
 
 
+class FailedCall(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
+    """A task or step that a workflow has called, and the type of the error with which it failed."""
+
+    handler: str
+    error: str
+    queue: str = ""
+    """The queue of a task. A step has none."""
+
+
+MAX_FAILED_CALLS = 16
+FailedCalls = Annotated[tuple[FailedCall, ...], msgspec.Meta(max_length=MAX_FAILED_CALLS)]
+"""Distinct failed calls. A call follows those that made it fail, so the first one is the original cause."""
+
+
 def _encode_attributes(fields: dict[str, Any]) -> dict[str, Any]:
     return fields | {"attributes": msgspec.json.encode(fields["attributes"]).decode() if fields["attributes"] else ""}
 

@@ -43,7 +43,7 @@ from quorate.scheduling.model.journal import (
     Tick,
     TimedOut,
 )
-from quorate.scheduling.model.types import MAX_MS, TaskId
+from quorate.scheduling.model.types import MAX_FAILED_CALLS, MAX_MS, FailedCall, FailedCalls, TaskId
 from quorate.scheduling.workflows.arguments import NO_ARGUMENTS, CallArguments, FingerprintIndex
 from quorate.scheduling.workflows.observations import Observations
 from quorate.scheduling.workflows.published import Publications
@@ -569,6 +569,14 @@ class Replay:
             action = "answered an update" if last == self._requests_at_reply else "made further calls"
             return Raised(obstacle=f"it {action} after the error")
         return Raised(tuple([call.id for call in self.calls.values() if self._is_repeatable(call, last, causes)]))
+
+    def list_failed_calls(self, calls: Iterable[TaskId]) -> FailedCalls:
+        """Describe those of the given calls that have failed, each after the calls that made it fail."""
+        found: list[FailedCall] = []
+        for call in filter(None, map(self.calls.get, calls)):
+            if call.outcome is not None and call.outcome.error is not None:
+                found += call.outcome.failed_calls or [FailedCall(call.record.name, call.outcome.error.type)]
+        return tuple(dict.fromkeys(found))[:MAX_FAILED_CALLS]
 
     def _is_repeatable(self, call: Call, last: int, causes: Collection[str]) -> bool:
         if call.record.kind == "detached" or call.id in self._succeeded or call.id not in self._last_rounds:

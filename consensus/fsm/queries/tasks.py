@@ -23,6 +23,13 @@ from quorate.consensus.fsm.store import journals, updates
 from quorate.consensus.fsm.store.store import NO_TASKS, Store
 from quorate.consensus.fsm.store.unread_signals import find_receiver
 from quorate.consensus.fsm.tasks.eligibility import blocking_reason
+from quorate.scheduling.model.failures import (
+    describe_as_call,
+    failed_calls_of,
+    failure_group_of,
+    is_open_failure,
+    was_retried,
+)
 from quorate.scheduling.model.journal import JournalPage
 from quorate.scheduling.model.task import TERMINAL_STATES, Ms, State, Task, TaskId
 
@@ -101,6 +108,22 @@ SEARCHED_BYTES = 16 * 1024
 """How much of a task's arguments a search covers. The limit keeps each step of a scan short."""
 
 
+class CallFilter(msgspec.Struct, frozen=True):
+    """A handler, queue and error type. Each may belong to a task or to one of the calls that made it fail."""
+
+    handler: str | None = None
+    queue: str | None = None
+    error: str | None = None
+
+    def matches(self, task: Task) -> bool:
+        calls = (describe_as_call(task), *failed_calls_of(task))
+        return (
+            self.handler in (None, *[call.handler for call in calls])
+            and self.queue in (None, *[call.queue for call in calls])
+            and self.error in (None, *[call.error for call in calls])
+        )
+
+
 class TaskFilter(msgspec.Struct, frozen=True, dict=True):
     """Criteria for selecting tasks. A task must match every field that is set."""
 
@@ -134,6 +157,23 @@ class TaskFilter(msgspec.Struct, frozen=True, dict=True):
     """Selects the workflows for which `is_waiting` is true."""
     awaiting: str | None = None
     """The name of a signal for which a workflow is waiting."""
+    open_failures: bool = False
+    failure_group: str | None = None
+    retried: bool = False
+    failed_call: CallFilter | None = None
+    """Selects the tasks that match it themselves, and the workflows that a matching call has made fail."""
+
+    def include_failed_calls(self) -> "TaskFilter":
+        """Return a filter in which `handler`, `queue` and `error` can also describe the failed call of a workflow."""
+        call = CallFilter(self.handler, self.queue, self.error)
+        if call == CallFilter():
+            return self
+        return msgspec.structs.replace(self, handler=None, queue=None, error=None, failed_call=call)
+
+    @property
+    def selects_failures(self) -> bool:
+        """Whether only open failures can match."""
+        return self.open_failures or self.failure_group is not None
 
     @property
     def selects_wait(self) -> bool:
@@ -188,6 +228,10 @@ class TaskFilter(msgspec.Struct, frozen=True, dict=True):
             and (self.submitted_after_ms is None or submitted_ms > self.submitted_after_ms)
             and (self.ended_before_ms is None or 0 < ended_ms < self.ended_before_ms)
             and (self.ended_after_ms is None or ended_ms > self.ended_after_ms)
+            and (not self.open_failures or is_open_failure(task))
+            and (self.failure_group is None or self.failure_group == failure_group_of(task))
+            and (not self.retried or was_retried(task))
+            and (self.failed_call is None or self.failed_call.matches(task))
             and (self.search is None or _contains_text(task, self.search))
         )
 

@@ -173,6 +173,7 @@ def reset_for_retry(task: Task) -> None:
         runtime.handled = runtime.handling_error = runtime.throttle = runtime.stalled_age = None
         runtime.is_cancelling, runtime.unread_signals, runtime.dependency_results = False, 0, ()
         runtime.island_stamp = runtime.expires_at_ms = runtime.expires_at_age = 0
+        runtime.failed_calls = ()
 
 
 def _has_failure_handler(task: Task) -> bool:

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from quorate.consensus.fsm.records.coordination import attempt_lease
 from quorate.consensus.fsm.records.workflows import WorkflowRecord
 from quorate.consensus.fsm.store import journals
+from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import effects, submit, transitions, workflows
 from quorate.consensus.fsm.tasks.failures import is_in_failure_handler
@@ -167,6 +168,8 @@ def _append_records(store: Store, task: Task, record: WorkflowRecord, command: A
         )
         if isinstance(event, Raised):
             record.obstacle, record.raised_type = event.obstacle, event.error_type
+            store.tasks.touch(task.id)
+            runtime_of(task).failed_calls = event.failed_calls
         elif isinstance(event, Called):
             record.obstacle = None
     record.next_number = min(command.number + 1, 1 << 48)

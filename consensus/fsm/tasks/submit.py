@@ -470,6 +470,7 @@ def retry(store: Store, command: RetryTask) -> Done:
     for finished in plan.found.values():
         restore_tombstone(store, finished)
     revive_task(store, task)
+    runtime_of(task).was_resumed = True
     if (failed_dependency := _begin(store, task, False, "retried")) is not None:
         _fail_immediately(store, task, failed_dependency)
     return Done([task.id])

@@ -45,6 +45,7 @@ from quorate.consensus.protocol.commands.entry import AttemptCommand
 from quorate.consensus.protocol.events import TaskEvent
 from quorate.conversion.blobs import find_blobs
 from quorate.scheduling.messages import Detail, truncate
+from quorate.scheduling.model.failures import describe_as_call, failed_calls_of
 from quorate.scheduling.model.journal import TEXT_MAX, Ended, JournalEvent
 from quorate.scheduling.model.lifecycle import RETRIED_HOLDS, RETRYING
 from quorate.scheduling.model.task import (
@@ -57,6 +58,7 @@ from quorate.scheduling.model.task import (
     total_args_bytes,
     unique_key_of,
 )
+from quorate.scheduling.model.types import MAX_FAILED_CALLS
 from quorate.scheduling.policy.priority import is_promotion_turn
 
 DETAIL_CHARS = 200
@@ -311,7 +313,10 @@ def outcome_of(task: Task) -> Ended:
     """Describe an ended task for the journal of its workflow."""
     namespace = "" if task.lineage is None or task.lineage.parent_namespace == task.namespace else task.namespace
     error = task.error if task.state is FAILED else None
-    return Ended(task.id, task.result, error, None, task.peer[:TEXT_MAX], namespace[:TEXT_MAX])
+    # The caller may have no access to the calls of a workflow in another namespace.
+    causes = () if namespace else failed_calls_of(task)[: MAX_FAILED_CALLS - 1]
+    failed_calls = () if error is None else (*causes, describe_as_call(task))
+    return Ended(task.id, task.result, error, None, task.peer[:TEXT_MAX], namespace[:TEXT_MAX], failed_calls)
 
 
 def end_call(store: Store, parent: TaskId, outcome: Ended) -> None:

@@ -7,6 +7,7 @@ from quorate.api.overview import (
     FailureAssessmentInfo,
     FailureGroupInfo,
     FailureSummaryInfo,
+    FailureSummaryQuery,
     HealthInfo,
     PeerFailureInfo,
     PeerFailureListInfo,
@@ -25,12 +26,10 @@ from quorate.node.http.route import route
 from quorate.node.http.serialization import format_hlc
 from quorate.node.http.service import HttpService
 from quorate.node.http.settings import HistoryList
-from quorate.scheduling.model.lifecycle import is_skipped
-from quorate.scheduling.model.task import State
+from quorate.node.http.task_info import render_cause
+from quorate.scheduling.model.failures import failure_group_of
 
-FAILURE_WINDOW_MS: Final = 24 * 3_600_000
-MAX_COUNTED_FAILURES: Final = 5_000
-MAX_FAILURE_GROUPS: Final = 10
+MAX_COUNTED_FAILURES: Final = 100_000
 MAX_MESSAGE_CHARS: Final = 200
 
 
@@ -44,15 +43,13 @@ async def get_statistics(service: HttpService, request: HttpRequest, query: Stat
 
 @route(api.FAILURES)
 async def summarize_failures(
-    service: HttpService, request: HttpRequest, query: NamespaceFilterQuery
+    service: HttpService, request: HttpRequest, query: FailureSummaryQuery
 ) -> FailureSummaryInfo:
     await request.permit.wait_for_read()
-    floor, after_ms = service.peer.replica.history_floor(), service.peer.wall_ms() - FAILURE_WINDOW_MS
-    summary = await service.failures(
-        FailureQuery(query.namespace, floor, MAX_COUNTED_FAILURES, MAX_FAILURE_GROUPS, after_ms)
-    )
+    floor = service.peer.replica.history_floor()
+    summary = await service.failures(FailureQuery(query.namespace, floor, MAX_COUNTED_FAILURES, query.limit))
     groups = [_render_group(group) for group in summary.groups]
-    return FailureSummaryInfo(summary.total, summary.total >= MAX_COUNTED_FAILURES, groups)
+    return FailureSummaryInfo(summary.total, summary.total >= MAX_COUNTED_FAILURES, groups, summary.total_groups)
 
 
 @route(api.HEALTH)
@@ -63,16 +60,24 @@ async def get_health(service: HttpService, request: HttpRequest, query: Namespac
 
 async def list_and_group_failures(history: HistoryList, query: FailureQuery) -> FailureSummary:
     """Summarize the failures of a history that cannot group them, such as that of a simulated peer."""
-    task_filter = TaskFilter(namespace=query.namespace, state=State.FAILED, ended_after_ms=query.after_ms)
-    tasks = await history(task_filter, SeqRange(), query.max_tasks, query.floor)
-    return group_failures([task for task in tasks if not is_skipped(task.state, task.reason)], query.max_groups)
+    task_filter = TaskFilter(namespace=query.namespace, open_failures=True)
+    return group_failures(await history(task_filter, SeqRange(), query.max_tasks, query.floor), query.max_groups)
 
 
 def _render_group(group: FailureGroup) -> FailureGroupInfo:
     task = group.latest
     error, message = ("", "") if task.error is None else (task.error.type, task.error.text[:MAX_MESSAGE_CHARS])
-    ended_at = format_hlc(task.ended_stamp)
-    return FailureGroupInfo(task.namespace, task.handler, error, group.size, task.id, message, ended_at)
+    return FailureGroupInfo(
+        task.namespace,
+        task.handler,
+        error,
+        group.size,
+        latest_task=task.id,
+        latest_message=message,
+        latest_at=format_hlc(task.ended_stamp),
+        name=failure_group_of(task),
+        cause=render_cause(task),
+    )
 
 
 @route(api.PEER_FAILURES)

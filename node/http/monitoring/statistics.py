@@ -19,7 +19,7 @@ from typing import Final
 from quorate.api.overview import DepthInfo, IntervalInfo, PercentilesInfo, StatisticsInfo, Window
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.protocol.events import TaskEvent
-from quorate.scheduling.model.lifecycle import is_skipped
+from quorate.scheduling.model.failures import is_open_failure
 
 INTERVALS: Final = 60
 STEPS_MS: Final[Mapping[Window, int]] = {"5m": 5_000, "1h": 60_000, "24h": 1_440_000}
@@ -199,8 +199,8 @@ def _count_events(counters: list[int], events: Iterable[TaskEvent], stamp: int) 
         elif kind == "running":
             # The search starts at 1, so that a negative duration falls into the first bin.
             counters[_WAIT_BINS - 1 + bisect_right(_BOUNDS_MS, (stamp - event.record.ready_stamp) >> 16, 1)] += 1
-        elif kind in _OUTCOME_COUNTERS and not (kind == "failed" and is_skipped(event.state, str(event.detail))):
-            counters[_OUTCOME_COUNTERS[kind]] += 1
+        elif kind in _OUTCOME_COUNTERS:
+            counters[_OUTCOME_COUNTERS[kind]] += kind != "failed" or is_open_failure(event.record)
             if event.peer and (started := event.record.started_stamp):
                 counters[_RUN_BINS - 1 + bisect_right(_BOUNDS_MS, (stamp - started) >> 16, 1)] += 1
 

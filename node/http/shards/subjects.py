@@ -36,6 +36,7 @@ class _Filter(msgspec.Struct):
     schedule: str | None = None
     parent: str | None = None
     root: str | None = None
+    failure_group: str | None = None
 
 
 class _Task(msgspec.Struct):
@@ -81,7 +82,8 @@ async def find_subjects(endpoint: Endpoint[Any], request: HttpRequest) -> Subjec
         return _paused(query.get("kind", ""), query.get("name", ""))
     if endpoint.name in UNFILTERED_OPERATIONS or query.get("all_namespaces", "false") != "false":
         related = query.get("task") or query.get("parent")
-        return _filtered(_Filter(query.get("namespace"), query.get("schedule"), related, query.get("root")))
+        group = query.get("failure_group")
+        return _filtered(_Filter(query.get("namespace"), query.get("schedule"), related, query.get("root"), group))
     try:
         return await _find_in_body(endpoint, request)
     except _DECODE_ERRORS:
@@ -105,7 +107,7 @@ async def _find_in_body(endpoint: Endpoint[Any], request: HttpRequest) -> Subjec
 
 
 def _filtered(task_filter: _Filter) -> Subjects:
-    namespace = task_filter.namespace or (task_filter.schedule or "").partition("/")[0]
+    namespace = task_filter.namespace or (task_filter.schedule or task_filter.failure_group or "").partition("/")[0]
     # A handler can submit tasks only to its own shard, so a task is in the shard of its parent and its root.
     related = task_filter.parent or task_filter.root
     return Subjects((namespace,)) if namespace else Subjects(ids=(related,) if related else ())

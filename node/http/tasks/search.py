@@ -91,7 +91,7 @@ async def list_tasks(service: HttpService, request: HttpRequest, query: TaskList
 async def find_tasks(service: HttpService, task_filter: TaskFilter, before_seq: int, limit: int) -> list[Task]:
     """Return matching live and finished tasks with a sequence number below `before_seq`, newest first."""
     has_end_time = task_filter.ended_before_ms is not None or task_filter.ended_after_ms is not None
-    if task_filter.state in TERMINAL_STATES or has_end_time:
+    if task_filter.state in TERMINAL_STATES or has_end_time or task_filter.selects_failures:
         return await find_ended_tasks(service, task_filter, SeqRange(below=before_seq), limit)
     if task_filter.state is not None:
         return await find_live_tasks(service, task_filter, before_seq, limit)

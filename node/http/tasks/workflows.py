@@ -100,6 +100,7 @@ def _add_replies(service: HttpService, task: TaskId, entries: list[JournalEntryI
 def render_entry(number: int, entry: JournalEntry) -> JournalEntryInfo:
     event = entry.event
     fields = msgspec.structs.asdict(event)
+    fields.pop("failed_calls", None)  # The task shows them.
     if isinstance(event, Called):
         fields["due"] = format_optional_time(fields.pop("due_ms"))
     elif isinstance(event, Signalled):

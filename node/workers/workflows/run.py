@@ -222,8 +222,11 @@ def _conclude(body: Body, context: Context, value: Any, exception: BaseException
 
 
 def _fail(body: Body, context: Context, error: TaskError, exception: BaseException | None = None) -> Main:
-    causes = set() if exception is None else set(find_causes(exception, body.replay.last_expired))
-    raised = replace(body.replay.describe_failure(causes), error_type=error.type[:TEXT_MAX])
+    causes = [] if exception is None else list(find_causes(exception, body.replay.last_expired))
+    raised = body.replay.describe_failure(set(causes))
+    # Parallel calls may have failed too, although only the first error has reached the function.
+    failed_calls = body.replay.list_failed_calls([*causes, *raised.repeated] if causes else [])
+    raised = replace(raised, error_type=error.type[:TEXT_MAX], failed_calls=failed_calls)
     yield from body.execution.end_function([raised])
     log_failure(context, error, exception)
     # The cluster never retries a workflow that has raised. Breakers and rollouts count all errors except `Fail`.

@@ -8,7 +8,7 @@ from quorate.cli.common.connection import CliConnection, ClientGroup
 from quorate.cli.common.errors import CommandError
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import CONSISTENCY, LIMIT
-from quorate.cli.common.output import warn
+from quorate.cli.common.output import limit_results, warn
 from quorate.errors import QuorateError
 from quorate.scheduling.model.limits import ConflictResolution
 
@@ -73,14 +73,15 @@ def reconciliation() -> None:
 @click.option("--phase", type=click.Choice(PHASES), help="List only this phase. `open` means that conflicts remain.")
 @LIMIT
 @CONSISTENCY
-def list_reconciliations(connection: CliConnection, peer: str, **filters: Any) -> None:
+def list_reconciliations(connection: CliConnection, peer: str, limit: int, **filters: Any) -> None:
     """List reconciliations, newest first.
 
     A reconciliation is one peer's upload of the task results that it produced while cut off from the majority. Peers
     that still have results to upload are reported on stderr.
     """
     client = connection.client()
-    connection.output.rows(COLUMNS, client.reconciliations.list(peer=peer, **filters))
+    with limit_results(client.reconciliations.list(peer=peer, limit=limit + 1, **filters), limit) as found:
+        connection.output.rows(COLUMNS, found)
     for member in client.cluster().peers:
         if member.connected and member.http and peer in ("", member.id):
             _report_pending_uploads(connection, member.id, member.http)
@@ -109,13 +110,14 @@ def conflict() -> None:
 @click.option("--namespace", default="", help="List only conflicts over tasks in this namespace.")
 @click.option("--reconciliation", default="", metavar="ID", help="List only the conflicts of this reconciliation.")
 @LIMIT
-def list_conflicts(connection: CliConnection, is_open: bool, **filters: Any) -> None:
+def list_conflicts(connection: CliConnection, is_open: bool, limit: int, **filters: Any) -> None:
     """List conflicts, newest first.
 
     A conflict arises when both sides of a network partition handled the same task.
     """
-    found = connection.client().reconciliations.conflicts(phase="open" if is_open else "", **filters)
-    connection.output.rows(CONFLICT_COLUMNS, found)
+    conflicts = connection.client().reconciliations.conflicts(limit + 1, phase="open" if is_open else "", **filters)
+    with limit_results(conflicts, limit) as found:
+        connection.output.rows(CONFLICT_COLUMNS, found)
 
 
 @conflict.command(epilog=examples("island conflict resolve 13 island"))

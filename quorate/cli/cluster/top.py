@@ -124,7 +124,10 @@ def render(sample: ClusterSample, height: int | None, last_error: str = "") -> R
     parts.append(_table(("peer", "state", "region", "running", "lag", "version"), map(_peer_row, peers)))
     tasks = map(_task_row, sample.running[:max_rows])
     parts += ["", _table(("task", "handler", "namespace", "peer", "attempt", "elapsed"), tasks)]
-    if hidden > 0:
+    if len(sample.running) >= MAX_RUNNING_TASKS:
+        omitted = f"at least {hidden:,}" if hidden > 0 else "possibly"
+        parts.append(Text(f"and {omitted} more", style="dim"))
+    elif hidden > 0:
         parts.append(Text(f"and {hidden:,} more", style="dim"))
     return Group(*parts)
 

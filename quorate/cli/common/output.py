@@ -5,14 +5,18 @@ between versions.
 """
 
 import sys
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from itertools import islice
+from typing import Any, TypeVar
 
 import click
 import msgspec
 
+T = TypeVar("T")
+
 TABLE, JSON = "table", "json"
-NO_WRAP_COLUMNS = frozenset({"id", "state"})
+NO_WRAP_COLUMNS = frozenset({"id", "state", "group"})
 """Columns that are never wrapped, so that their values can be copied."""
 PIPE_WIDTH = 100_000
 """The line width when stdout is not a terminal, which effectively disables wrapping."""
@@ -114,3 +118,12 @@ def to_dict(response: object) -> dict[str, Any]:
 def warn(message: str) -> None:
     """Print a message for the user on stderr, which keeps it out of the piped results."""
     click.echo(message, err=True)
+
+
+@contextmanager
+def limit_results(results: Iterable[T], limit: int) -> Iterator[list[T]]:
+    """Provide the first `limit` results for printing, and then tell the user if there are more."""
+    found = list(islice(results, limit + 1))
+    yield found[:limit]
+    if len(found) > limit:
+        warn(f"The list was shortened to the first {limit:,}. Raise --limit to see more.")

@@ -6,6 +6,7 @@ from quorate.cli.common.arguments import parse_value
 from quorate.cli.common.connection import CliConnection, ClientGroup
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import LIMIT, NAMESPACE, Seconds
+from quorate.cli.common.output import limit_results
 
 COLUMNS = ("key", "version", "value", "at", "task", "principal")
 EXPECT = click.option(
@@ -60,6 +61,5 @@ def delete(connection: CliConnection, key: str, expect: int | None, namespace: s
 @NAMESPACE
 def list_values(connection: CliConnection, prefix: str, limit: int, namespace: str) -> None:
     """List the entries whose keys start with PREFIX."""
-    from itertools import islice
-
-    connection.output.rows(COLUMNS, islice(connection.client().kv.list(prefix, namespace=namespace), limit))
+    with limit_results(connection.client().kv.list(prefix, namespace=namespace), limit) as entries:
+        connection.output.rows(COLUMNS, entries)

@@ -9,7 +9,7 @@ from quorate.cli.common.connection import CliConnection, ClientGroup
 from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import FILTERS, REASON, with_options
-from quorate.cli.common.output import to_dict
+from quorate.cli.common.output import to_dict, warn
 from quorate.client.protocol.bulk import DEFAULT_LIMIT, BulkReport
 from quorate.scheduling.model.lifecycle import WAITING
 
@@ -54,6 +54,8 @@ def _execute(
         if matches.sample:
             rows = [to_dict(task) | {"state": WAITING if task.is_waiting else task.state} for task in matches.sample]
             output.rows(SAMPLE_COLUMNS, rows)
+        if len(matches.sample) < matches.matched:
+            warn(f"Only the first {len(matches.sample)} tasks are listed.")
 
 
 def _confirm(action: BulkAction, count: int, yes: int | None) -> None:
@@ -72,6 +74,8 @@ def _print_report(connection: CliConnection, report: BulkReport) -> None:
         click.echo(f"{report.matched} matched: {report.done} done, {report.refused} rejected, {report.unknown} unknown")
         for line in report.problems:
             click.echo(f"{line.id}  {line.outcome}  {line.detail}")
+        if len(report.problems) < report.refused + report.unknown:
+            warn(f"Only the first {len(report.problems)} problems are listed.")
         if report.cursor is not None:
             click.echo(f"Stopped early ({report.stopped}). Continue with --cursor {report.cursor}")
     if report.unknown:

@@ -2,7 +2,6 @@
 
 import shutil
 import sys
-from itertools import islice
 from typing import Any
 
 import click
@@ -14,8 +13,9 @@ from quorate.cli.common.connection import CliConnection, ClientCommand, ClientGr
 from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import CONSISTENCY, FILTERS, KEY, LIMIT, REASON, with_options
-from quorate.cli.common.output import format_field, format_result, format_value, to_dict, warn
+from quorate.cli.common.output import format_field, format_result, format_value, limit_results, to_dict, warn
 from quorate.cli.tasks.bulk import bulk
+from quorate.cli.tasks.failures import failures
 from quorate.cli.tasks.replay import replay
 from quorate.cli.tasks.replies import JsonSignal, print_reply
 from quorate.cli.tasks.wait import WAIT_TIMEOUT, to_task_row, wait
@@ -160,7 +160,7 @@ def _shorten(text: str, limit: int) -> str:
     return text if len(text) <= limit else text[:limit] + "..."
 
 
-@click.group(cls=ClientGroup, commands=[wait, placement, checkpoint, bulk, replay])
+@click.group(cls=ClientGroup, commands=[wait, placement, checkpoint, bulk, failures, replay])
 def task() -> None:
     """Inspect and control tasks.
 
@@ -204,7 +204,11 @@ def show(connection: CliConnection, task_id: str, consistency: Any) -> None:
 def list_tasks(connection: CliConnection, limit: int, state_reason: str | None, **filters: Any) -> None:
     """List unfinished and finished tasks, newest first."""
     filters["reason"] = state_reason
-    found = [to_dict(info) for info in islice(connection.client().tasks(**filters), limit)]
+    with limit_results(connection.client().tasks(**filters), limit) as tasks:
+        _print_list(connection, list(map(to_dict, tasks)))
+
+
+def _print_list(connection: CliConnection, found: list[dict[str, Any]]) -> None:
     terminal_width = shutil.get_terminal_size().columns if sys.stdout.isatty() else None
     connection.output.rows(choose_columns(list(map(to_task_row, found)), terminal_width), found, _to_list_row)
 

@@ -60,6 +60,9 @@ class RecordFilters(EventFilters, total=False):
         workflows: Select only workflows. Those that another workflow of their namespace has called are omitted,
             unless `handler`, `awaiting`, `parent` or `root` is given.
         awaiting: Select only workflows that are now waiting for a signal or an update of this name.
+        open_failures: Select only the failed tasks that `client.diagnostics.open_failures` counts.
+        failure_group: Select only the open failures in the group of this name.
+        retried: Select only tasks that a manual retry has resumed or run again, and the new runs.
     """
 
     parent: str
@@ -73,6 +76,9 @@ class RecordFilters(EventFilters, total=False):
     ended_after: datetime | str
     workflows: bool
     awaiting: str
+    open_failures: bool
+    failure_group: str
+    retried: bool
 
 
 class TaskFilters(RecordFilters, total=False):

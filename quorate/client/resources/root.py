@@ -25,7 +25,7 @@ class AsyncResources(AsyncTaskMethods, AsyncClusterMethods):
         self.coordination = AsyncCoordination(core)
         """Lists of the locks, barriers and votes that are in use."""
         self.diagnostics = AsyncDiagnostics(core)
-        """The timeline, progress and placement of a task."""
+        """The timeline, progress and placement of a task, and the open failures."""
         self.kv = AsyncKeyValues(core)
         """The key-value store."""
         self.namespaces = AsyncNamespaces(core)

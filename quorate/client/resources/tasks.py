@@ -9,11 +9,13 @@ from typing import Any, TypeVar, Unpack, cast
 
 from quorate.api import bulk as bulk_api
 from quorate.api import explain as explain_api
+from quorate.api import overview as overview_api
 from quorate.api import tasks as tasks_api
 from quorate.api import workflows as workflows_api
 from quorate.api.bulk import BulkAction, BulkPreviewInfo, BulkResultInfo, BulkSummaryInfo
 from quorate.api.endpoint import Endpoint, RetrySafety
 from quorate.api.explain import AttemptLogInfo, ExplanationInfo, PlacementInfo, ProgressInfo, TaskLogsInfo
+from quorate.api.overview import FailureSummaryInfo
 from quorate.api.tasks import CheckpointInfo, CheckpointRestoreRequest, TaskCancelRequest, TaskInfo, TimelineEventInfo
 from quorate.api.types import MAX_PAGE_SIZE
 from quorate.api.workflows import JournalEntryInfo, PublishedInfo
@@ -432,7 +434,7 @@ class AsyncTaskMethods(AsyncResource):
 
 
 class AsyncDiagnostics(AsyncResource):
-    """Details of how a task runs, available as `client.diagnostics`."""
+    """Details of how tasks run and fail, available as `client.diagnostics`."""
 
     async def timeline(self, task: str) -> list[TimelineEventInfo]:
         """Get the state changes and custom events of a task.
@@ -476,6 +478,21 @@ class AsyncDiagnostics(AsyncResource):
             NotFoundError: The task does not exist or has expired from history.
         """
         return await self._transport.call(explain_api.PLACEMENT, task)
+
+    async def open_failures(self, *, namespace: str | None = None, limit: int = 100) -> FailureSummaryInfo:
+        """Count and group the failed tasks that have been neither retried nor purged. This works without quorum.
+
+        A workflow counts once, with its failed call as the cause. To list or retry the tasks of a group, pass its
+        `name` as the filter `failure_group`.
+
+        Args:
+            namespace: Count only this namespace. By default, all namespaces of the responding peer's shard are counted.
+            limit: Maximum number of groups, up to 1,000.
+
+        Returns:
+            The total, and the largest groups.
+        """
+        return await self._transport.call(overview_api.FAILURES, query={"namespace": namespace, "limit": limit})
 
 
 class AsyncCheckpoints(AsyncResource):

@@ -1,15 +1,12 @@
-"""The overview page: headline figures, charts, health problems and recent failures."""
+"""The overview page: headline figures, charts, health problems and open failures."""
 
 from collections.abc import Callable
 from datetime import timedelta
 from functools import partial
 from typing import Final
 
-import msgspec
-
 from quorate.api import overview
-from quorate.api.overview import FailureGroupInfo, IntervalInfo, PercentilesInfo, StatisticsInfo
-from quorate.api.types import ErrorName
+from quorate.api.overview import IntervalInfo, PercentilesInfo, StatisticsInfo
 from quorate.node.http.dashboard.charts import Chart, Series, build_chart
 from quorate.node.http.dashboard.page import MENU, PageRequest, View, page
 from quorate.node.http.dashboard.rendering import format_duration
@@ -44,7 +41,6 @@ async def show_overview(request: PageRequest) -> View:
         "build_charts": partial(_build_charts, statistics),  # The template calls it, outside the event loop.
         "problems": [(problem, _related_page(request, problem.kind)) for problem in health.problems],
         "failures": failures,
-        "failure_groups": [(group, _task_list_url(request, group)) for group in failures.groups],
     }
     return View("overview.html", context)
 
@@ -54,14 +50,6 @@ def _related_page(request: PageRequest, kind: str) -> tuple[str, str] | None:
     name, query = RELATED_PAGES.get(kind, ("cluster", {}))
     entry = next(entry for entries in MENU.values() for entry in entries if entry.page == name)
     return (entry.label, request.url(name, **query)) if request.may(entry.endpoint) else None
-
-
-def _task_list_url(request: PageRequest, group: FailureGroupInfo) -> str:
-    try:
-        error = msgspec.convert(group.error, ErrorName)
-    except msgspec.ValidationError:
-        error = None  # An exception class can have a name that the filter does not accept.
-    return request.url("tasks", namespace=group.namespace, state="failed", handler=group.handler, error=error)
 
 
 def _build_charts(statistics: StatisticsInfo) -> list[Chart]:

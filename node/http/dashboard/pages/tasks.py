@@ -29,6 +29,7 @@ FILTERS: Final = tuple(
     for name in tasks.TaskListQuery.__struct_fields__
     if name not in (*FilteredPageQuery.__struct_fields__, "counts")
 )
+_FLAGS: Final = ("workflows", "open_failures", "retried")
 _TASK_ID: Final = re.compile(r"[0-7][0-9A-HJKMNP-TV-Z]{25}")
 
 
@@ -215,6 +216,6 @@ def _bulk_body(request: PageRequest, name: str, shard: str, ids: list[str], as_o
         bound = "ended_before" if name == "retry" else "submitted_before"
         times = {bound: filters.get(bound, as_of), "as_of": as_of}
         earliest = min(times, key=lambda field: parse_parameter(field, times[field], Timestamp) or 0)
-        workflows = parse_parameter("workflows", filters.get("workflows", "false"), bool)
-        selection = {**filters, "labels": labels, "workflows": workflows, bound: times[earliest]}
+        flags = {flag: parse_parameter(flag, filters[flag], bool) for flag in _FLAGS if flag in filters}
+        selection = {**filters, **flags, "labels": labels, bound: times[earliest]}
     return {"action": name, "filter": {**selection, "namespace": request.namespace}}

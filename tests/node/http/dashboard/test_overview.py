@@ -20,7 +20,8 @@ async def get_page(site: Site, url: str = "overview", **headers: str) -> str:
 
 async def test_idle_cluster_shows_empty_states(site: Site) -> None:
     html = await get_page(site, "overview?window=1h")
-    assert "No failed tasks" in html
+    assert "No open failures" in html
+    assert "No health problems" in html
     assert html.count("None recorded in the last hour") == 5
 
 
@@ -65,7 +66,7 @@ async def test_tenant_sees_only_its_namespace(open_site: OpenSite) -> None:
     html = await get_page(site, Authorization="Bearer t")
     assert "shop.charge" in html
     assert "Failed: latest 1, highest 1." in html
-    assert "No health problems" in html
+    assert "The cluster is working, but 1 task failed" in html
     assert "shop.ship" not in html
     assert "bank" not in html
 
