@@ -31,4 +31,4 @@ def resolve_address(service: HttpService, request: HttpRequest) -> None:
         if task is None:
             raise not_found("id", address.describe_absence())
         task_id = task.id
-    request.path_param = task_id
+    request.path_param = request.audit.target = task_id

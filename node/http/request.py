@@ -19,7 +19,7 @@ from quorate.consensus.protocol.commands import Command, IdempotentCommand
 from quorate.consensus.protocol.commands.entry import scope_key
 from quorate.conversion.uploads import PendingBlobs
 from quorate.node.admission.errors import ProblemError, bad_request, invalid_field, too_large
-from quorate.node.http.audit import AuditedStart
+from quorate.node.http.audit import AuditedStart, AuditRecord
 from quorate.node.http.connection import HttpConnection
 from quorate.node.http.overload import RequestPermit
 from quorate.node.http.settings import HttpSettings
@@ -69,6 +69,7 @@ class HttpRequest:
         response_headers: Further headers of this response.
         blobs: The large values that admission has taken from the body and that are not written yet.
         is_body_replaced: Whether references have replaced the large values in the body.
+        audit: What the server logs when the request ends, if its endpoint is audited.
         audited_starts: The signals and updates in a submission, which the server logs with the response's status.
     """
 
@@ -88,6 +89,8 @@ class HttpRequest:
         self.path_params = [_percent_decode(segment) for segment in encoded]
         self.raw_path_param, self.path_param = (encoded[0], self.path_params[0]) if encoded else ("", "")
         self.address = _read_address(self.raw_path_param) if endpoint.path.startswith("/v1/tasks/{id}") else None
+        # An address contains a key, which must not be logged.
+        self.audit = AuditRecord(self.path_param if self.address is None else f"namespace {self.address.namespace}")
         self.query: dict[str, str] = {}
         self.query_string = query
         self.started = asyncio.get_running_loop().time()

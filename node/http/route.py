@@ -22,6 +22,7 @@ from quorate.api.types import EmptyRequest
 from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import no_such_task
 from quorate.node.http.addresses import authorize_address, resolve_address
+from quorate.node.http.audit import is_audited
 from quorate.node.http.parameters import parse_parameter, parse_query
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.response import STALE_HEADER
@@ -104,15 +105,19 @@ def _bind(endpoint: Endpoint[Any], handler: Handler[Any]) -> RouteHandler:
         raise TypeError(f"the type of `body` in the handler of {endpoint.name!r} is not the endpoint's request type")
     # A handler without `body` reads the body itself, as it must for a stream or for arbitrary JSON.
     decodes_body = takes_body or endpoint.requests == (EmptyRequest,)
+    has_audit_event = is_audited(endpoint)
 
     async def handle(service: HttpService, request: HttpRequest) -> web.StreamResponse:
         query = authorize_query(endpoint, request)
         _check_path(endpoint, request)
         arguments: dict[str, object] = {"query": query} if takes_query else {}
+        body = None
         if decodes_body:
             data = await request.json_body(is_optional=not endpoint.body_required)
             body = decode(data, endpoint.requests[0])
             arguments |= {"body": body} if takes_body else {}
+        if has_audit_event:
+            request.audit.describe(query, body)
         if isinstance(query, ReadQuery):
             await prepare_read(service, request, query.consistency)
         elif request.address is not None and request.query.get("consistency") != "stale":

@@ -5,7 +5,7 @@ Invariants:
 - An unexpected exception is logged and returned as 500, or closes the connection if the response has already started.
   It never stops the peer.
 - A request or TLS connection ends when its credential is revoked or removed from the token file.
-- Request bodies are never logged. The audit log contains only names and status codes.
+- Request bodies are never logged. The audit log contains only names, counts and status codes.
 """
 
 import asyncio
@@ -25,7 +25,6 @@ from quorate.api.cluster import LIVEZ, METRICS, OPENAPI, READYZ, STATUS
 from quorate.api.endpoint import Endpoint
 from quorate.api.overview import HEALTH
 from quorate.api.shards import PRINCIPAL_HEADER, SHARD_HEADER
-from quorate.api.workflows import SIGNAL, UPDATE
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import Unknown
 from quorate.consensus.protocol.ports import NoDescriptorError
@@ -42,7 +41,7 @@ from quorate.node.admission.errors import (
     problem_from_outcome,
 )
 from quorate.node.history.database import CorruptHistoryError
-from quorate.node.http.audit import log_audit_event
+from quorate.node.http.audit import AuditRecord, is_audited, log_audit_event
 from quorate.node.http.authentication import ANONYMOUS, Authenticator, RevocationSync
 from quorate.node.http.blob_gateway import BlobGateway
 from quorate.node.http.cluster.metrics import PeerCollector, RequestMetrics, TaskMetrics
@@ -345,9 +344,12 @@ class HttpServer:
             failure = problem_from_outcome(HISTORY_INCOMPLETE if route.endpoint.method == "GET" else unknown)
             status = failure.status
             raise failure from None
+        except (asyncio.CancelledError, ConnectionError):
+            status = CONNECTION_CLOSED
+            raise
         finally:
             permit.release()
-            _audit(route.endpoint, principal, request.path_param, status)
+            _audit(route.endpoint, principal, request.audit, status)
             for start in request.audited_starts:
                 log_audit_event(start.operation, principal, start.target, status)
 
@@ -391,21 +393,19 @@ class HttpServer:
         try:
             caller.check_endpoint(endpoint)
         except AccessDeniedError as denial:
-            _audit(endpoint, caller.principal, "", 403)
+            _audit(endpoint, caller.principal, request.audit, 403)
             raise forbidden(denial) from None
         return caller
 
 
-def _audit(endpoint: Endpoint[Any], principal: str, target: str, status: int) -> None:
-    """Log a signal, an update, or a change by an operator or administrator, even if it was denied.
-
-    Plain submissions are not logged, because each task records its principal. `target` is the path parameter.
-    """
-    is_operator_action = endpoint.permission in ("operate", "admin") and endpoint.method != "GET"
-    if is_operator_action or endpoint is SIGNAL or endpoint is UPDATE:
-        log_audit_event(endpoint.name, principal, target, status)
+def _audit(endpoint: Endpoint[Any], principal: str, record: AuditRecord, status: int) -> None:
+    """Log a request, even if it was denied. If it ended before its body was read, its path stands for the target."""
+    if is_audited(endpoint):
+        log_audit_event(endpoint.name, principal, record.target or endpoint.path, status, **record.details)
 
 
+CONNECTION_CLOSED: Final = 499
+"""The status in the audit log of a request whose connection was closed first, as in the logs of nginx."""
 INTERNAL_ERROR: Final = ProblemError(
     500, "internal", "internal error; the request may or may not have been applied; see this peer's log"
 )

@@ -43,6 +43,7 @@ ID_ALPHABET: Final = "abcdefghjkmnpqrstuvwxyz23456789"
 async def create_join_token(service: HttpService, request: HttpRequest, body: JoinTokenRequest) -> NewJoinTokenInfo:
     issuer = _require_issuer(service)
     name = "".join(secrets.choice(ID_ALPHABET) for _ in range(8))
+    request.audit.target = name
     secret = secrets.token_urlsafe(32)
     command = CreateJoinToken(
         name, _hash_secret(secret), body.uses, round(body.ttl * 1_000), body.role, request.principal

@@ -20,6 +20,7 @@ from quorate.api.parameters import ReadQuery
 from quorate.consensus.protocol.revocations import Revocation, RevocationChange, supersede
 from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import invalid_field, not_found
+from quorate.node.http.audit import summarize_ids
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import OMITTED, format_time
@@ -38,6 +39,7 @@ async def revoke(service: HttpService, request: HttpRequest, body: RevocationReq
         *(_token_revocation(service, token) for token in body.tokens),
         *(_certificate_revocation(service, certificate) for certificate in body.certificates),
     ]
+    request.audit.target = summarize_ids([entry.id for entry in entries])
     if service.shards.enabled:
         # A repeated revocation gets a new time, so that it overrides a deletion that this shard has not received yet.
         await service.gateway.read_index(request.timeout_s())
@@ -77,6 +79,7 @@ async def exchange_revocations(service: HttpService, request: HttpRequest) -> Re
     if not request.is_from_peer:  # An administrator could otherwise forge entries with any time.
         raise AccessDeniedError("principal", "only the peers of a sharded cluster may exchange revocations")
     body = decode(await request.json_body(), api.RevocationExchangeRequest)
+    request.audit.target = "revocations"
     request.outlive_credential()  # A peer may report its own removal.
     return await service.shards.revocations.merge(body.entries, request.timeout_s())
 

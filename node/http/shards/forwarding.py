@@ -39,6 +39,7 @@ BUFFERED_BYTES: Final = 1024 * 1024
 async def forward(
     service: HttpService, endpoint: Endpoint[Any], request: HttpRequest, shard: str
 ) -> web.StreamResponse:
+    request.audit.details["forwarded_to"] = shard  # That shard logs the details.
     outgoing = await build_request(service, endpoint, request)
     if endpoint.name == "revoke":
         request.outlive_credential()

@@ -40,6 +40,7 @@ from quorate.consensus.protocol.commands import (
     Unknown,
 )
 from quorate.node.admission.errors import ProblemError, invalid_field, problem_from_outcome
+from quorate.node.http.audit import BulkAudit
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import prepare_read, route
 from quorate.node.http.serialization import copy_fields, encode
@@ -120,9 +121,11 @@ async def post_bulk(service: HttpService, request: HttpRequest, body: BulkReques
     with service.reserve_task_stream():
         index = await prepare_read(service, request)
         window = _parse_cursor(body, service.peer.machine.last_seq)
-        bulk = _BulkAction(service, body, task_filter, window, request.timeout_s())
+        bulk = _BulkAction(service, body, task_filter, window, request.timeout_s(), BulkAudit(request.audit))
         if body.dry_run:
-            return service.responses.build(encode(await bulk.preview()), index=index)
+            preview = await bulk.preview()
+            request.audit.details["count"] = preview.matched
+            return service.responses.build(encode(preview), index=index)
         return await bulk.run(request, service.responses.stream(NDJSON, index))
 
 
@@ -159,6 +162,7 @@ class _BulkAction:
     window: SeqRange
     """The sequence numbers of the tasks that have not been processed yet."""
     timeout_s: float
+    audit: BulkAudit
     obstacle: str = ""
     """The problem that kept a workflow from being cancelled before its children, if any."""
 
@@ -181,6 +185,7 @@ class _BulkAction:
 
     async def run(self, request: HttpRequest, response: web.StreamResponse) -> web.StreamResponse:
         stream = await request.start_response(response)
+        self.audit.start(request.principal)
         counts, stopped = Counter(done=0, refused=0, unknown=0), ""
         while not stopped:
             try:
@@ -189,9 +194,11 @@ class _BulkAction:
                 lines, stopped = [], problem.kind
             if not lines:
                 break
+            self.audit.finish_batch([line.outcome for line in lines])
             await stream.write(b"".join(encode(line) + b"\n" for line in lines))
             counts.update(line.outcome for line in lines)
             stopped = self._stop_reason(lines, counts.total())
+        self.audit.finish(stopped)
         info = BulkSummaryInfo(counts.total(), **counts, cursor=self._cursor if stopped else None, stopped=stopped)
         await stream.write(encode(BulkTrailerInfo(info)) + b"\n")
         await stream.write_eof()
@@ -247,6 +254,7 @@ class _BulkAction:
         early = self._find_early_cancellations(tasks, limit) if self.body.action == "cancel" else []
         tasks = early or tasks
         async with self.service.admission.admit_work(len(tasks) * WORK_PER_TASK, self.timeout_s / 2):
+            self.audit.start_batch(len(tasks))
             is_purge = self.body.action == "purge"
             results = await (self._purge(tasks, index) if is_purge else asyncio.gather(*map(self._change, tasks)))
         lines = []

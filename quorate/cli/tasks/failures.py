@@ -16,7 +16,7 @@ COLUMNS = ("count", "handler", "failed_call", "error", "latest_at", "group")
 @click.option("--namespace", help="Count only the tasks in this namespace.")
 @click.option("--limit", type=click.IntRange(1, MAX_FAILURE_GROUPS), default=100, help="Maximum number of groups.")
 def failures(connection: CliConnection, namespace: str | None, limit: int) -> None:
-    """Group the failed tasks that have not been retried, largest group first.
+    """Group the failed tasks that await a retry.
 
     A workflow counts once, with its failed call as the cause. To list or retry the tasks of a group, pass the last
     column to `quorate task list` or `quorate task bulk retry` as --failure-group.

@@ -74,3 +74,17 @@ def test_task_wait_prints_the_result_and_task_show_omits_defaults(capsys: pytest
     fields = dict(line.split(maxsplit=1) for line in capsys.readouterr().out.splitlines())
     assert fields.items() >= {"id": task, "state": "succeeded", "priority": "3", "result": "false"}.items()
     assert not fields.keys() & {"phase", "at_deadline", "total_timeout", "on_dependency_failure", "partition"}
+
+
+def test_failures_prints_groups_that_a_list_can_select(capsys: pytest.CaptureFixture[str]) -> None:
+    for _ in range(3):
+        assert main(["submit", "app.divide", "by=0", "--namespace", "groups", "--wait"]) == 7
+    capsys.readouterr()
+    assert main(["task", "failures", "--namespace", "groups"]) == 0
+    total, _, row = capsys.readouterr().out.splitlines()
+    assert (total, row.split()[:3]) == ("Open failures: 3", ["3", "app.divide", "ZeroDivisionError"])
+    for limit, is_shortened in ((2, True), (3, False)):
+        assert main(["task", "list", "--failure-group", row.split()[-1], "--limit", str(limit), "-o", "json"]) == 0
+        printed = capsys.readouterr()
+        assert len(json.loads(printed.out)) == limit
+        assert ("shortened" in printed.err) is is_shortened

@@ -29,7 +29,7 @@ FILTERS: Final = tuple(
     for name in tasks.TaskListQuery.__struct_fields__
     if name not in (*FilteredPageQuery.__struct_fields__, "counts")
 )
-_FLAGS: Final = ("workflows", "open_failures", "retried")
+_FLAGS: Final[tuple[str, ...]] = ("workflows", "open_failures", "retried")
 _TASK_ID: Final = re.compile(r"[0-7][0-9A-HJKMNP-TV-Z]{25}")
 
 

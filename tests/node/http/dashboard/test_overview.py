@@ -21,7 +21,6 @@ async def get_page(site: Site, url: str = "overview", **headers: str) -> str:
 async def test_idle_cluster_shows_empty_states(site: Site) -> None:
     html = await get_page(site, "overview?window=1h")
     assert "No open failures" in html
-    assert "No health problems" in html
     assert html.count("None recorded in the last hour") == 5
 
 

@@ -9,6 +9,7 @@ from quorate.api.overview import StatisticsInfo, Window
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.protocol.events import TaskEvent
 from quorate.node.http.monitoring.statistics import INTERVALS, MAX_NAMESPACES, TaskStatistics
+from quorate.scheduling.model.task import State
 from tests.node.history.rows import row
 from tests.node.http.conftest import Site
 
@@ -24,7 +25,9 @@ class Recorder:
 
     def add(self, kind: str, at_ms: int, namespace: str = "default", took_ms: int = 1) -> None:
         began = (at_ms - took_ms) << 16
-        task = msgspec.structs.replace(row(1), ready_stamp=began, started_stamp=began)
+        task = msgspec.structs.replace(
+            row(1, state=State.FAILED if kind == "failed" else State.SUCCEEDED), ready_stamp=began, started_stamp=began
+        )
         self.statistics.observe(
             [TaskEvent(kind, task.id, namespace, "mail", task.handler, task.state, at_ms << 16, 1, 1, "b", 1, "", task)]
         )
