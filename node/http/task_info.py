@@ -41,6 +41,7 @@ from quorate.scheduling.model.failures import failed_calls_of
 from quorate.scheduling.model.lifecycle import EVENT_DESCRIPTIONS, describe_hold
 from quorate.scheduling.model.options import RecoveryPlan, TaskRuntime
 from quorate.scheduling.model.task import TERMINAL_STATES, Retry, State, Task, TaskError, TimelineEvent, decode_timeline
+from quorate.scheduling.model.task_fields import redact
 from quorate.scheduling.model.types import trace_id_of
 
 _OPTIONAL_FIELDS: Final = (OMITTED,) * len(TaskInfo.__struct_fields__[TaskInfo.__struct_fields__.index("phase") :])
@@ -81,7 +82,7 @@ def render_task(task: Task, machine: StateMachine, caller: Caller) -> TaskInfo:
     workflow = render_workflow(task, machine)
     if not caller.allows("read", task.namespace):
         workflow = workflow and WorkflowInfo(cancel_requested=workflow.cancel_requested)
-        task = _redact(task, is_own=task.principal == caller.principal)
+        task = redact(task, is_submitter=task.principal == caller.principal)
     info = TaskInfo(
         task.id,
         task.state,
@@ -164,12 +165,6 @@ def render_published(task: Task) -> dict[str, PublishedValueInfo]:
         return {}
     values = sorted(task.runtime.published.items())
     return {name: PublishedValueInfo(msgspec.Raw(each.value), each.version) for name, each in values}
-
-
-def _redact(task: Task, *, is_own: bool) -> Task:
-    """Remove what the handlers produced and, unless the caller submitted the task, what the submitter supplied."""
-    task = msgspec.structs.replace(task, result=None, error=None, reason="", runtime=None, lineage=None)
-    return task if is_own else msgspec.structs.replace(task, args=b"null", key="", labels=None, options=None, trace="")
 
 
 def _add_failure_handler(info: TaskInfo, task: Task) -> None:

@@ -208,7 +208,10 @@ class Lineage(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unk
 
 
 class Task(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
-    """The replicated record of a task. Field order is the storage format, so only append fields."""
+    """The replicated record of a task. Field order is the storage format, so only append fields.
+
+    Declare the size and visibility of each field, and of each field of `TaskRuntime`, in `task_fields.py`.
+    """
 
     id: TaskId
     seq: Count
@@ -357,8 +360,12 @@ def live_bytes_of(task: "Task | NewTask") -> int:
     size = total_args_bytes(task)
     if task.labels:
         size += sum([len(name) + len(text) for name, text in task.labels.items()])
-    if task.options is not None and task.options.where:
-        size += len(msgspec.msgpack.encode(task.options.where))
+    if (options := task.options) is None:
+        return size
+    if options.partition is not None and options.partition.compensation is not None:
+        size += len(options.partition.compensation.args)
+    if options.where or options.prefer:
+        size += len(msgspec.msgpack.encode(options.where + options.prefer))
     return size
 
 
