@@ -105,7 +105,7 @@ mutate-raft: .venv/.mutation-installed ## test generated mutants of consensus/ra
 stock: venv ## compare unmodified PySyncObj with Quorate on the same simulator seeds
 	@$(BIN)/python -m tests.netsim.stock --seeds 100
 
-formats: venv ## record the file formats as test fixtures; for a release, pass RELEASE=x.y.z
+formats: $(TEST_ENV) ## record new logs as test fixtures; with RELEASE=x.y.z, record all file formats of a release
 	@$(BIN)/python -m tests.formats $(RELEASE) $(ARGS)
 
 test-lowest: venv ## test the lowest declared version of each dependency, and the pytest plugin with old versions of pytest

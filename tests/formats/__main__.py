@@ -1,6 +1,6 @@
 """Entry point of `make formats`, which records the golden files of a version.
 
-Without a version, it replaces the files named "unreleased". Those of a release take their place, and are then frozen.
+Without a version, it only adds new logs to "unreleased". The files of a release take their place, and are then frozen.
 """
 
 import argparse
@@ -23,9 +23,12 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser.add_argument("--replace", action="store_true", help="record a version again before it is published")
     options = parser.parse_args(arguments)
     target = files.GOLDEN_DIR / options.version
-    if not re.fullmatch(rf"\d+\.\d+\.\d+|{UNRELEASED}", options.version):
+    if options.version == UNRELEASED:
+        files.add_new_logs(target)
+        return
+    if not re.fullmatch(r"\d+\.\d+\.\d+", options.version):
         parser.error(f"got the version {options.version!r}, expected one such as 1.2.0")
-    if options.version != UNRELEASED and target.exists() and not options.replace:
+    if target.exists() and not options.replace:
         parser.error(f"the files of {options.version} are frozen; pass ARGS=--replace only if it was never published")
     with tempfile.TemporaryDirectory() as temporary:  # A recording that fails leaves the existing files alone.
         folder = Path(temporary, options.version)

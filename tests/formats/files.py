@@ -45,7 +45,27 @@ def write(folder: Path) -> None:
     history.close()
     for name, log in generate_logs():
         (folder / f"{name}{BACKUP}").write_bytes(b"".join(_backup(log.machine, folder.name)))
-        (folder / f"{name}{LOG}").write_bytes(lzma.compress(msgspec.msgpack.encode(RecordedLog.of(log.entries))))
+        _write_log(folder / f"{name}{LOG}", log.entries)
+
+
+def add_new_logs(folder: Path) -> None:
+    """Add the logs that no version has recorded, and remove those in `folder` that no longer replay.
+
+    A log is named after its content and never rewritten, so that git can merge the recordings of two branches.
+    """
+    folder.mkdir(exist_ok=True)
+    for path in sorted(folder.glob(f"*{LOG}")):
+        if read_log(path).find_divergence():
+            path.unlink()
+    recorded = [read_log(path).entries for path in folder.parent.rglob(f"*{LOG}")]
+    for name, log in generate_logs():
+        if log.entries not in recorded:
+            digest = hashlib.blake2b(b"".join([*log.entries, log.machine.state_hash]), digest_size=4).hexdigest()
+            _write_log(folder / f"{name}-{digest}{LOG}", log.entries)
+
+
+def _write_log(path: Path, entries: list[bytes]) -> None:
+    path.write_bytes(lzma.compress(msgspec.msgpack.encode(RecordedLog.of(entries))))
 
 
 def read_log(path: Path) -> RecordedLog:

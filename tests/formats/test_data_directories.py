@@ -17,9 +17,7 @@ from tests.formats.files import GOLDEN_DIR
 from tests.live.processes import LiveCluster
 from tests.polling import eventually
 
-pytestmark = pytest.mark.parametrize(
-    "archive", [folder / ARCHIVE for folder in sorted(GOLDEN_DIR.iterdir())], ids=lambda path: path.parent.name
-)
+pytestmark = pytest.mark.parametrize("archive", sorted(GOLDEN_DIR.rglob(ARCHIVE)), ids=lambda path: path.parent.name)
 
 DOWNTIME_S = 3_600
 SHIFT_CLOCK = """

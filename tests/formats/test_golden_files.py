@@ -9,8 +9,8 @@ from quorate.consensus.admin.backup import verify_backup
 from quorate.consensus.fsm import dispatch
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import tombstones, transitions, workflows
-from quorate.consensus.protocol.commands import Rejection, SendSignal
-from tests.consensus.fsm.harness import check_invariants
+from quorate.consensus.protocol.commands import Cancel, Rejection, SendSignal, Submit
+from tests.consensus.fsm.harness import LogHarness, check_invariants, id_of, new
 from tests.formats import __main__ as recorder
 from tests.formats import files
 from tests.formats.files import BACKUP, GOLDEN_DIR, LOG, read_log
@@ -78,12 +78,35 @@ def test_recorder_replaces_a_release_only_on_request(tmp_path: Path, monkeypatch
 
     monkeypatch.setattr(files, "GOLDEN_DIR", tmp_path)
     record("first", "1.0.0")
-    record("second")
+    (tmp_path / "unreleased").mkdir()
+    (tmp_path / "unreleased/second").touch()
     with pytest.raises(SystemExit):
         record("third", "1.0.0")
     assert list_files() == ["1.0.0/first", "unreleased/second"]
     record("fourth", "1.0.0", "--replace")
     assert list_files() == ["1.0.0/fourth"]
+
+
+def test_recorder_only_adds_new_logs_between_releases(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def record(*tasks: int) -> set[Path]:
+        logs = [LogHarness() for _ in tasks]
+        for log, number in zip(logs, tasks, strict=True):
+            log.do(Submit((new(number),)))
+            log.do(Cancel(id_of(number)))
+        monkeypatch.setattr(files, "generate_logs", lambda: [("traffic", log) for log in logs])
+        recorder.main([])
+        return set(tmp_path.glob("*/*"))
+
+    monkeypatch.setattr(files, "GOLDEN_DIR", tmp_path)
+    (first,) = record(1)
+    (tmp_path / "1.0.0").mkdir()
+    released = first.rename(tmp_path / "1.0.0" / first.name)
+    (second,) = record(1, 2) - {released}
+    (third,) = record(3) - {released, second}
+    assert (second.parent.name, second.exists(), third.suffix) == ("unreleased", True, LOG)
+
+    monkeypatch.setattr(transitions, "TOMBSTONE_MS", 2 * tombstones.TOMBSTONE_MS)
+    assert record() == {released}, "only an unreleased log may be removed when a rule changes"
 
 
 @pytest.mark.slow
