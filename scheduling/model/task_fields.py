@@ -127,6 +127,8 @@ RUNTIME_FIELDS: Final[FieldDeclarations] = {
     "published": (Size.LIVE, Visibility.READER),
     "rerun_as": (Size.SMALL, Visibility.READER),
     "rerun_of": (Size.SMALL, Visibility.READER),
+    "failed_calls": (Size.SMALL, Visibility.READER),
+    "was_resumed": (Size.FIXED, Visibility.READER),
 }
 _PLACEHOLDERS: Final[dict[str, Any]] = {"args": b"null", "key": "", "digest": b"", "labels": None, "trace": ""}
 """The values of the hidden fields that have no default."""

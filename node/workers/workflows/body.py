@@ -387,7 +387,7 @@ class Body:
     def _fix_wording(self, call: Call, error: TaskError) -> TaskError:
         """Return an error in the words in which the workflow first saw it, even if this release has other words."""
         assert call.outcome is not None
-        name = str(call.position)
+        name = str(call.position - 1)
         for observed in self.replay.observations.find("message", name):
             return error.with_message(msgspec.json.decode(observed.value or b'""', type=str))
         if error.coded is not None:
