@@ -139,13 +139,15 @@ limits:
   #kv_total_bytes: 268435456          # The whole key-value store (429).
   #checkpoint_bytes: 67108864         # One checkpoint.
   #checkpoints_per_task: 3            # Recent checkpoints retained for each task.
-  #checkpoint_total_bytes: 268435456  # All checkpoints. Those of finished tasks are evicted first.
+  #checkpoint_total_bytes: 268435456  # The checkpoints of all unfinished tasks.
   #journal_entries: 20000             # Entries in a workflow's journal. Then it is held, and signals get 429.
   #journal_bytes: 16777216            # The size of a workflow's journal, with the same effect.
   #poison_limit: 5                    # Peer failures during a task's attempts before the task is quarantined.
   #history_rows: 1000000              # Finished tasks retained, with their idempotency keys.
-  #history_bytes: 1073741824          # Disk space of finished tasks on each peer. The oldest are removed first.
+  #history_bytes: 1073741824          # Disk space of finished tasks on each peer, without failures.
   #history_days: 7                    # Retention period of finished tasks.
+  #failure_bytes: 4294967296          # Disk space of failed tasks and their journals on each peer.
+  #failure_days: 30                   # Retention period of failed tasks.
   #task_log_line_bytes: 8192          # One line in a task's log. Longer lines are truncated.
   #task_log_attempt_bytes: 524288     # The log of one attempt. The beginning and the end are kept.
   #task_log_total_bytes: 134217728    # Disk space of task logs on each peer. The oldest are removed first.

@@ -51,7 +51,7 @@ def write_history(directory: Path, rows: int) -> None:
         for first in range(1, rows + 1, BATCH_ROWS):
             last = min(rows, first + BATCH_ROWS - 1)
             tasks = [_build_task(seq, rows, start_ms + PERIOD_MS * seq // rows) for seq in range(first, last + 1)]
-            writer.execute(HistoryBatch(tasks, [(first, last)], 0))
+            writer.execute(HistoryBatch(list(tasks), [(first, last)], 0))
 
 
 def _build_task(seq: int, rows: int, at_ms: int) -> Task:

@@ -123,6 +123,7 @@ class Peer:
         self.island = Island(replica, self.proctor, self.attempts, self.outbox)
         self.uploader = ResultUploader(replica, self.attempts, self.outbox, self.island)
         self.submit, self.retry, self.propose = self.intake.submit, self.intake.retry, self.intake.propose
+        self.restore_checkpoint = self.intake.restore_checkpoint
         self.scheduling_ms = self.leader.scheduling_ms
         self.on_flushed = self.raft.flushed
         self._validator = MessageValidator(replica)
@@ -453,9 +454,9 @@ class Peer:
             return
         if machine.level != level:
             replica.ticker.request_tick()
-        if applied.ended:
+        if applied.ended or applied.archived:
             self.ports.failpoints.hit("apply.history")
-            self.ports.history.append(index, applied.ended)
+            self.ports.history.append(index, applied.history_rows)
             replica.backfill.on_rows_appended(index, machine.elapsed)
         if applied.purged:
             replica.backfill.purge(index, applied.purged)

@@ -73,7 +73,8 @@ class UsageMetrics(Collector):
             "tombstones": (machine.tombstone_bytes, limits.tombstone_bytes),
             "kv": (machine.kv_bytes, limits.kv_total_bytes),
             "checkpoints": (machine.checkpoint_bytes, limits.checkpoint_total_bytes),
-            "history": (machine.history_bytes, limits.history_bytes),
+            "history": (machine.history.ordinary.size_bytes, limits.history_bytes),
+            "failures": (machine.history.failures.size_bytes, limits.failure_bytes),
             "blobs": (machine.blobs.size_bytes, limits.blob_bytes),
         }
         description = f"Bytes that count towards each cluster-wide limit: {', '.join(usage)}"

@@ -19,6 +19,7 @@ from quorate.consensus.storage import backup_format
 from quorate.consensus.storage.backup_format import VERSION, BackupHeader, InvalidBackupError
 from quorate.consensus.storage.snapshot import InvalidSnapshotError, SnapshotHeader, SnapshotParser, snapshot_name
 from quorate.conversion.blobs import BlobHash, BlobId, namespace_of, size_of
+from quorate.scheduling.model.history import HistoryRow
 from quorate.scheduling.model.task import Task
 
 
@@ -59,7 +60,7 @@ def verify_backup(file: backup_format.Readable) -> BackupContents:
                 for chunk in parser.feed(part):
                     restore.feed(chunk)
             elif isinstance(part, list):
-                end_seqs += [row.end_seq for row in part]
+                end_seqs += [row.end_seq for row in part if isinstance(row, Task)]
             else:
                 digest = digest if part.offset else BlobHash(namespace_of(part.blob))
                 digest.update(part.data)
@@ -120,14 +121,14 @@ class BackupStream:
             for offset in range(0, size_of(blob) if is_needed or blob in replica.blobs.local else 0, SLICE_BYTES):
                 yield BlobChunk(blob, offset, replica.ports.blobs.files.read(blob, offset, SLICE_BYTES))
 
-    def _history(self) -> Iterator[Sequence[Task]]:
+    def _history(self) -> Iterator[Sequence[HistoryRow]]:
         """Yield the task history in pages.
 
         The pages can include tasks that ended after the snapshot was taken; a restore skips those tasks.
         """
-        last, upto = self._replica.machine.history_floor()[0], self._replica.machine.end_seq
+        last, upto, floor = 0, self._replica.machine.end_seq, self._replica.machine.deletion_floor()
         while rows := self._replica.ports.history.rows_between(last, upto, SLICE_BYTES):
-            yield rows
+            yield list(filter(floor.retains, rows))
             last = rows[-1].end_seq
 
 

@@ -17,7 +17,6 @@ from collections.abc import Callable
 from typing import Any, get_args
 
 from quorate.consensus.fsm.codec import DecodedEntry, decode_command, decode_entry
-from quorate.consensus.fsm.records.core import unpack_task
 from quorate.consensus.protocol import codec, messages
 from quorate.consensus.protocol.bounds import counter_ceiling, term_ceiling, time_ceiling_ms
 from quorate.consensus.protocol.codec import DECODE_ERRORS, MalformedMessageError, UndecodableError
@@ -37,6 +36,7 @@ from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft.core.log import CONFIG, NO_OP, REGULAR, decode_config
 from quorate.consensus.replica.proposer import MAX_OP_BYTES
 from quorate.consensus.replica.replica import Replica
+from quorate.scheduling.model.history import ArchivedRecord, decode_row
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import TERMINAL_STATES
 
@@ -202,9 +202,10 @@ class MessageValidator:
         previous = 0
         for data in message.rows:
             try:
-                row = unpack_task(data)
+                row = decode_row(data)
             except codec.DECODE_ERRORS as error:
                 raise MalformedMessageError(f"rows: the row after task number {previous} is invalid: {error}") from None
-            if row.state not in TERMINAL_STATES or not previous < row.end_seq <= message.upto_end:
+            is_unfinished = not isinstance(row, ArchivedRecord) and row.state not in TERMINAL_STATES
+            if is_unfinished or not previous < row.end_seq <= message.upto_end:
                 raise MalformedMessageError(f"rows: the row after task number {previous} is unfinished or out of order")
             previous = row.end_seq

@@ -22,6 +22,7 @@ from xxhash import xxh3_64_hexdigest
 
 from quorate.consensus.compatibility.layouts import write_samples
 from quorate.consensus.fsm.codec import DecodedEntry
+from quorate.consensus.fsm.records.archives import TaskArchive
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.islands.offline_log import OfflineRecord
 from quorate.consensus.islands.outbox import OutboxEntry
@@ -45,6 +46,7 @@ def list_stored_types() -> dict[str, Any]:
         "log entries": LogEntry | DecodedEntry | RecoveryEntry,
         "Raft configurations": RaftConfig,
         "journal entries": JournalEntry,
+        "archives": TaskArchive,
         "timeline events": TimelineEvent,
         "outbox entries": OutboxEntry,
         "offline results": OfflineRecord,

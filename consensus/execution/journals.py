@@ -17,6 +17,7 @@ from quorate.consensus.fsm.store.store import ApplyResult
 from quorate.consensus.protocol.commands import AppendJournal, Done, FinishedDependency, Outcome, Refused, StageTasks
 from quorate.consensus.protocol.handler_rpc import PUSHED_PAGE_BYTES, RPC_TIMEOUT_S, ReadJournal, RpcResponse
 from quorate.consensus.protocol.levels import pack
+from quorate.consensus.replica.archives import restore_archives
 from quorate.consensus.replica.lookup import HISTORY_INCOMPLETE, SubmissionLookup, look_up_current
 from quorate.consensus.replica.replica import Replica
 from quorate.scheduling.model.journal import Called, Ended, JournalPage, name_receivers
@@ -133,15 +134,24 @@ class JournalService:
                 respond(outcome)
             elif outcome.reason == "stale_lookup":
                 self.append(request, respond)
-            elif DELAYING_REASONS.fullmatch(outcome.reason) and outcome.code != "quota.blobs":
-                respond(Refused("delayed", outcome.detail))
             else:
-                respond(outcome)
+                respond(_as_delay_if_temporary(outcome))
 
+        def on_restored(problem: Refused | None) -> None:
+            if problem is None:
+                self.append(request, respond)
+            else:
+                respond(_as_delay_if_temporary(problem))
+
+        ended = [old for old in map(replica.find, repeated) if old is not None]
+        archived = [old for old in ended if old.state is not State.SUCCEEDED and replica.machine.needs_restore(old)]
+        if archived:
+            restore_archives(replica, archived, replica.now() + RPC_TIMEOUT_S, on_restored)
+            return
         # The results of lookups are always replaced, because a worker could forge them.
         has_tasks = lookup.new_tasks or lookup.duplicates
         stage = StageTasks(lookup.new_tasks, replica.machine.index, lookup.found) if has_tasks else None
-        history = {old.id: pack(old) for old in map(replica.find, repeated) if old is not None}
+        history = {old.id: pack(old) for old in ended}
         records = name_receivers(request.records, lookup.duplicates)
         command = replace(request, records=records, tasks=stage, history=history)
         replica.propose_reserved(command, replica.now() + RPC_TIMEOUT_S, on_outcome)
@@ -150,3 +160,8 @@ class JournalService:
         if lookup.new_tasks:
             has_child = any(isinstance(event, Called) and event.kind == "task" for event in request.records)
             self._attempts.claim_with_submission(lookup.new_tasks, is_awaited=has_child)
+
+
+def _as_delay_if_temporary(rejection: Refused) -> Refused:
+    is_temporary = DELAYING_REASONS.fullmatch(rejection.reason) and rejection.code != "quota.blobs"
+    return Refused("delayed", rejection.detail) if is_temporary else rejection

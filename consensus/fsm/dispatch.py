@@ -14,8 +14,8 @@ from quorate.consensus.fsm.reconciliation.upload import reconcile
 from quorate.consensus.fsm.resources import blobs, breakers, configs, join_tokens, kv, rollouts, shards
 from quorate.consensus.fsm.resources.namespaces import set_namespace
 from quorate.consensus.fsm.resources.pauses import pause, resume
+from quorate.consensus.fsm.store import archive, retention
 from quorate.consensus.fsm.store.ownership import check_owned
-from quorate.consensus.fsm.store.retention import trim_history
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import (
     actions,
@@ -55,8 +55,8 @@ from quorate.conversion.blobs import REFERENCE_MARKER
 def set_limits(store: Store, command: SetLimits) -> None:
     store.limits.put(command.limits)
     store.bounds = command.limits
-    trim_history(store.now.history, command.limits.history_bytes)
-    store.timers.expect(0)  # A lower `tombstone_bytes` makes tombstones expire earlier.
+    retention.enforce_limits(store)
+    store.timers.expect(0)  # Lower limits make tombstones and the history expire earlier.
 
 
 def apply_op(store: Store, op: Op, command: Command) -> Applied:
@@ -122,6 +122,7 @@ APPLY: dict[type, Callable[[Store, Any], Done | None]] = {
     commands.Cancel: attempts.cancel,
     commands.MakeReady: attempts.make_ready,
     commands.RetryTask: submit.retry,
+    commands.RestoreArchive: archive.restore,
     commands.PurgeTasks: actions.purge,
     commands.SetPriority: actions.set_priority,
     commands.AppendJournal: journal_appends.append,

@@ -15,10 +15,10 @@ from quorate.consensus.fsm.coordination import barriers, locks, sessions, votes,
 from quorate.consensus.fsm.reconciliation import conflict_policies, conflicts, episodes
 from quorate.consensus.fsm.records.sort_keys import SEQ_BITS, seq_in
 from quorate.consensus.fsm.resources import blobs, breakers, kv
-from quorate.consensus.fsm.store import journals
+from quorate.consensus.fsm.store import archive, retention
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import deadlines, dependencies, failures, schedules, tombstones, transitions, workflows
-from quorate.scheduling.model.task import Task, TaskId
+from quorate.scheduling.model.task import Task
 
 BUDGET = 1_000
 """The number of housekeeping steps per log entry."""
@@ -122,8 +122,19 @@ def _drop_from(table: str) -> Step:
     return lambda store, timer: store.tables[table].drop(timer[-1])
 
 
-def _drop_journal(store: Store, timer: tuple[int, TaskId]) -> None:
-    journals.drop(store, timer[1])
+def _remove_recent(queue: str, due: Due, step: Step) -> Job:
+    """Return a job that removes something from the replicated state once the history has it."""
+    return Job(queue, due, step, is_cleanup=True, is_tracked=True, idle_due=partial(tombstones.when_idle, due))
+
+
+def _expire_history(pool: str, *, is_failure: bool) -> tuple[Job, Job]:
+    """Return the jobs that release the blobs and the capacity of the expired rows in a pool of the history."""
+    blobs_due, blobs_step = partial(blobs.next_release, is_failure), partial(blobs.release, is_failure)
+    rows_due, rows_step = partial(retention.next_expiry, is_failure), partial(retention.expire, is_failure)
+    return (
+        Job(f"blob_index.{pool}.rows.head", blobs_due, blobs_step, is_cleanup=True),
+        Job(f"history_index.{pool}.expiring.head", rows_due, rows_step, is_cleanup=True, is_tracked=True),
+    )
 
 
 JOBS: tuple[Job, ...] = (
@@ -151,24 +162,17 @@ JOBS: tuple[Job, ...] = (
     ),
     Job("timers.delays.head", _by_age, _for_task(partial(transitions.make_ready, by_timer=True))),
     Job("timers.starts.head", _timer, _for_task(transitions.make_ready), by_wall=True),
-    Job(
-        "tombstone_expiry",
-        tombstones.next_expiry,
-        tombstones.expire,
-        is_cleanup=True,
-        is_tracked=True,
-        idle_due=tombstones.idle_expiry,
-    ),
-    Job("checkpoint_index.ended.head", _timer, _drop_from("checkpoints"), is_cleanup=True),
-    Job("retained_journals.succeeded.head", journals.next_eviction, _drop_journal, is_cleanup=True),
-    Job("retained_journals.unsuccessful.head", journals.next_eviction, _drop_journal, is_cleanup=True),
+    _remove_recent("tombstone_expiry", tombstones.next_expiry, tombstones.expire),
+    _remove_recent("recent_expiry.head", tombstones.next_removal, archive.expire_recent),
+    _remove_recent("copy_expiry.head", tombstones.next_removal, archive.expire_copy),
     Job("breaker_index.timers.head", _timer, _for_timer("breakers", breakers.on_timer), is_tracked=True),
     Job("lock_index.break_expiry.head", _timer, _for_timer("primitives", locks.record_break), is_cleanup=True),
     Job("idempotency_index.by_age.head", _timer, _drop_from("idempotency"), is_cleanup=True, is_tracked=True),
     Job("update_index.expiring.head", _timer, _drop_from("updates"), is_cleanup=True, is_tracked=True),
     Job("conflict_index.settled.head", conflicts.next_expiry, _drop_from("conflicts"), is_cleanup=True),
     Job("conflict_index.closed_episodes.head", episodes.next_expiry, _drop_from("reconciliations"), is_cleanup=True),
-    Job("blob_index.history.head", blobs.next_release, blobs.release, is_cleanup=True),
+    *_expire_history("failures", is_failure=True),
+    *_expire_history("ordinary", is_failure=False),
     Job("blob_index.unreferenced.head", _timer, blobs.delete, is_cleanup=True),
 )
 """Task timeouts come first, then tasks and lock requests that can proceed, and finally the deletion of old records."""

@@ -11,6 +11,7 @@ Invariants:
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from functools import partial
+from operator import attrgetter
 
 import msgspec
 
@@ -35,8 +36,8 @@ from quorate.consensus.fsm.resources.priority import expected_ms
 from quorate.consensus.fsm.resources.priority_recompute import recompute_priorities
 from quorate.consensus.fsm.resources.shards import ShardQueries
 from quorate.consensus.fsm.snapshot import LOAD_ERRORS, CorruptStateError, IncrementalSnapshot, StoreLoader
-from quorate.consensus.fsm.store import capacity
-from quorate.consensus.fsm.store.retention import expired_end_seq, is_purged, purged_spans
+from quorate.consensus.fsm.store import archive, capacity
+from quorate.consensus.fsm.store.retention import find_floor, is_purged, purged_spans
 from quorate.consensus.fsm.store.store import ApplyResult, Store
 from quorate.consensus.fsm.tasks import deadlocks, leases
 from quorate.consensus.fsm.tasks.eligibility import class_blocking_reason, count_by_blocking_reason
@@ -45,6 +46,7 @@ from quorate.consensus.fsm.tasks.submit import start_next_runs
 from quorate.consensus.protocol.commands import Command, Op, Refused
 from quorate.consensus.protocol.commands.entry import ClockAdjustments
 from quorate.consensus.protocol.commands.outcomes import rejection_of
+from quorate.scheduling.model.history import HistoryRow, RetentionFloor
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import State, Task, TaskId, UniqueKey
 
@@ -55,7 +57,7 @@ TASK_RECORD_BYTES = 200
 class StateMachine:
     """The cluster's replicated state. Only `apply` changes it."""
 
-    def __init__(self, store: Store | None = None) -> None:
+    def __init__(self, store: Store | None = None) -> None:  # noqa: PLR0915 - one statement for each query
         store = self._store = store or Store()
         store.rehash()
         self._dedup = ProposalDedup(store)
@@ -75,6 +77,8 @@ class StateMachine:
         self.breakers, self.rollouts = store.breakers.records, store.rollouts.records
         self.configs, self.join_tokens = store.configs.records, store.join_tokens.records
         self.blobs = store.blob_index
+        self.history, self.history_shares = store.history_index, store.history_shares.records
+        self.recent_records = store.recent_records.records
         self.schedules = ScheduleQueries(store)
         self.kv = kv.KvQueries(store)
         self.workflows = WorkflowQueries(store)
@@ -95,6 +99,9 @@ class StateMachine:
         self.find_duplicate = partial(find_duplicate, store)
         self.is_purged = partial(is_purged, store)
         self.purged_spans = partial(purged_spans, store)
+        self.find_recent = partial(archive.find_recent, store)
+        self.needs_restore = partial(archive.needs_restore, store)
+        self.count_restored_parts = partial(archive.count_received, store)
         self.expected_ms = partial(expected_ms, store)
         self.find_expected_types = partial(find_expected_types, store)
         self.accepts_joins = partial(join_tokens.accepts_joins, store)
@@ -171,12 +178,13 @@ class StateMachine:
         self.ready_count, self.was_routine = store.ready.count, store.is_routine
         self.woken_count = store.ready.woken_count
         self.live_bytes, self.tombstone_bytes = store.live_bytes, store.tombstone_bytes
-        self.kv_bytes, self.checkpoint_bytes = store.value_index.size, store.checkpoint_index.size
-        self.history_bytes = now.history.total_bytes
+        self.kv_bytes, self.checkpoint_bytes = store.value_index.size, store.checkpoint_bytes
+        self.history_expired_early, self.failures_expired_early = now.history_expired_early, now.failures_expired_early
 
     def _adjust_clocks(self, new: ClockAdjustments, stamp: int) -> None:
         now = self._store.now
         old = now.adjustments
+        self._store.timers.expect(0)  # The expiry of the history depends on the adjustments.
         now.adjustments = msgspec.structs.replace(new, downtime_ms=max(old.downtime_ms, new.downtime_ms))
         if old.setback_ms and not new.setback_ms and stamp < now.stamp:
             now.stamp = stamp  # The timestamps catch up with a setback that has lasted. The scheduling time continues.
@@ -216,26 +224,30 @@ class StateMachine:
         records = TASK_RECORD_BYTES * (len(self.tasks) + len(self.tombstones) + len(store.updates.records))
         payload = max(store.live_bytes, store.tombstone_bytes)  # The two overlap.
         payload += store.update_index.reply_bytes.total
-        return records + payload + self.kv_bytes + self.checkpoint_bytes + store.retained_journals.size_bytes
+        return records + payload + self.kv_bytes + self.checkpoint_bytes
 
     @property
     def state_hash(self) -> bytes:
         """A 16-byte hash that is equal on peers that have applied the same entries."""
         return self._store.state_hash
 
-    def history_floor(self, age: int = 0) -> tuple[int, int]:
-        """Return the retention limits of the task history, as (`Task.end_seq`, `Task.ended_age`).
+    def history_floor(self, age: int = 0) -> RetentionFloor:
+        """Return the limits at which the rows of the history count as deleted.
 
-        A task that ended at or before either limit counts as deleted. `age` is the current age of the cluster, which is
-        used if it is later than the last log entry.
+        `age` is the current age of the cluster, which is used if it is later than the last log entry.
         """
-        store = self._store
-        return expired_end_seq(store), max(age, store.age) - store.now.adjustments.revoked_ms - store.bounds.history_ms
+        return find_floor(self._store, max(age, self.age) - self.adjustments.revoked_ms)
 
-    def deletion_floor(self, age: int = 0) -> tuple[int, int]:
+    def deletion_floor(self, age: int = 0) -> RetentionFloor:
         """Return the part of `history_floor` that no clock correction can undo, so that it can be deleted from disk."""
-        end_seq, ended_age = self.history_floor(age)
-        return end_seq, ended_age - self._store.now.adjustments.unconfirmed_ms
+        clocks = self.adjustments
+        return find_floor(self._store, max(age, self.age) - clocks.revoked_ms - clocks.unconfirmed_ms)
+
+    def list_recent_rows(self) -> list[HistoryRow]:
+        """Return the rows of the history that are still in the replicated state, in order."""
+        tasks = [record for tombstone in self.tombstones.values() if (record := tombstone.record) is not None]
+        records = [recent.row for recent in self.recent_records.values()]
+        return sorted([*tasks, *records], key=attrgetter("end_seq"))
 
     def check_blob_capacity(self, namespace: str, size_bytes: int) -> Refused | None:
         return rejection_of(blobs.check_capacity, self._store, namespace, size_bytes)

@@ -19,6 +19,7 @@ from quorate.consensus.protocol.commands import (
     Outcome,
     Refused,
     Release,
+    RestoreCheckpoint,
     RetryTask,
     SendSignal,
     Submit,
@@ -26,6 +27,7 @@ from quorate.consensus.protocol.commands import (
 )
 from quorate.consensus.protocol.commands.coordination import CloseClientSession
 from quorate.consensus.protocol.levels import pack
+from quorate.consensus.replica.archives import restore_archives
 from quorate.consensus.replica.lookup import (
     HISTORY_INCOMPLETE,
     READ_FAILED,
@@ -37,7 +39,7 @@ from quorate.consensus.replica.lookup import (
 from quorate.consensus.replica.proposer import Reply
 from quorate.consensus.replica.replica import Replica
 from quorate.consensus.replica.ticker import Wait, WaitList
-from quorate.scheduling.model.task import NewTask, TaskId
+from quorate.scheduling.model.task import NewTask, State, TaskId
 
 MAX_DEFERRED = 1_000
 """The maximum number of requests that can wait while this peer fetches missing task history from other peers."""
@@ -155,6 +157,9 @@ class Intake(WaitList):
             if (record := replica.find(task)) is None:
                 reply(Refused("not_found", f"task {task} does not exist"), 0)
                 return
+            if record.state is State.FAILED and replica.machine.needs_restore(record):
+                restore_archives(replica, [record], deadline, lambda problem: reply(problem, 0) if problem else start())
+                return
             tombstone = replica.machine.tombstones.get(task)
             known = task in replica.machine.tasks or (tombstone is not None and tombstone.packed)
             data = b"" if known else pack(record)
@@ -166,3 +171,23 @@ class Intake(WaitList):
         start = partial(self._with_history, deadline, reply, look_up)
         if not replica.reject_if_unavailable(reply):
             start()
+
+    def restore_checkpoint(self, command: RestoreCheckpoint, deadline: float, reply: Reply) -> None:
+        """Select the checkpoint from which a task resumes. Those of a failed task are restored from its archive."""
+        replica = self._replica
+
+        def look_up(index: int | None) -> None:
+            if index is None:
+                reply(READ_FAILED, 0)
+            else:
+                task = replica.find(command.task)
+                restore_archives(replica, [] if task is None else [task], deadline, propose)
+
+        def propose(problem: Refused | None) -> None:
+            if problem is None:
+                replica.propose(command, deadline, reply)
+            else:
+                reply(problem, 0)
+
+        if not replica.reject_if_unavailable(reply):
+            self._with_history(deadline, reply, partial(replica.read, deadline, look_up))

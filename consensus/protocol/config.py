@@ -72,7 +72,7 @@ class LimitsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     checkpoints_per_task: Annotated[int, Meta(ge=1, le=100, description="a whole number from 1 to 100")] = 3
     """Number of recent checkpoints retained for each task."""
     checkpoint_total_bytes: Bytes = 256 * MIB
-    """Maximum total size of all checkpoints, in bytes. Those of finished tasks are evicted first."""
+    """Maximum total size of all checkpoints, in bytes. Those of finished tasks move to the history."""
     journal_entries: Count = 20_000
     """Number of entries at which a workflow's journal is full. It is then held, and signals get status 429."""
     journal_bytes: Bytes = 16 * MIB
@@ -83,13 +83,25 @@ class LimitsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     By default, such a task does not run again until an operator makes it ready.
     """
     history_rows: Count = 1_000_000
-    """Maximum number of finished tasks to retain. Once a task is removed, its idempotency key can be reused."""
+    """Maximum number of finished tasks to retain, without failures. A removed task's idempotency key can be reused."""
     history_bytes: Annotated[int, Meta(ge=MIB, le=1 << 46, description="a number of bytes, at least 1,048,576")] = (
         1024 * MIB
     )
-    """Maximum disk space of the finished tasks on each peer, in bytes. The oldest tasks are removed first."""
+    """Maximum disk space of the history on each peer, in bytes, without failures.
+
+    At the limit, the namespace that uses the most loses its oldest tasks.
+    """
     history_days: Annotated[float, Meta(gt=0, le=3_650, description="days, more than 0 and at most 3,650")] = 7.0
-    """Days for which finished tasks are retained."""
+    """Days for which finished tasks, their journals and idempotency keys are retained."""
+    failure_bytes: Annotated[int, Meta(ge=MIB, le=1 << 46, description="a number of bytes, at least 1,048,576")] = (
+        4096 * MIB
+    )
+    """Maximum disk space of the failed tasks on each peer, in bytes, including whatever their retries need.
+
+    At the limit, the namespace that uses the most loses its oldest failures.
+    """
+    failure_days: Annotated[float, Meta(gt=0, le=3_650, description="days, more than 0 and at most 3,650")] = 30.0
+    """Days for which failed tasks can be retried. If `history_days` is longer, it applies instead."""
     task_log_line_bytes: Annotated[int, Meta(ge=128, le=32 * KIB, description="bytes from 128 to 32,768")] = 8 * KIB
     """Maximum size of one line in a task's log, in bytes. It is capped at a tenth of `task_log_attempt_bytes`."""
     task_log_attempt_bytes: Annotated[

@@ -13,6 +13,7 @@ import msgspec
 
 from quorate.consensus.protocol.failpoints import NO_FAILPOINTS, Failpoints
 from quorate.conversion.blobs import BlobId
+from quorate.scheduling.model.history import ArchivedRecord, HistoryRow, RetentionFloor
 from quorate.scheduling.model.journal import JournalPage
 from quorate.scheduling.model.task import Attempt, Task, TaskId, UniqueKey
 
@@ -232,10 +233,10 @@ class WorkerPort(Protocol):
 
 
 class HistoryPort(Protocol):
-    """The local store of finished tasks, written asynchronously. `node` implements it with SQLite."""
+    """The local store of finished tasks and other records, written asynchronously. `node` implements it with SQLite."""
 
-    def append(self, index: int, rows: Sequence[Task]) -> None:
-        """Add the tasks that ended at log index `index`. They are readable immediately and become durable later."""
+    def append(self, index: int, rows: Sequence[HistoryRow]) -> None:
+        """Add the rows of log index `index`. They are readable immediately and become durable later."""
 
     def readable_index(self) -> int:
         """Return the log index up to which all finished tasks are durably stored in the history."""
@@ -246,7 +247,7 @@ class HistoryPort(Protocol):
     def backlog_bytes(self) -> int:
         """Return the size of the finished tasks that are still waiting to be written to disk."""
 
-    def prune(self, floor: tuple[int, int]) -> None:
+    def prune(self, floor: RetentionFloor) -> None:
         """Delete, in the background, the tasks that have expired according to `StateMachine.deletion_floor`."""
 
     def unavailable_reason(self) -> str:
@@ -261,6 +262,15 @@ class HistoryPort(Protocol):
     def find_unique_key(self, key: UniqueKey) -> Task | None:
         """Look up the task with a unique key that has finished last."""
 
+    def find_record(self, name: str) -> ArchivedRecord | None:
+        """Look up the newest archived record with a name."""
+
+    def find_record_at(self, end_seq: int) -> ArchivedRecord | None:
+        """Look up an archived record by its number."""
+
+    def records_of(self, task: TaskId, limit: int) -> list[ArchivedRecord]:
+        """Return up to `limit` of the named records that belong to a task."""
+
     def used_keys(self, namespace: str, keys: Sequence[str]) -> set[str]:
         """Return a subset of `keys` that includes every key for which `find_key` finds a task.
 
@@ -270,11 +280,10 @@ class HistoryPort(Protocol):
     def advance(self, index: int) -> None:
         """Record that every task that finished up to log index `index` has been passed to `append`."""
 
-    def rows_between(self, after_end: int, upto_end: int, limit_bytes: int) -> list[Task]:
-        """Return the finished tasks whose completion sequence number is above `after_end` and at most `upto_end`.
+    def rows_between(self, after_end: int, upto_end: int, limit_bytes: int) -> list[HistoryRow]:
+        """Return the rows whose completion sequence number is above `after_end` and at most `upto_end`.
 
-        The tasks are in order of completion. The list is cut off at about `limit_bytes`, but never before the first
-        task.
+        The rows are in that order. The list is cut off at about `limit_bytes`, but never before the first row.
         """
 
     def last_end(self) -> int:
@@ -283,7 +292,7 @@ class HistoryPort(Protocol):
     def discard_after(self, end_seq: int, index: int) -> None:
         """Forget the tasks after `end_seq`, because the log will be replayed from `index`. Use it only at startup."""
 
-    def fill(self, rows: Sequence[Task]) -> None:
+    def fill(self, rows: Sequence[HistoryRow]) -> None:
         """Insert finished tasks that were missing from the local history. This is idempotent."""
 
     def purge(self, spans: Sequence[tuple[int, int]]) -> None:

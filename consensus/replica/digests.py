@@ -24,7 +24,7 @@ class ReplayError(Exception):
 def hash_output(applied: ApplyResult) -> bytes:
     """Hash what an entry causes outside the state. The task records are left out, because the state hash has them."""
     events = [replace(event, record=None) if type(event) is TaskEvent else event for event in applied.events]
-    ended = [task.end_seq for task in applied.ended]
+    ended = [row.end_seq for row in applied.history_rows]
     return xxh3_64_digest(canonical((applied.results, events, ended, applied.purged)))
 
 

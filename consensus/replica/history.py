@@ -2,10 +2,10 @@
 
 Invariants:
 
-- A finished task stays in the replicated state for a short time, as a tombstone. A snapshot that lacks the tombstone is
-  completed only after the task's history row is durable, so a crash or a full disk cannot lose both.
+- A new row stays in the replicated state for a short time, as a tombstone or a recent record. A snapshot that lacks it
+  is completed only after the row is durable in the history, so a crash or a full disk cannot lose both.
 - The peer stops applying log entries while the unwritten rows are too many, too large or too old.
-- After a restart or snapshot install, rows are rewritten from tombstones and older rows are fetched from another peer.
+- After a restart or snapshot install, rows are rewritten from the state and older rows are fetched from another peer.
   Until then, requests that need the full history wait.
 """
 
@@ -15,12 +15,12 @@ from math import inf
 from typing import TYPE_CHECKING
 
 from quorate.consensus.fsm import StateMachine
-from quorate.consensus.fsm.records.core import unpack_task
 from quorate.consensus.fsm.store.retention import spans_of
 from quorate.consensus.protocol.levels import pack
 from quorate.consensus.protocol.messages import HistoryReply, HistoryRequest
 from quorate.consensus.protocol.ports import HistoryPort, PeerId
 from quorate.consensus.raft.compaction import SnapshotSource
+from quorate.scheduling.model.history import ArchivedRecord, HistoryRow, decode_row
 from quorate.scheduling.model.task import TERMINAL_STATES, Task, TaskId
 
 if TYPE_CHECKING:
@@ -48,8 +48,7 @@ def find_task(
         return tombstone.record
     if (row := history.find(task)) is None:
         return None
-    floor_end, floor_age = machine.history_floor(age() if age else 0)
-    return row if row.end_seq > floor_end and row.ended_age > floor_age else None
+    return row if machine.history_floor(age() if age else 0).retains(row) else None
 
 
 class HistoryGatedSnapshot:
@@ -99,19 +98,16 @@ class HistoryBackfill:
         self._target = machine.end_seq
         self._request_at = -inf
         self._incomplete_peers.clear()
-        tombstones = sorted(machine.tombstones.values(), key=lambda tombstone: tombstone.end_seq)
         self._complete_to = history.last_end()
-        rows: list[Task] = []
-        for tombstone in tombstones:
+        rows: list[HistoryRow] = []
+        for row in machine.list_recent_rows():
             # Do not skip over a gap. An old task can stay in the replicated state because others depend on it, while
             # tasks that finished after it have already left that state.
-            if (
-                tombstone.end_seq == self._complete_to + 1
-                and tombstone.packed
-                and (record := tombstone.record) is not None
-            ):
-                rows.append(record)
-                self._complete_to = tombstone.end_seq
+            while self._complete_to + 1 < row.end_seq and machine.is_purged(self._complete_to + 1):
+                self._complete_to += 1
+            if row.end_seq == self._complete_to + 1 and not machine.is_purged(row.end_seq):
+                rows.append(row)
+                self._complete_to = row.end_seq
         if rows:
             self._hit("backfill.rewrite")
             history.fill(rows)
@@ -217,13 +213,15 @@ class HistoryBackfill:
             return
         if message.upto_end <= self._complete_to:
             return
-        rows = [unpack_task(row) for row in message.rows]
+        rows = [decode_row(row) for row in message.rows]
         self._hit("backfill.write")
         rows = [row for row in rows if not self._replica.machine.is_purged(row.end_seq)]
         self._history.fill(rows)
         awaited = set(self._replica.reactor.awaited_tasks())
         for row in rows:
-            if row.id in awaited and (found := self._find(row.id)) is not None and found.state in TERMINAL_STATES:
+            if isinstance(row, ArchivedRecord) or row.id not in awaited:
+                continue
+            if (found := self._find(row.id)) is not None and found.state in TERMINAL_STATES:
                 self._replica.reactor.wake(row.id, found)
         self._complete_to = message.upto_end
         self._check_complete()

@@ -44,6 +44,7 @@ from quorate.consensus.replica.waiters import CoordinationWaiters
 from quorate.consensus.storage.snapshot import InvalidSnapshotError, SnapshotHeader
 from quorate.consensus.storage.wal_format import StateDigest
 from quorate.scheduling.model import hlc, ulid
+from quorate.scheduling.model.history import ArchivedRecord, RetentionFloor
 from quorate.scheduling.model.task import TERMINAL_STATES, Task, TaskId
 from quorate.scheduling.model.types import Count, FencingToken
 from quorate.scheduling.placement.score import PeerLoad
@@ -296,11 +297,24 @@ class Replica:
         """Look up an active or finished task in the local state and history."""
         return find_task(self.machine, self.ports.history, task, self.cluster_time.age)
 
+    def find_record(self, name: str) -> ArchivedRecord | None:
+        """Look up the newest retained record with a name in the local state and history."""
+        recent = self.machine.find_recent(name)
+        if recent is not None:
+            return recent
+        row = self.ports.history.find_record(name)
+        return row if row is not None and self.history_floor().retains(row) else None
+
+    def find_record_at(self, end_seq: int) -> ArchivedRecord | None:
+        """Look up a part of an archive. It lasts as long as its task is found, so its age is not checked."""
+        recent = self.machine.recent_records.get(end_seq)
+        return self.ports.history.find_record_at(end_seq) if recent is None else recent.row
+
     def scheduling_ms(self) -> int:
         """Estimate the cluster's scheduling time. The host's wall clock is used only if it can be right."""
         return self.cluster_time.check_wall_ms(self.ports.clock.wall_ms()) - self.machine.adjustments.setback_ms
 
-    def history_floor(self) -> tuple[int, int]:
+    def history_floor(self) -> RetentionFloor:
         """Return the current retention limits of the task history. See `StateMachine.history_floor`."""
         return self.machine.history_floor(self.cluster_time.age())
 

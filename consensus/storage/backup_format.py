@@ -12,7 +12,7 @@ Invariants:
 
 import hashlib
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Protocol
+from typing import Any, Protocol
 from zlib import crc32
 
 import msgspec
@@ -22,7 +22,7 @@ from quorate.consensus.protocol.levels import pack
 from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.messages import BlobChunk
 from quorate.consensus.storage.snapshot import FRAME, MAX_FRAME_PAYLOAD, encode_frame
-from quorate.scheduling.model.task import Task
+from quorate.scheduling.model.history import HistoryRow, decode_row
 
 MAGIC = b"QRTSAVE1"
 VERSION = 1
@@ -46,14 +46,14 @@ class BackupHeader(msgspec.Struct, frozen=True, array_like=True):
     lineage: Lineage = Lineage()
 
 
-BackupPart = BackupHeader | bytes | list[Task] | BlobChunk
-"""The header, a byte range of the snapshot file, a page of finished tasks in order of completion, or part of a blob."""
+BackupPart = BackupHeader | bytes | list[HistoryRow] | BlobChunk
+"""The header, a byte range of the snapshot file, a page of the history in order, or part of a blob."""
 
-_PART_TYPES = {_HEADER: BackupHeader, _ROWS: list[Task], _BLOB: BlobChunk}
+_PART_TYPES = {_HEADER: BackupHeader, _ROWS: list[msgspec.Raw], _BLOB: BlobChunk}
 
 
 def write(
-    header: BackupHeader, state: Iterable[bytes], pages: Iterable[Sequence[Task]], blobs: Iterable[BlobChunk] = ()
+    header: BackupHeader, state: Iterable[bytes], pages: Iterable[Sequence[HistoryRow]], blobs: Iterable[BlobChunk] = ()
 ) -> Iterator[bytes]:
     """Yield the bytes of a backup, consuming its parts lazily."""
     digest = hashlib.blake2b(MAGIC, digest_size=32)
@@ -122,7 +122,8 @@ def _decode_part(kind: int, payload: bytes, offset: int) -> BackupPart:
     if kind not in _PART_TYPES:
         raise InvalidBackupError(f"the frame before offset {offset} has an unknown type")
     try:
-        part: BackupPart = msgspec.msgpack.decode(payload, type=_PART_TYPES[kind])
+        decoded: Any = msgspec.msgpack.decode(payload, type=_PART_TYPES[kind])
+        part: BackupPart = [decode_row(bytes(row)) for row in decoded] if kind == _ROWS else decoded
     except DECODE_ERRORS as error:
         raise InvalidBackupError(f"the frame before offset {offset} cannot be read: {error}") from error
     if isinstance(part, BackupHeader) and part.version != VERSION:

@@ -17,7 +17,7 @@ class RetentionBounded(Checker):
 
     Invariants:
     - While the tombstones exceed `Limits.tombstone_bytes`, only young ones and those with dependent tasks remain.
-    - The finished tasks that a peer still serves from its history fit in `Limits.history_bytes`.
+    - The finished tasks that a peer still serves from its history, other than failures, fit in `Limits.history_bytes`.
     """
 
     name = "retention_bounded"
@@ -40,8 +40,11 @@ class RetentionBounded(Checker):
     def end(self) -> None:
         for host in self.world.live():
             machine = host.live_peer.machine
-            limit, floor = machine.limits.history_bytes, machine.history_floor()[0]
-            rows = [row for row in host.history.latest_rows() if floor < row.end_seq <= machine.end_seq]
+            limit, floor = machine.limits.history_bytes, machine.history_floor()
+            served = [
+                row for row in host.history.latest_rows() if floor.retains(row) and row.end_seq <= machine.end_seq
+            ]
+            rows = [row for row in served if not row.is_failure and row.end_seq <= machine.end_seq]
             size = sum([len(row.args) + len(row.result or b"") for row in rows])
             if size > limit:
                 raise self.violation(f"peer {host.id} retains {size} bytes of finished tasks (limit {limit})")

@@ -3,6 +3,7 @@
 from datetime import UTC
 from typing import Literal
 
+from quorate.consensus.fsm.store.retention import purge_target
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import (
     ChangeValue,
@@ -82,7 +83,7 @@ class ControlClient(SingleRequestClient):
                 record.purged[task] = ObservedPurge(index, len(record.requests), len(record.history))
                 TaskClient(self.shared, self.shared.submitted[self.key], self.world.stream(f"anew {self.key}")).start()
 
-        connection.propose(PurgeTasks(((task, found.end_seq),), peer.machine.index), on_response)
+        connection.propose(PurgeTasks((purge_target(found),), peer.machine.index), on_response)
 
 
 def _build_command(operation: Operation, peer: Peer, task: TaskId | None) -> Command | None:

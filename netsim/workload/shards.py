@@ -7,6 +7,7 @@ Invariant: the other shards follow the protocol. They take over only committed r
 namespace creates its next record. Their messages may be late, repeated or out of order.
 """
 
+from quorate.consensus.fsm.store.retention import purge_target
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import (
     Acquire,
@@ -17,6 +18,7 @@ from quorate.consensus.protocol.commands import (
     OpenClientSession,
     Outcome,
     OwnerRecord,
+    PurgedTask,
     PurgeTasks,
     RecordOwners,
     SetSchedule,
@@ -72,9 +74,10 @@ class ShardClient(SingleRequestClient):
             connection.request.ids = tuple(task.id for task in command.tasks)
         connection.peer.propose(command, connection.deadline, reply)
 
-    def _finished_tasks(self) -> tuple[tuple[TaskId, int], ...]:
+    def _finished_tasks(self) -> tuple[PurgedTask, ...]:
+        machine = self._connection.peer.machine
         rows = [row for row in self._connection.host.history.latest_rows() if row.namespace == self.key]
-        return tuple((row.id, row.end_seq) for row in rows if not self._connection.peer.machine.is_purged(row.end_seq))
+        return tuple(purge_target(row) for row in rows if not machine.is_purged(row.end_seq))
 
     # --- Applications and the operator
 
@@ -95,13 +98,13 @@ class ShardClient(SingleRequestClient):
             behavior = HandlerBehavior(run_s, 0, stages=1, target=namespace)
             self._propose(Submit((new_task(peer.new_id(), behavior),)))
 
-    def _empty(self, peer: Peer, namespace: str, finished: tuple[tuple[TaskId, int], ...]) -> None:
+    def _empty(self, peer: Peer, namespace: str, finished: tuple[PurgedTask, ...]) -> None:
         for schedule in peer.machine.schedules.in_namespace(namespace):
             self._propose(DeleteSchedule(namespace, schedule.name))
         for value in peer.machine.kv.values(namespace, "", "", MAX_KEYS):
             self._propose(ChangeValue(DeleteValue(namespace, value.key)))
         if finished and peer.replica.history_complete:
-            self.record.purge_requested.update(task for task, _ in finished)
+            self.record.purge_requested.update(task.id for task in finished)
             self._propose(PurgeTasks(finished, peer.machine.index))
 
     # --- The other shards

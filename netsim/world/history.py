@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Sequence
 from copy import copy
 
 from quorate.netsim.world.disk import HANG_POLL_S, CallLater
+from quorate.scheduling.model.history import ArchivedRecord, HistoryRow, RetentionFloor
 from quorate.scheduling.model.task import Task, TaskId, UniqueKey, unique_key_of
 
 
@@ -18,9 +19,10 @@ class SimHistory:
         self.flush_s = 0.02
         self.hangs: list[object] = []
         """The active faults that keep rows from becoming durable."""
-        self._rows: dict[int, Task] = {}
+        self._rows: dict[int, HistoryRow] = {}
         self._by_id: dict[TaskId, Task] = {}
         self._by_key: dict[tuple[str, str], Task] = {}
+        self._by_name: dict[str, ArchivedRecord] = {}
         self._applied = 0
         self._last_end = 0
         self._durable_end = 0
@@ -29,7 +31,7 @@ class SimHistory:
         self._boot_id = 0
         self._flushing = False
         self._purged: set[int] = set()
-        self._unflushed_purges: dict[int, Task] = {}
+        self._unflushed_purges: dict[int, HistoryRow] = {}
         """Purged rows whose deletion has not been flushed yet."""
 
     def restart(self) -> None:
@@ -57,12 +59,21 @@ class SimHistory:
         return lambda: vars(self).update({name: copy(value) for name, value in image.items()})
 
     def _reindex(self) -> None:
-        self._by_id = {row.id: row for _, row in sorted(self._rows.items())}
-        self._by_key = {(row.namespace, row.key): row for _, row in sorted(self._rows.items()) if row.key}
+        self._by_id, self._by_key, self._by_name = {}, {}, {}
+        for _, row in sorted(self._rows.items()):
+            self._index(row)
+
+    def _index(self, row: HistoryRow) -> None:
+        if isinstance(row, Task):
+            self._by_id[row.id] = row
+            if row.key:
+                self._by_key[row.namespace, row.key] = row
+        elif row.name and row.end_seq >= self._by_name.get(row.name, row).end_seq:
+            self._by_name[row.name] = row
 
     # --- History port
 
-    def append(self, index: int, rows: Sequence[Task]) -> None:  # noqa: ARG002 - `advance` records the index
+    def append(self, index: int, rows: Sequence[HistoryRow]) -> None:  # noqa: ARG002 - `advance` records the index
         self.fill(rows)
         if rows and self._complete_to >= rows[0].end_seq - 1:
             self._complete_to = max(self._complete_to, rows[-1].end_seq)
@@ -92,9 +103,9 @@ class SimHistory:
 
     def backlog_bytes(self) -> int:
         unflushed = map(self._rows.get, range(self._durable_end + 1, self._last_end + 1))
-        return sum([len(row.args) + len(row.result or b"") for row in unflushed if row is not None])
+        return sum([_size_of(row) for row in unflushed if row is not None])
 
-    def prune(self, floor: tuple[int, int]) -> None:
+    def prune(self, floor: RetentionFloor) -> None:
         """Keep expired rows, as a real history may for some time. The peer must hide them."""
 
     def unavailable_reason(self) -> str:
@@ -110,14 +121,25 @@ class SimHistory:
         rows = [row for row in self._by_id.values() if unique_key_of(row) == key]
         return max(rows, key=lambda row: row.end_seq, default=None)
 
+    def find_record(self, name: str) -> ArchivedRecord | None:
+        return self._by_name.get(name)
+
+    def find_record_at(self, end_seq: int) -> ArchivedRecord | None:
+        row = self._rows.get(end_seq)
+        return row if isinstance(row, ArchivedRecord) else None
+
+    def records_of(self, task: TaskId, limit: int) -> list[ArchivedRecord]:
+        records = [row for _, row in sorted(self._rows.items()) if isinstance(row, ArchivedRecord)]
+        return [record for record in records if record.task == task and record.name][:limit]
+
     def used_keys(self, namespace: str, keys: Sequence[str]) -> set[str]:
         return {key for key in keys if (namespace, key) in self._by_key}
 
-    def rows_between(self, after_end: int, upto_end: int, limit_bytes: int) -> list[Task]:
-        rows: list[Task] = []
+    def rows_between(self, after_end: int, upto_end: int, limit_bytes: int) -> list[HistoryRow]:
+        rows: list[HistoryRow] = []
         for row in filter(None, map(self._rows.get, range(after_end + 1, upto_end + 1))):
             rows.append(row)
-            limit_bytes -= len(row.args) + len(row.result or b"") + 200
+            limit_bytes -= _size_of(row) + 200
             if limit_bytes <= 0:
                 break
         return rows
@@ -133,15 +155,13 @@ class SimHistory:
         self._durable_end, self._durable_index = min(self._durable_end, end_seq), min(self._durable_index, index)
         self.restart()
 
-    def fill(self, rows: Sequence[Task]) -> None:
+    def fill(self, rows: Sequence[HistoryRow]) -> None:
         for row in rows:
             if row.end_seq in self._purged:
                 continue
             self._rows[row.end_seq] = row
             self._last_end = max(self._last_end, row.end_seq)
-            self._by_id[row.id] = row
-            if row.key:
-                self._by_key[(row.namespace, row.key)] = row
+            self._index(row)
         self._complete()
 
     def purge(self, spans: Sequence[tuple[int, int]]) -> None:
@@ -159,3 +179,7 @@ class SimHistory:
     def _complete(self) -> None:
         while self._complete_to + 1 in self._rows or self._complete_to + 1 in self._purged:
             self._complete_to += 1
+
+
+def _size_of(row: HistoryRow) -> int:
+    return len(row.args) + len(row.result or b"") if isinstance(row, Task) else len(row.data)

@@ -412,6 +412,7 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
         return commands.Limits(
             **{name: value for name, value in keys.items() if name in commands.Limits.__struct_fields__},
             history_ms=round(self.limits.history_days * 24 * 3600 * 1000),
+            failure_ms=round(self.limits.failure_days * 24 * 3600 * 1000),
             attempt_grace_ms=round(self.timeouts.attempt_grace_s * 1000),
             handler_breaker=self.failures.handler_breaker.rule,
             peer_breaker=self.failures.peer_breaker.rule,

@@ -13,6 +13,7 @@ from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
 
+from quorate.scheduling.model.history import ArchivedRecord, HistoryRow
 from quorate.scheduling.model.task import Task, TaskId, UniqueKey, unique_key_of
 
 
@@ -63,7 +64,8 @@ class WriteBuffer:
     """Buffered rows. Only the event loop modifies them, but any thread may call `rows()`."""
 
     def __init__(self) -> None:
-        self._by_end: dict[int, Task] = {}
+        self._by_end: dict[int, HistoryRow] = {}
+        self.by_name: dict[str, ArchivedRecord] = {}
         self.by_id: dict[TaskId, Task] = {}
         self.by_key: dict[tuple[str, str], Task] = {}
         self.by_unique_key: dict[UniqueKey, dict[int, Task]] = {}
@@ -72,9 +74,16 @@ class WriteBuffer:
     def __len__(self) -> int:
         return len(self._by_end)
 
-    def add(self, rows: Sequence[Task]) -> None:
+    def get(self, end_seq: int) -> HistoryRow | None:
+        return self._by_end.get(end_seq)
+
+    def add(self, rows: Sequence[HistoryRow]) -> None:
         for row in rows:
             self._by_end[row.end_seq] = row
+            if isinstance(row, ArchivedRecord):
+                if row.name and row.end_seq >= self.by_name.get(row.name, row).end_seq:
+                    self.by_name[row.name] = row
+                continue
             if row.id not in self.by_id or row.end_seq > self.by_id[row.id].end_seq:
                 self.by_id[row.id] = row
             same_key = self.by_key.setdefault((row.namespace, row.key), row) if row.key else row
@@ -84,9 +93,13 @@ class WriteBuffer:
             if unique_key:
                 self.by_unique_key.setdefault(unique_key, {})[row.end_seq] = row
 
-    def remove(self, rows: Sequence[Task]) -> None:
+    def remove(self, rows: Sequence[HistoryRow]) -> None:
         for row in rows:
             self._by_end.pop(row.end_seq, None)
+            if isinstance(row, ArchivedRecord):
+                if self.by_name.get(row.name) is row:
+                    del self.by_name[row.name]
+                continue
             if self.by_id.get(row.id) is row:
                 del self.by_id[row.id]
             if row.key and self.by_key.get((row.namespace, row.key)) is row:
@@ -108,3 +121,6 @@ class WriteBuffer:
     def rows(self) -> list[Task]:
         """Return the buffered tasks. For a task that finished more than once, only the latest record is returned."""
         return list(self.by_id.values())  # The copy is atomic under the GIL.
+
+    def records(self) -> list[ArchivedRecord]:
+        return [row for row in self._by_end.values() if isinstance(row, ArchivedRecord)]

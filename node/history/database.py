@@ -29,12 +29,6 @@ _MIN_SQLITE = (3, 35, 0)  # Required for multiple ON CONFLICT clauses.
 
 _ENVIRONMENT_ERRORS = ("disk I/O", "locked", "readonly", "unable to open", "interrupted", "out of memory")
 
-RetentionFloor = tuple[int, int]
-"""The cutoff for expiring finished tasks, as (`Task.end_seq`, `Task.ended_age`).
-
-A task at or below either value has expired. The cutoff comes from replicated state, so it is the same on every peer.
-"""
-
 _SCHEMA = """
 CREATE TABLE ended (
     end_seq INTEGER PRIMARY KEY,
@@ -58,6 +52,7 @@ CREATE TABLE ended (
     failure_group TEXT NOT NULL,
     retried INTEGER NOT NULL,
     labelled INTEGER NOT NULL,
+    is_failure INTEGER NOT NULL,
     checksum INTEGER NOT NULL,
     record BLOB NOT NULL
 );
@@ -78,6 +73,20 @@ CREATE INDEX ended_retried ON ended (seq, state, namespace, retried) WHERE retri
 CREATE INDEX ended_by_failure_group ON ended (failure_group, seq) WHERE failure_group <> '';
 CREATE INDEX failed_by_end ON ended (end_seq, ended_age, namespace, failure_group) WHERE failure_group <> '';
 CREATE INDEX failed_by_namespace ON ended (namespace, end_seq, ended_age, failure_group) WHERE failure_group <> '';
+CREATE INDEX ended_by_share ON ended (is_failure, namespace);
+CREATE TABLE archived (
+    end_seq INTEGER PRIMARY KEY,
+    ended_age INTEGER NOT NULL,
+    namespace TEXT NOT NULL,
+    is_failure INTEGER NOT NULL,
+    task TEXT NOT NULL,
+    name TEXT NOT NULL,
+    checksum INTEGER NOT NULL,
+    record BLOB NOT NULL
+);
+CREATE INDEX archived_by_share ON archived (is_failure, namespace);
+CREATE INDEX archived_by_name ON archived (name) WHERE name <> '';
+CREATE INDEX archived_by_task ON archived (task) WHERE name <> '' AND task <> '';
 CREATE TABLE label (name TEXT, value TEXT, seq INTEGER, PRIMARY KEY (name, value, seq)) WITHOUT ROWID;
 CREATE INDEX label_by_seq ON label (seq);
 CREATE TRIGGER unlabel AFTER DELETE ON ended WHEN old.labelled BEGIN DELETE FROM label WHERE seq = old.seq; END;
@@ -87,7 +96,8 @@ CREATE TABLE migration (format INTEGER PRIMARY KEY, oldest_format INTEGER NOT NU
 """
 """The SQL schema of format 1. Never change it; add to `MIGRATIONS` instead.
 
-In the `ended` table, the `record` column holds the encoded task, and the other columns are derived from it.
+The `ended` table holds the finished tasks, and `archived` the other rows. In both, the `record` column holds the
+encoded row, and the other columns are derived from it.
 """
 
 

@@ -6,8 +6,8 @@ Invariant: the query reads a bounded number of index entries, whatever the size 
 from collections.abc import Callable, Iterable, Sequence, Set
 from typing import NamedTuple
 
-from quorate.node.history.database import RetentionFloor
 from quorate.scheduling.model.failures import failure_group_of
+from quorate.scheduling.model.history import RetentionFloor
 from quorate.scheduling.model.task import Task
 
 
@@ -44,12 +44,12 @@ def build_failure_query(query: FailureQuery) -> tuple[str, tuple[str | int, ...]
     sql = f"""
     SELECT failure_group, CAST(group_concat(end_seq) AS BLOB) FROM (
         SELECT end_seq, failure_group FROM ended INDEXED BY {index}
-        WHERE {scope} failure_group <> '' AND end_seq > ? AND ended_age > ?
+        WHERE {scope} failure_group <> '' AND ended_age > ?
         ORDER BY end_seq DESC LIMIT ?
     ) GROUP BY failure_group
     """  # noqa: S608 - only constants
     scoped = () if query.namespace is None else (query.namespace,)
-    return sql, (*scoped, *query.floor, query.max_tasks)
+    return sql, (*scoped, query.floor.failure_age, query.max_tasks)
 
 
 def summarize(groups: Iterable[Set[int]], task_at: Callable[[int], Task | None], max_groups: int) -> FailureSummary:

@@ -8,10 +8,11 @@ Invariants:
 """
 
 import sqlite3
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from itertools import islice
 from pathlib import Path
+from typing import TypeVar
 
 import msgspec
 from msgspec.structs import astuple
@@ -20,7 +21,6 @@ from quorate.consensus.fsm import SeqRange, TaskFilter, payload_bytes
 from quorate.consensus.fsm.queries.tasks import CallFilter
 from quorate.node.history.database import (
     CorruptHistoryError,
-    RetentionFloor,
     checksum_of,
     corruption_error,
     open_for_reading,
@@ -29,6 +29,7 @@ from quorate.node.history.database import (
 )
 from quorate.node.history.failures import FailureQuery, build_failure_query
 from quorate.scheduling.messages import MESSAGE_TAG
+from quorate.scheduling.model.history import ArchivedRecord, HistoryRow, RetentionFloor, decode_row
 from quorate.scheduling.model.task import State, Task, TaskId, UniqueKey, unique_key_of
 
 SqlValue = str | int | bytes
@@ -41,8 +42,8 @@ def build_list_query(
 ) -> tuple[str, tuple[SqlValue, ...]]:
     """Return the SQL and parameters that select `(checksum, record)` for the matching tasks, in index order.
 
-    For a search or a failed call, the query also selects tasks that have the text in other fields. The caller must
-    filter them out.
+    The query also selects some expired tasks and, for a search or a failed call, tasks that have the text in other
+    fields. The caller must filter them out.
     """
     index, labels = _choose_index(task_filter), task_filter.labels
     source, conditions = f"ended INDEXED BY {index}", list(_conditions(task_filter, window, floor))
@@ -83,7 +84,7 @@ def _conditions(
     task_filter: TaskFilter, window: SeqRange, floor: RetentionFloor
 ) -> Iterator[tuple[str, tuple[SqlValue, ...]]]:
     yield "seq > ? AND seq < ?", (window.above, window.below)
-    yield "end_seq > ? AND ended_age > ?", floor
+    yield "ended_age > ?", (floor.failure_age,)
     for column, value, unindexed in (
         ("namespace", task_filter.namespace, "default"),
         ("queue", task_filter.queue, "default"),
@@ -151,15 +152,20 @@ SELECT NOT EXISTS (
 ) FROM ended AS entry INDEXED BY ended_by_key WHERE key <> '' AND (namespace, key) {0} (?1, wanted.column1)
 ORDER BY namespace {1}, key {1}, seq {1} LIMIT 1
 """
-_DAMAGE_NEAR_ID, _DAMAGE_NEAR_KEY = (
+_DAMAGED_NAME_ENTRY = """
+SELECT NOT EXISTS (SELECT 1 FROM archived NOT INDEXED WHERE end_seq = entry.end_seq AND name = entry.name)
+FROM archived AS entry INDEXED BY archived_by_name WHERE name <> '' AND name {} ?1 ORDER BY name {} LIMIT 1
+"""
+_DAMAGE_NEAR_ID, _DAMAGE_NEAR_KEY, _DAMAGE_NEAR_NAME = (
     f"({entry.format('<', 'DESC')}) OR ({entry.format('>=', 'ASC')})"
-    for entry in (_DAMAGED_ID_ENTRY, _DAMAGED_KEY_ENTRY)
+    for entry in (_DAMAGED_ID_ENTRY, _DAMAGED_KEY_ENTRY, _DAMAGED_NAME_ENTRY)
 )
 """Conditions that compare the two index entries around a searched value with their rows.
 
 A binary search that a changed entry has misled ends next to that entry, whether or not it was looking for it.
 """
 _CHECK_ID = f"SELECT 1 WHERE {_DAMAGE_NEAR_ID}"
+_CHECK_NAME = f"SELECT 1 WHERE {_DAMAGE_NEAR_NAME}"
 _CHECK_KEYS = f"SELECT 1 FROM (VALUES {{}}) AS wanted WHERE {_DAMAGE_NEAR_KEY} LIMIT 1"  # noqa: S608 - only constants
 _COUNT = "SELECT count(seq) FROM ended INDEXED BY {}"
 _COUNTS_MATCH = """
@@ -169,11 +175,30 @@ FROM ended NOT INDEXED
 """
 _KEYS_PER_QUERY = 500
 _BY_END = "SELECT checksum, record FROM ended WHERE end_seq = ?"
-_BETWEEN = "SELECT checksum, record FROM ended WHERE end_seq > ? AND end_seq <= ? ORDER BY end_seq"
-_decode = msgspec.msgpack.Decoder(Task).decode
+_BETWEEN = """
+SELECT checksum, record, end_seq FROM ended WHERE end_seq > ?1 AND end_seq <= ?2
+UNION ALL SELECT checksum, record, end_seq FROM archived WHERE end_seq > ?1 AND end_seq <= ?2 ORDER BY end_seq
+"""
+_RECORD_BY_END = "SELECT checksum, record FROM archived WHERE end_seq = ?"
+_RECORD_BY_NAME = "SELECT checksum, record FROM archived {} WHERE name = ? AND name <> '' ORDER BY end_seq DESC LIMIT 1"
+_RECORDS_OF_TASK = """
+SELECT checksum, record FROM archived INDEXED BY archived_by_task WHERE task = ? AND name <> '' AND task <> ''
+"""
+_CHECK_NAME = (
+    f"SELECT 1 WHERE ({_DAMAGED_NAME_ENTRY.format('<', 'DESC')}) OR ({_DAMAGED_NAME_ENTRY.format('>=', 'ASC')})"
+)
+_RECORD_COUNTS_MATCH = """
+SELECT total(name <> '') = (SELECT count(*) FROM archived INDEXED BY archived_by_name WHERE name <> '')
+FROM archived NOT INDEXED
+"""
+_COUNT_RECORDS = "SELECT count(namespace) FROM archived INDEXED BY archived_by_share"
+_decode_task = msgspec.msgpack.Decoder(Task).decode
+_decode_archived = msgspec.msgpack.Decoder(ArchivedRecord).decode
+
+Row = TypeVar("Row", bound=HistoryRow)
 
 
-def take_bytes(rows: Iterable[Task], limit_bytes: int) -> list[Task]:
+def take_bytes(rows: Iterable[Row], limit_bytes: int) -> list[Row]:
     """Return the first rows, up to and including the one at which their payload exceeds `limit_bytes`."""
     taken = []
     for row in rows:
@@ -213,6 +238,21 @@ class HistoryReader:
             raise self._index_error("ended_by_unique_key")
         return found
 
+    def find_record(self, name: str, *, scan: bool = False) -> ArchivedRecord | None:
+        found = self._fetch_record(_RECORD_BY_NAME.format(_SCAN if scan else "INDEXED BY archived_by_name"), (name,))
+        if not scan and (self._execute(_CHECK_NAME, (name,)) if found is None else found.name != name):
+            raise self._index_error("archived_by_name")
+        return found
+
+    def find_record_at(self, end_seq: int) -> ArchivedRecord | None:
+        return self._fetch_record(_RECORD_BY_END, (end_seq,))
+
+    def records_of(self, task: TaskId) -> Generator[ArchivedRecord, None, None]:
+        """Yield the named records of a task. Close the iterator to end the read transaction."""
+        with self._cursor(_RECORDS_OF_TASK, (task,)) as cursor:
+            for checksum, record in cursor:
+                yield self._decode(_decode_archived, checksum, record)
+
     def used_keys(self, namespace: str, keys: Sequence[str], *, scan: bool = False, verify: bool = False) -> set[str]:
         """Return the keys that tasks have. `verify` also checks the index around each key, which is slower."""
         used: set[str] = set()
@@ -236,22 +276,22 @@ class HistoryReader:
         found = self._execute("SELECT id FROM ended WHERE end_seq = ?", (end_seq,))
         return str(found[0][0]) if found else None
 
-    def between(self, after_end: int, upto_end: int, limit_bytes: int) -> tuple[list[Task], int]:
-        """Return a range of finished tasks in completion order, and the last sequence number (`end_seq`) scanned.
+    def between(self, after_end: int, upto_end: int, limit_bytes: int) -> tuple[list[HistoryRow], int]:
+        """Return a range of rows in order, and the last sequence number (`end_seq`) scanned.
 
-        The scan stops after about `limit_bytes`, but returns at least one task if the range contains any.
+        The scan stops after about `limit_bytes`, but returns at least one row if the range contains any.
         """
-        rows: list[Task] = []
+        rows: list[HistoryRow] = []
         with self._cursor(_BETWEEN, (after_end, upto_end)) as cursor:
-            for checksum, record in cursor:
-                rows.append(self._decode_record(checksum, record))
+            for checksum, record, _ in cursor:
+                rows.append(self._decode(decode_row, checksum, record))
                 limit_bytes -= len(record)
                 if limit_bytes <= 0:
                     return rows, rows[-1].end_seq
         return rows, upto_end
 
-    def scan(self) -> Iterator[list[Task]]:
-        """Yield all tasks in batches, and thereby verify their checksums. Each batch has its own transaction."""
+    def scan(self) -> Iterator[list[HistoryRow]]:
+        """Yield all rows in batches, and thereby verify their checksums. Each batch has its own transaction."""
         after_end = 0
         while after_end < MAX_END_SEQ:
             rows, scanned_to = self.between(after_end, MAX_END_SEQ, SCAN_BYTES)
@@ -263,8 +303,8 @@ class HistoryReader:
     def query(self, task_filter: TaskFilter, window: SeqRange, limit: int, floor: RetentionFloor) -> list[Task]:
         """Return up to `limit` matching tasks that have not expired, in the sort order that `window` specifies."""
         with self._cursor(*build_list_query(task_filter, window, floor)) as cursor:
-            rows = (self._decode_record(checksum, record) for checksum, record in cursor)
-            return take_bytes(islice(filter(task_filter.matches, rows), limit), LIST_BYTES)
+            rows = (self._decode(_decode_task, checksum, record) for checksum, record in cursor)
+            return take_bytes(islice(filter(task_filter.matches, filter(floor.retains, rows)), limit), LIST_BYTES)
 
     def list_failures(self, query: FailureQuery) -> dict[str, set[int]]:
         """Return the completion sequence numbers of the open failures, by group."""
@@ -275,12 +315,12 @@ class HistoryReader:
         return self._fetch_task(_BY_END, (end_seq,))
 
     def count_entries(self, index: str) -> int:
-        """Return the size of an index that covers `seq` for all rows."""
-        return self._execute(_COUNT.format(index), ())[0][0]
+        """Return the size of an index that covers `seq` for all tasks, plus that of an index of all other rows."""
+        return self._execute(_COUNT.format(index), ())[0][0] + self._execute(_COUNT_RECORDS, ())[0][0]
 
     def check_counts(self) -> None:
         """Raise if an index for lookups has lost entries. This is much faster than `check_integrity`."""
-        if not self._execute(_COUNTS_MATCH, ())[0][0]:
+        if not all(self._execute(query, ())[0][0] for query in (_COUNTS_MATCH, _RECORD_COUNTS_MATCH)):
             raise corruption_error(self._path, "the index of IDs or keys differs in size from the table")
 
     def check_integrity(self) -> None:
@@ -296,7 +336,10 @@ class HistoryReader:
         self._connection.close()
 
     def _fetch_task(self, sql: str, values: tuple[object, ...]) -> Task | None:
-        return self._decode_record(*rows[0]) if (rows := self._execute(sql, values)) else None
+        return self._decode(_decode_task, *rows[0]) if (rows := self._execute(sql, values)) else None
+
+    def _fetch_record(self, sql: str, values: tuple[object, ...]) -> ArchivedRecord | None:
+        return self._decode(_decode_archived, *rows[0]) if (rows := self._execute(sql, values)) else None
 
     def _execute(self, sql: str, values: tuple[object, ...]) -> list[tuple[int, bytes]]:
         try:
@@ -310,10 +353,10 @@ class HistoryReader:
         with translate_errors(self._path), closing(self._connection.execute(sql, values)) as cursor:
             yield cursor
 
-    def _decode_record(self, checksum: int, record: bytes) -> Task:
+    def _decode(self, decode: Callable[[bytes], Row], checksum: int, record: bytes) -> Row:
         if checksum_of(record) != checksum:
             raise corruption_error(self._path, "a stored task does not match its checksum")
         try:
-            return _decode(record)
+            return decode(record)
         except msgspec.DecodeError as error:
             raise corruption_error(self._path, error) from error

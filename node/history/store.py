@@ -1,4 +1,4 @@
-"""Stores finished tasks in SQLite, one row per task, and repairs the database. This implements `ports.History`.
+"""Stores finished tasks and archived records in SQLite, and repairs the database. This implements `ports.History`.
 
 A damaged database is rebuilt from the task records in it. `REINDEX` is not enough: it can fail on a malformed page, and
 it would copy a damaged column into the indexes. Each record has a checksum and determines all the other columns, so the
@@ -25,6 +25,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from functools import partial
+from itertools import islice
 from pathlib import Path
 from typing import TypeVar
 
@@ -36,16 +37,16 @@ from quorate.node.history.database import (
     FILE_NAME,
     CorruptHistoryError,
     HistoryError,
-    RetentionFloor,
     corruption_error,
     disk_bytes,
     open_for_writing,
     translate_errors,
 )
 from quorate.node.history.failures import FailureQuery, FailureSummary, summarize
-from quorate.node.history.reader import LIST_BYTES, MAX_END_SEQ, HistoryReader, take_bytes
+from quorate.node.history.reader import LIST_BYTES, MAX_END_SEQ, HistoryReader, Row, take_bytes
 from quorate.node.history.writer import HistoryBatch, HistoryWriter
 from quorate.scheduling.model.failures import failure_group_of
+from quorate.scheduling.model.history import ArchivedRecord, HistoryRow, RetentionFloor
 from quorate.scheduling.model.task import Task, TaskId, UniqueKey
 
 BATCH_ROWS = 2_000
@@ -104,6 +105,7 @@ class SqliteHistory:
         self._timer: asyncio.TimerHandle | None = None
         self._floor: RetentionFloor | None = None
         self._is_prune_due = False
+        self._are_ages_unchecked = False
         self._replay_checked = False
         self._closed = False
         self._has_other_copies = has_other_copies
@@ -138,7 +140,7 @@ class SqliteHistory:
 
     # --- ports.History ---
 
-    def append(self, index: int, rows: Sequence[Task]) -> None:  # noqa: ARG002 - `advance` records the index
+    def append(self, index: int, rows: Sequence[HistoryRow]) -> None:  # noqa: ARG002 - `advance` records the index
         """Add the tasks that finished at log index `index`, skipping rows that a log replay repeats.
 
         Raises:
@@ -146,8 +148,8 @@ class SqliteHistory:
         """
         last_end = self._spans.ranges[-1][1] if self._spans.ranges else 0
         new = [row for row in rows if row.end_seq > last_end or row.end_seq not in self._spans]
-        if len(new) < len(rows) and not self._replay_checked:
-            self._check_replay(rows[0])
+        if len(new) < len(rows) and not self._replay_checked and isinstance(rows[-1], Task):
+            self._check_replay(rows[-1])
         if new:
             self._enqueue_rows(new, new[0].end_seq)
 
@@ -169,7 +171,7 @@ class SqliteHistory:
         return self._backlog_bytes
 
     def prune(self, floor: RetentionFloor) -> None:
-        """Delete some expired rows with each of the following writes."""
+        """Delete some of the rows that a lack of capacity has expired with each of the following writes."""
         self._floor = floor
 
     def unavailable_reason(self) -> str:
@@ -197,6 +199,23 @@ class SqliteHistory:
         rows = [durable, *map(self._unless_purged, self._buffer.by_unique_key.get(key, {}).values())]
         return max(filter(None, rows), key=lambda row: row.end_seq, default=None)
 
+    def find_record(self, name: str) -> ArchivedRecord | None:
+        buffered = self._unless_purged(self._buffer.by_name.get(name))
+        durable = self._unless_purged(self._look_up(partial(self._loop_reader.find_record, name)))
+        return max(filter(None, (buffered, durable)), key=lambda row: row.end_seq, default=None)
+
+    def find_record_at(self, end_seq: int) -> ArchivedRecord | None:
+        if isinstance(buffered := self._buffer.get(end_seq), ArchivedRecord):
+            return buffered
+        with self._report_errors():
+            return self._unless_purged(self._loop_reader.find_record_at(end_seq))
+
+    def records_of(self, task: TaskId, limit: int) -> list[ArchivedRecord]:
+        rows = {row.end_seq: row for row in self._buffer.records() if row.task == task and row.name}
+        with self._report_errors(), closing(self._loop_reader.records_of(task)) as durable:
+            rows.update({row.end_seq: row for row in islice(filter(self._unless_purged, durable), limit)})
+        return [rows[end_seq] for end_seq in sorted(rows)[:limit]]
+
     def used_keys(self, namespace: str, keys: Sequence[str]) -> set[str]:
         query = partial(self._loop_reader.used_keys, namespace, keys, verify=not self._verified.is_set())
         return {key for key in keys if (namespace, key) in self._buffer.by_key} | self._look_up(query)
@@ -210,10 +229,11 @@ class SqliteHistory:
         with self._report_errors():
             return query(scan=True)
 
-    def rows_between(self, after_end: int, upto_end: int, limit_bytes: int) -> list[Task]:
+    def rows_between(self, after_end: int, upto_end: int, limit_bytes: int) -> list[HistoryRow]:
         with self._report_errors():
             durable, scanned_to = self._loop_reader.between(after_end, upto_end, limit_bytes)
-        rows = {row.end_seq: row for row in self._buffer.rows() if after_end < row.end_seq <= scanned_to}
+        buffered: list[HistoryRow] = [*self._buffer.rows(), *self._buffer.records()]
+        rows = {row.end_seq: row for row in buffered if after_end < row.end_seq <= scanned_to}
         rows.update((row.end_seq, row) for row in durable)
         return take_bytes((rows[end] for end in sorted(rows) if self._unless_purged(rows[end])), limit_bytes)
 
@@ -226,7 +246,7 @@ class SqliteHistory:
             self._writer.discard_after(end_seq, self._readable_index)
         self._spans = Spans(self._writer.spans.ranges)
 
-    def fill(self, rows: Sequence[Task]) -> None:
+    def fill(self, rows: Sequence[HistoryRow]) -> None:
         """Store finished tasks that this peer missed and has fetched from another peer.
 
         The rows must follow `last_end()` in ascending order. Skipped sequence numbers do not count as missing, because
@@ -250,7 +270,7 @@ class SqliteHistory:
         self._buffer.purge(spans)
         self._schedule_write(BATCH_WAIT_S)
 
-    def _unless_purged(self, row: Task | None) -> Task | None:
+    def _unless_purged(self, row: Row | None) -> Row | None:
         if row is None or not self._pending_purges:
             return row
         return None if any(row.end_seq in spans for spans in self._pending_purges) else row
@@ -299,7 +319,7 @@ class SqliteHistory:
 
     def shrink(self, floor: RetentionFloor) -> None:
         """Delete all expired rows and shrink the files, in small batches whenever no other writes are pending."""
-        self._floor, self._is_prune_due = floor, True
+        self._floor, self._is_prune_due, self._are_ages_unchecked = floor, True, True
         self._schedule_write(PRUNE_PAUSE_S)
 
     def disk_bytes(self) -> int:
@@ -330,7 +350,7 @@ class SqliteHistory:
 
     # --- Batching (event-loop thread) ---
 
-    def _enqueue_rows(self, rows: Sequence[Task], first_end: int) -> None:
+    def _enqueue_rows(self, rows: Sequence[HistoryRow], first_end: int) -> None:
         """Queue rows that cover the completion sequence numbers from `first_end`, in parts that fit in a batch."""
         if len(self._buffer) + len(rows) > MAX_BACKLOG_ROWS:
             self._fail(HistoryError(f"{self._path}: the disk is too slow; {len(self._buffer)} rows are unwritten"))
@@ -369,7 +389,8 @@ class SqliteHistory:
             self._timer = None
         if self._pending or self._is_prune_due:
             self._in_flight = self._pending.popleft() if self._pending else HistoryBatch([], [], 0, is_idle=True)
-            self._in_flight.prune = self._floor
+            self._in_flight.prune, self._in_flight.checks_ages = self._floor, self._are_ages_unchecked
+            self._are_ages_unchecked = False
             self._work.put(self._in_flight)
 
     def _on_written(self, batch: HistoryBatch) -> None:
@@ -379,7 +400,7 @@ class SqliteHistory:
         for _ in range(batch.purge_chunks):
             self._pending_purges.popleft()
         self._readable_index = max(self._readable_index, batch.readable_index)
-        if batch.is_pruned and batch.prune == self._floor:
+        if batch.is_pruned and batch.prune == self._floor and not self._are_ages_unchecked:
             self._is_prune_due = False
         if self._pending or self._is_prune_due:
             self._schedule_write(BATCH_WAIT_S if self._pending else PRUNE_PAUSE_S)
@@ -532,8 +553,7 @@ def row_matches(row: Task, task_filter: TaskFilter, window: SeqRange, floor: Ret
     """Return whether a listing includes a finished task. This is the in-memory form of `build_list_query`."""
     return (
         window.above < row.seq < window.below
-        and row.end_seq > floor[0]
-        and row.ended_age > floor[1]
+        and floor.retains(row)
         and task_filter.reason in (None, row.reason)
         and task_filter.matches(row)
     )

@@ -22,6 +22,7 @@ from quorate.node.history.failures import FailureQuery, FailureSummary
 from quorate.node.security.authorization import Permissions
 from quorate.node.system.open_files import FileBudget
 from quorate.scheduling.model.declaration import ClusterDefaults, Declaration
+from quorate.scheduling.model.history import RetentionFloor
 from quorate.scheduling.model.shards import ShardMap
 from quorate.scheduling.model.task import Task
 from quorate.scheduling.placement.strategies import PlacementPolicy
@@ -104,9 +105,6 @@ class HttpSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 Wake = Callable[[], None]
-RetentionFloor = tuple[int, int]
-"""The cutoff for expiring finished tasks, as (completion sequence number, completion time in Unix milliseconds)."""
-
 
 HistoryList = Callable[[TaskFilter, SeqRange, int, RetentionFloor], Awaitable[Sequence[Task]]]
 """A function that lists finished tasks, given a filter, a sequence number range, a limit and the expiry cutoff."""

@@ -140,7 +140,12 @@ def render_workflow(task: Task, machine: StateMachine) -> WorkflowInfo | None:
     runtime, record = task.runtime or TaskRuntime(), machine.workflows.get(task.id)
     if record is None:
         return WorkflowInfo(
-            unread_signals=runtime.unread_signals,
+            None,
+            runtime.journal_length,
+            runtime.unread_signals,
+            runtime.progress and WorkflowProgressInfo(*runtime.progress),
+            False,
+            runtime.rollouts,
             published=render_published(task),
             next_run=runtime.next_run or None,
             dropped_signals=runtime.dropped_signals,

@@ -248,6 +248,5 @@ def is_obsolete(peer: Peer, log: LogId) -> bool:
     task = peer.find(log.task)
     if task is None and (row := peer.ports.history.find(log.task)) is not None:
         # A clock correction may bring back a task that has expired but cannot be deleted yet.
-        end_seq, age = peer.machine.deletion_floor(peer.replica.cluster_time.age())
-        task = row if row.end_seq > end_seq and row.ended_age > age else None
+        task = row if peer.machine.deletion_floor(peer.replica.cluster_time.age()).retains(row) else None
     return task is None or task.seq != log.seq

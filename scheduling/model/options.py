@@ -13,7 +13,7 @@ import msgspec
 from msgspec.structs import astuple
 
 from quorate.scheduling.model.published import VersionedValue
-from quorate.scheduling.model.types import Count, FailedCalls, HlcTimestamp, Instant, Ms, Priority, TaskError, TaskId
+from quorate.scheduling.model.types import Count, FailedCalls, HlcTimestamp, Instant, Ms, Priority, TaskError
 
 Amount = Annotated[int, msgspec.Meta(ge=0, le=1 << 56)]
 """A resource amount in thousandths of a unit: `{"cpu": 1500}` is 1.5 CPUs. The unit of memory is the byte."""
@@ -250,8 +250,12 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False, forbid_unknown_f
     """`Raised.failed_calls`, if the task is a workflow whose function has raised an exception."""
     was_resumed: bool = False
     """Whether a manual retry has let the task continue under its own ID."""
-    dependency_results: tuple[tuple[TaskId, bytes | None, tuple[str, str] | None], ...] = ()
-    """The ID, result and producer of a failed task's dependencies, for a retry after they have left the history."""
+    is_needed_for_retry: bool = False
+    """Whether the retry of a workflow or dependent that has already failed needs the outcome of this task."""
+    journal_length: Count = 0
+    """The number of entries in the journal of a workflow that has ended."""
+    progress: tuple[float, float | None, str] | None = None
+    """The last progress that a workflow had reported when it ended."""
     is_woken_by_timer: bool = False
     """Whether the task is a workflow that last became ready because its timer was due."""
     workflow_role: Literal["", "top_level", "child"] = ""

@@ -18,6 +18,7 @@ from msgspec.structs import force_setattr
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.scheduling.messages import Detail
 from quorate.scheduling.model.effects import Effect, SavedCheckpoint
+from quorate.scheduling.model.footprint import Footprint
 from quorate.scheduling.model.journal import FinalWrite, JournalPage, Text, WorkflowOutcome
 from quorate.scheduling.model.options import HandlerCall, OnPartition, TaskOptions, TaskRuntime, Throttle
 from quorate.scheduling.model.published import Moment
@@ -283,6 +284,12 @@ class Task(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True
     """
     types_digest: bytes = b""
     """`Declaration.types_digest` at the submission, for a workflow or the child of one."""
+    is_failure: bool = False
+    """Whether the ended task has the retention of failures, because it has failed or the retry of another needs it."""
+    history_bytes: Count = 0
+    """The estimated disk space of the ended task's row in the history."""
+    archive: Footprint | None = None
+    """The rows that hold the ended task's journal, its checkpoints and the results of its dependencies."""
 
     @property
     def started_attempts(self) -> int:

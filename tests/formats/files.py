@@ -41,7 +41,7 @@ def write(folder: Path) -> None:
     """Write the files into a directory that is named after the version."""
     (folder / commands.NAME).write_bytes(msgspec.json.format(msgspec.json.encode(commands.command_schema())))
     history, rows = HistoryWriter(open_for_writing(folder / HISTORY)), ended()
-    history.execute(HistoryBatch(rows, [(1, len(rows))], 77))
+    history.execute(HistoryBatch(list(rows), [(1, len(rows))], 77))
     history.close()
     for name, log in generate_logs():
         (folder / f"{name}{BACKUP}").write_bytes(b"".join(_backup(log.machine, folder.name)))

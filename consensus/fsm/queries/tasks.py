@@ -324,9 +324,9 @@ class WorkflowQueries:
         self.find_receiver = partial(find_receiver, store, ending=NO_TASK)
 
     def get(self, task: TaskId) -> WorkflowRecord | None:
-        """Return the state of a workflow, or None before its first attempt or signal and after its journal's removal.
+        """Return the state of a workflow, or None before its first attempt or signal and soon after its end.
 
-        `TaskRuntime.unread_signals` outlives the journal.
+        The state of an ended workflow is in its archive, and a summary is in its `TaskRuntime`.
         """
         return self._store.workflows.records.get(task)
 

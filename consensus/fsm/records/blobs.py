@@ -1,14 +1,18 @@
 """The registry of blobs, and the index that counts the references to them."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Hashable, Iterable, Mapping
 from itertools import chain
+from typing import TypeVar
 
 import msgspec
 
-from quorate.consensus.fsm.records.sorted_index import Counts, SortedIndex, SortedSet
+from quorate.consensus.fsm.records.sorted_index import Counts, LargeGroups, SortedIndex, SortedSet
 from quorate.consensus.protocol.commands.resources import BlobName
 from quorate.conversion.blobs import BlobId, find_blobs, namespace_of, size_of
+from quorate.scheduling.model.footprint import Footprint
 from quorate.scheduling.model.types import Count, Instant, TaskId
+
+K = TypeVar("K", bound=Hashable)
 
 
 class BlobRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
@@ -30,12 +34,47 @@ class BlobRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_field
 
 
 class HistoryBlobs(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
-    """The blobs to which a finished task, its journal or its checkpoints refer. The task is only in the history."""
+    """The blobs to which a named record, or a finished task and its archive, refer. These are only in the history."""
 
-    end_seq: Count
+    rows: tuple[Footprint, ...]
+    """The row of the record or task, followed by those of the task's archive."""
     ended_age: Instant
     blobs: list[BlobName]
     task: TaskId
+
+    @property
+    def end_seq(self) -> int:
+        return self.rows[0].last_seq
+
+
+class BlobPool:
+    """The blobs to which the failures in the history refer, or its other rows."""
+
+    def __init__(self) -> None:
+        self.rows: SortedIndex[int] = SortedIndex()
+        """The keys of the `HistoryBlobs` records."""
+        self.by_namespace: LargeGroups[str, int] = LargeGroups()
+        self.references: Counts[BlobId] = Counts()
+        self.size_bytes = 0
+        self.namespace_bytes: Counts[str] = Counts()
+        """The size of the blobs to which the rows of each namespace refer."""
+        self._namespace_references: Counts[tuple[str, BlobId]] = Counts()
+
+    def adjust(self, record: HistoryBlobs, change: int) -> None:
+        namespace = record.rows[0].namespace
+        self.rows.adjust(record.end_seq, change)
+        self.by_namespace.adjust(namespace, record.end_seq, change)
+        for blob in record.blobs:
+            self.size_bytes += size_of(blob) * _count_distinct(self.references, blob, change)
+            if _count_distinct(self._namespace_references, (namespace, blob), change):
+                self.namespace_bytes.adjust(namespace, change * size_of(blob))
+
+
+def _count_distinct(counts: Counts[K], key: K, change: int) -> int:
+    """Adjust a count, and return by how much the number of distinct keys has changed."""
+    was_counted = key in counts
+    counts.adjust(key, change)
+    return (key in counts) - was_counted
 
 
 class BlobIndex:
@@ -49,20 +88,20 @@ class BlobIndex:
         """The references to each blob, by the task ID or the schedule that has them."""
         self.unreferenced: SortedSet[tuple[int, BlobId]] = SortedSet()
         """(deletion time, ID) of each blob to which nothing refers."""
-        self.history: SortedIndex[int] = SortedIndex()
-        """The keys of the `HistoryBlobs` records."""
-        self.history_bytes = 0
-        """The size of the blobs to which finished tasks refer."""
-        self._history_references: Counts[BlobId] = Counts()
+        self.ordinary = BlobPool()
+        self.failures = BlobPool()
         self.size_bytes = 0
         self._namespace_bytes: Counts[str] = Counts()
+
+    def pool_of(self, is_failure: bool) -> BlobPool:
+        return self.failures if is_failure else self.ordinary
 
     def size_in(self, namespace: str) -> int:
         return self._namespace_bytes.get(namespace, 0)
 
     def in_use(self) -> list[BlobRecord]:
-        """Return the blobs to which anything other than the history refers."""
-        history = self._history_references
+        """Return the blobs to which anything refers that can still run, including the failures in the history."""
+        history = self.ordinary.references
         return [record for blob, record in self.records.items() if self.references.get(blob, 0) > history.get(blob, 0)]
 
     def users_of(self, blobs: Iterable[BlobId], limit: int | None = None) -> list[str]:
@@ -84,12 +123,8 @@ class BlobIndex:
         self._count_blobs(user, find_blobs(stored), change)
 
     def count_history(self, row: HistoryBlobs, change: int) -> None:
-        self.history.adjust(row.end_seq, change)
+        self.pool_of(row.rows[0].is_failure).adjust(row, change)
         self._count_blobs(row.task, row.blobs, change)
-        for blob in row.blobs:
-            was_counted = blob in self._history_references
-            self._history_references.adjust(blob, change)
-            self.history_bytes += size_of(blob) * ((blob in self._history_references) - was_counted)
 
     def _count_blobs(self, user: str, blobs: Iterable[BlobId], change: int) -> None:
         for blob in blobs:

@@ -19,21 +19,8 @@ from quorate.scheduling.model.task import Count, HlcTimestamp, Instant, Ms, Stat
 from quorate.scheduling.model.types import FencingToken, KvVersion
 
 
-class HistoryUsage(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
-    """The estimated disk space of the tasks in the history, in blocks of consecutively finished tasks."""
-
-    floor: Count = 0
-    """The highest completion sequence number (`end_seq`) that the byte limit has expired."""
-    total_bytes: Count = 0
-    """The size of all tasks above `floor`."""
-    open_bytes: Count = 0
-    """The size of the tasks that ended after the last block."""
-    blocks: list[tuple[Count, Count]] = []
-    """The last completion sequence number and the size of each block, oldest first."""
-
-
 class StateCounters(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
-    """Global counters and clocks. Only `stamp`, `adjustments` and the sizes in `history` can decrease."""
+    """Global counters and clocks. Only `stamp` and `adjustments` can decrease."""
 
     index: Count = 0
     term: Count = 0
@@ -44,7 +31,7 @@ class StateCounters(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fi
     fence: FencingToken = 0
     """The most recently issued fencing token."""
     end_seq: Count = 0
-    """Number of tasks ended."""
+    """Number of rows added to the history: ended tasks and archived records."""
     lookup_floor: Count = 0
     """The log index that a peer must have applied for its search of the task history to be up to date.
 
@@ -69,7 +56,10 @@ class StateCounters(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fi
     """The secret that makes derived IDs unpredictable. The first peer that opens a session sets it."""
     recovered_index: Count = 0
     """Client sessions opened before this log index belong to a cluster that was recovered or restored since."""
-    history: HistoryUsage = msgspec.field(default_factory=HistoryUsage)
+    history_expired_early: Count = 0
+    """Number of tasks and named records, other than failures, that a lack of capacity has removed from the history."""
+    failures_expired_early: Count = 0
+    """The same for failures."""
     adjustments: ClockAdjustments = NO_ADJUSTMENTS
     builds: tuple[str, ...] = ()
     """The recent builds of Quorate, in the order in which the cluster first ran them."""

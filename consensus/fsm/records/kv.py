@@ -66,20 +66,9 @@ class TaskCheckpoints(msgspec.Struct, array_like=True, gc=False, forbid_unknown_
     """The latest fencing token when an operator chose a checkpoint. Attempts with a higher token started later."""
     final: Count = 0
     """Number of the checkpoint committed with the task's result."""
-    until_elapsed: Instant = 0
-    """Cluster monotonic time (ms) at which the checkpoints expire, or 0 while the task is unfinished."""
     resumable: bool = True
     """Whether the task can still have another attempt."""
 
     @property
     def size(self) -> int:
         return sum([len(saved.state) for saved in self.saved])
-
-
-class CheckpointIndex:
-    """In-memory index of checkpoints, rebuilt on restore."""
-
-    def __init__(self) -> None:
-        self.size = 0
-        self.ended: SortedIndex[tuple[int, TaskId]] = SortedIndex()
-        """(expiry time, task ID) for each ended task that has checkpoints."""

@@ -1,14 +1,10 @@
-"""The records of workflows and their journals, and an index of the journals that are retained after the end."""
+"""The records of workflows and their journals."""
 
 import msgspec
 
-from quorate.consensus.fsm.records.sorted_index import SortedIndex
 from quorate.scheduling.model.journal import Ended, Hold
 from quorate.scheduling.model.published import Moment
-from quorate.scheduling.model.types import Count, FencingToken, Instant, TaskError, TaskId
-
-RECORD_BYTES = 512
-"""The approximate memory of an empty journal."""
+from quorate.scheduling.model.types import Count, FencingToken, TaskError, TaskId
 
 
 class WorkflowRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
@@ -49,9 +45,8 @@ class WorkflowRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_f
     """Whether the cancellation was requested after the latest attempt had started."""
     obstacle: str | None = None
     """`Raised.obstacle` if the function has raised an exception, and otherwise None."""
-    until_elapsed: Instant = 0
-    """The cluster monotonic time at which the journal expires, or 0 until the workflow ends."""
-    has_succeeded: bool = False
+    is_closed: bool = False
+    """Whether the workflow has ended, or has failed and runs its failure handler."""
     failed_dependencies: tuple[TaskId, ...] = ()
     """The dependencies without a result at the start. A replay must not see the result of a later retry."""
     signal_bytes: Count = 0
@@ -114,19 +109,3 @@ class AbandonedChildren(msgspec.Struct, array_like=True, gc=False, forbid_unknow
     """The full name of the schedule of `parent`, whose next run waits for the children."""
     throttle: tuple[str, str] | None = None
     """The namespace and key of the throttle that `parent` holds until the children have stopped."""
-
-
-class RetainedJournals:
-    """In-memory index of the journals of ended workflows, rebuilt on restore."""
-
-    def __init__(self) -> None:
-        self.size_bytes = 0
-        self.succeeded: SortedIndex[tuple[int, TaskId]] = SortedIndex()
-        """(expiry time, task ID) for each workflow that has succeeded."""
-        self.unsuccessful: SortedIndex[tuple[int, TaskId]] = SortedIndex()
-
-    def count(self, record: WorkflowRecord, change: int) -> None:
-        """Add a journal if `change` is 1, or remove it if `change` is -1."""
-        self.size_bytes += change * (RECORD_BYTES + record.size_bytes)
-        queue = self.succeeded if record.has_succeeded else self.unsuccessful
-        queue.adjust((record.until_elapsed, record.task), change)

@@ -13,8 +13,7 @@ from typing import Any
 from quorate.consensus.fsm.codec import read_command
 from quorate.consensus.fsm.records.blobs import BlobRecord
 from quorate.consensus.fsm.records.core import unpack_task
-from quorate.consensus.fsm.store import journals
-from quorate.consensus.fsm.store.retention import expired_end_seq
+from quorate.consensus.fsm.store import archive, retention
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol import commands
 from quorate.consensus.protocol.commands import AddBlobs, Rejection, ReportBlobs
@@ -135,26 +134,37 @@ def delete(store: Store, timer: tuple[int, BlobId]) -> None:
     store.output.changed_blobs.append(store.blobs.drop(timer[1]).id)
 
 
-def next_release(store: Store, end_seq: int) -> int:
-    """Return the cluster monotonic time at which the oldest finished task with blobs is deleted from the history."""
-    row, clocks = store.history_blobs.records[end_seq], store.now.adjustments
-    if end_seq <= expired_end_seq(store) or _is_history_too_large(store):
+def history_budget(store: Store, is_failure: bool) -> int:
+    """Return how many bytes of blobs a pool of the history may keep, so that new tasks have room.
+
+    Failures may keep half of the limit, and the other rows half of what the failures leave.
+    """
+    return max(0, store.bounds.blob_bytes - (0 if is_failure else store.blob_index.failures.size_bytes)) // 2
+
+
+def _is_over_budget(store: Store, is_failure: bool) -> bool:
+    pool = store.blob_index.pool_of(is_failure)
+    return len(pool.rows) > 1 and pool.size_bytes > history_budget(store, is_failure)
+
+
+def next_release(is_failure: bool, store: Store, end_seq: int) -> int:
+    """Return the cluster monotonic time at which a pool of the history next releases blobs."""
+    if _is_over_budget(store, is_failure):
         return 0
-    offset_ms = clocks.revoked_ms + clocks.unconfirmed_ms - clocks.downtime_ms
-    return max(0, row.ended_age + store.bounds.history_ms + offset_ms)
+    return retention.deletion_time(store, store.history_blobs.records[end_seq].ended_age, is_failure)
 
 
-def _is_history_too_large(store: Store) -> bool:
-    """Return whether the oldest finished tasks must expire, so that their blobs leave room for new tasks."""
-    return len(store.history_blobs.records) > 1 and store.blob_index.history_bytes > store.bounds.blob_bytes // 2
-
-
-def release(store: Store, end_seq: int) -> None:
-    """Release the blobs of a task that has left the history, and delete its journal and checkpoints."""
-    if _is_history_too_large(store):
-        store.now.history.floor = max(store.now.history.floor, end_seq)
-    task = store.history_blobs.drop(end_seq).task
-    if task not in store.tasks.records:  # A purge could no longer find the task to free these.
-        journals.drop(store, task)
-        if task in store.checkpoints.records:
-            store.checkpoints.drop(task)
+def release(is_failure: bool, store: Store, end_seq: int) -> None:
+    """Release the blobs of the oldest row if it has expired. Otherwise expire a row of the largest namespace early."""
+    if retention.deletion_time(store, store.history_blobs.records[end_seq].ended_age, is_failure) <= store.now.elapsed:
+        store.history_blobs.drop(end_seq)
+        return
+    pool = store.blob_index.pool_of(is_failure)
+    largest = max(pool.by_namespace, key=lambda name: (pool.namespace_bytes.get(name, 0), -pool.by_namespace[name][0]))
+    record = store.history_blobs.drop(pool.by_namespace[largest][0])
+    if retention.is_retained(store, record.rows[0]):
+        retention.report_early_expiry(store, store.history_shares.records[is_failure, largest], 1, "blob_bytes")
+    for footprint in record.rows:
+        retention.delete_rows(store, footprint)
+    if record.rows[0].tasks:
+        archive.drop_copy(store, record.task)

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from quorate.consensus.fsm.records.core import ShardRecord
 from quorate.consensus.fsm.recovery import FALLBACK_JUMP, TOKENS_PER_MS, token_floor
 from quorate.consensus.fsm.store.ownership import check_owned
-from quorate.consensus.fsm.store.retention import is_purged, is_retained
+from quorate.consensus.fsm.store.retention import footprint_of, is_retained
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.bounds import TOKEN_CEILING
 from quorate.consensus.protocol.commands import (
@@ -84,7 +84,7 @@ def find_data(store: Store, namespace: str) -> str:
     if namespace in store.namespaces.records:
         return "settings"
     pauses = [name for kind, name in store.pauses.records if kind in ("namespace", "queue")]
-    ended = store.tombstones.records.values()
+    ended = (tombstone.record for tombstone in store.tombstones.records.values() if tombstone.namespace == namespace)
     holders: dict[str, Iterable[str]] = {
         "schedules": (owner for owner, _ in store.schedules.records),
         "locks": (owner for _, owner, _ in store.primitives.records),
@@ -92,9 +92,7 @@ def find_data(store: Store, namespace: str) -> str:
         "votes": (vote.namespace for vote in store.votes.records.values()),
         "conflicts": (conflict.namespace for conflict in store.conflicts.records.values()),
         "pauses": (name.partition("/")[0] for name in pauses),
-        "tasks": (
-            task.namespace for task in ended if is_retained(store, task.end_seq) and not is_purged(store, task.end_seq)
-        ),
+        "tasks": (task.namespace for task in ended if task is not None and is_retained(store, footprint_of(task))),
     }
     return next((kind for kind, namespaces in holders.items() if namespace in namespaces), "")
 

@@ -1,14 +1,13 @@
-"""The storage and retention of workflow journals.
+"""The storage of workflow journals.
 
 Invariants:
 - Entries are stored encoded, in small chunks. An append changes only the last chunk, so its cost, including that of
   the state hash and of a snapshot in progress, does not depend on the length of the journal.
-- An open journal counts towards `Limits.live_bytes`. Closed journals have a separate budget, and those of successful
-  workflows are evicted first, because only the others are needed for a retry.
+- A journal counts towards `Limits.live_bytes`. When its workflow ends, it moves to the history (see `archive.py`).
 """
 
 from bisect import bisect_right
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 import msgspec
 
@@ -22,8 +21,6 @@ from quorate.scheduling.model.journal import JournalEntry, JournalEvent, Observe
 from quorate.scheduling.model.task import Task, TaskId
 
 CHUNK_BYTES = 2_048
-RETAINED_DIVISOR = 16
-"""The budget of the closed journals is `Limits.live_bytes` divided by this number."""
 EXPIRY_STEP_MS = 60_000
 """Expiry times are rounded up to this interval, so that one log entry removes many journals."""
 
@@ -33,14 +30,14 @@ _decode = msgspec.msgpack.Decoder(list[JournalEntry]).decode
 def find_open(store: Store, task: TaskId) -> WorkflowRecord | None:
     """Return the record of a workflow that has not ended."""
     record = store.workflows.records.get(task)
-    return None if record is None or record.until_elapsed else record
+    return None if record is None or record.is_closed else record
 
 
 def open_journal(store: Store, task: Task) -> WorkflowRecord:
     """Return the record of an unfinished task for changing it. Begin a journal if the task has no open one."""
     record = find_open(store, task.id)
     if record is None:
-        drop(store, task.id)  # The ID may have belonged to a task that has left the history.
+        drop(store, task.id)  # The task may have failed and have been given a result from a minority partition.
         parent = None if task.lineage is None else find_open(store, task.lineage.parent)
         depth = parent.depth + 1 if parent is not None and task.id in parent.children else 1
         record = WorkflowRecord(task.id, depth)
@@ -101,18 +98,46 @@ def uncache(store: Store, record: WorkflowRecord) -> None:
 
 def read(store: Store, record: WorkflowRecord, start: int, limit_bytes: int) -> list[JournalEntry]:
     """Return the entries from position `start`, up to the chunk that reaches `limit_bytes`."""
-    chunks, task = store.journal_chunks.records, record.task
+    chunks = store.journal_chunks.records
+    return read_chunks(record, lambda number: chunks[record.task, number], start, limit_bytes)
+
+
+def read_chunks(
+    record: WorkflowRecord, chunk_at: Callable[[int], JournalChunk], start: int, limit_bytes: int
+) -> list[JournalEntry]:
+    """Like `read`, but for a journal whose chunks can be anywhere."""
     entries: list[JournalEntry] = []
     if start >= record.length:
         return entries
-    first = bisect_right(range(record.chunks), start, key=lambda number: chunks[task, number].start) - 1
-    for number in range(first, record.chunks):
-        chunk = chunks[task, number]
-        entries += _decode(b"\xdc" + chunk.count.to_bytes(2) + chunk.data)[max(0, start - chunk.start) :]
+    first = bisect_right(range(record.chunks), start, key=lambda number: chunk_at(number).start) - 1
+    for chunk in map(chunk_at, range(first, record.chunks)):
+        entries += _decode_chunk(chunk)[max(0, start - chunk.start) :]
         limit_bytes -= len(chunk.data)
         if limit_bytes <= 0:
             break
     return entries
+
+
+def _decode_chunk(chunk: JournalChunk) -> list[JournalEntry]:
+    return _decode(b"\xdc" + chunk.count.to_bytes(2) + chunk.data)
+
+
+def list_chunks(store: Store, record: WorkflowRecord) -> list[JournalChunk]:
+    return [store.journal_chunks.records[record.task, number] for number in range(record.chunks)]
+
+
+def is_closed_journal(record: WorkflowRecord, chunks: Sequence[JournalChunk], task: TaskId) -> bool:
+    """Return whether records from a command form a journal of `task` as `close` leaves it."""
+    length = 0
+    for number, chunk in enumerate(chunks):
+        if (chunk.task, chunk.number, chunk.start) != (task, number, length) or not 0 < chunk.count <= CHUNK_BYTES:
+            return False
+        length += len(_decode_chunk(chunk))
+    size_bytes = sum([len(chunk.data) for chunk in chunks])
+    is_idle = record.is_closed and not record.children and record.waiting_for is None
+    return is_idle and (record.task, record.chunks, record.length, record.size_bytes) == (
+        task, len(chunks), length, size_bytes
+    )  # fmt: skip
 
 
 def used_fraction(
@@ -141,7 +166,7 @@ def replace_entries(store: Store, record: WorkflowRecord, entries: Iterable[Jour
 
 
 def close(store: Store, task: Task, *, has_succeeded: bool) -> None:
-    """Start the retention of a task's open journal, if any. Unless the workflow succeeded, cancel its children."""
+    """Close a task's open journal, if any. Unless the workflow succeeded, cancel its children."""
     record = find_open(store, task.id)
     if record is None:
         return
@@ -155,10 +180,11 @@ def close(store: Store, task: Task, *, has_succeeded: bool) -> None:
         abandon_cancelled(store, task, record)
     if record.unread_signals:
         runtime_of(task).unread_signals = record.unread_signals
+    runtime = runtime_of(task)
+    runtime.journal_length, runtime.progress = record.length, record.progress
     with store.workflows.edit(record):
-        record.children, record.waiting_for, record.hold, record.has_succeeded = [], None, "", has_succeeded
-        record.awaited = ()
-        record.until_elapsed = expiry_after(store, store.bounds.history_ms)
+        record.children, record.waiting_for, record.hold, record.awaited = [], None, "", ()
+        record.is_closed = True
 
 
 def expiry_after(store: Store, retention_ms: int) -> int:
@@ -194,12 +220,6 @@ def drop(store: Store, task: TaskId) -> None:
 def _drop_chunks(store: Store, record: WorkflowRecord) -> None:
     for number in range(record.chunks):
         store.journal_chunks.drop((record.task, number))
-
-
-def next_eviction(store: Store, timer: tuple[int, TaskId]) -> int:
-    """Return the cluster monotonic time at which a closed journal is deleted."""
-    is_over_budget = store.retained_journals.size_bytes > store.bounds.live_bytes // RETAINED_DIVISOR
-    return 0 if is_over_budget else timer[0]
 
 
 def find_outermost_workflow(store: Store, task: Task) -> Task:

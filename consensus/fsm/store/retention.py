@@ -1,123 +1,293 @@
-"""The retention of the task history: size accounting, the cutoff, and the bitmap of rows to delete early.
+"""The retention of the history: size accounting, expiry, and the bitmap of rows to delete early.
 
-The replicated bitmap has one bit per finished task. A row is marked when its task is purged, or when a manual retry
-makes the recorded outcome obsolete. Rows past the cutoff need no bit.
+The history has two pools with separate limits. One holds the failed tasks and whatever their retries need, and the
+other holds the rest. Each namespace has a share in each pool. A full pool expires the oldest rows of its largest share.
 
 Invariants:
-- The cutoff of the history is computed from the replicated state, so all peers expire the same tasks at the same index.
+- Expiry is computed from the replicated state, so all peers expire the same rows at the same index.
+- A row of one pool never expires a row of the other, and a namespace loses rows only while no other uses more.
+- Every row that expires before the end of its retention period is counted and reported.
 - Sizes do not depend on the encoded `Task`, which grows when a release appends a field.
-- Every peer deletes the marked rows from its local task history. Even a peer that was offline, restarted or installed a
-  snapshot therefore never reports an outdated outcome.
+- Every peer deletes the rows that the bitmap marks from its local history. Even a peer that was offline, restarted or
+  installed a snapshot therefore never reports the outcome of a task that was purged or retried.
 """
 
+from bisect import bisect_left
 from collections.abc import Iterable
+from operator import attrgetter
 
 from quorate.consensus.fsm.records.blobs import HistoryBlobs
-from quorate.consensus.fsm.records.core import PURGED_BLOCK_SIZE, HistoryUsage, PurgedBlock
-from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.records.core import PURGED_BLOCK_SIZE, PurgedBlock
+from quorate.consensus.fsm.records.history import CapacityLimit, EarlyExpiry, HistoryBlock, HistoryShare
+from quorate.consensus.fsm.store.store import FAILED, SUCCEEDED, Store
 from quorate.consensus.fsm.store.tables import encode
-from quorate.conversion.blobs import find_blobs
-from quorate.scheduling.model.task import Task, all_arguments
+from quorate.consensus.protocol.commands import PurgedTask
+from quorate.conversion.blobs import BlobId
+from quorate.scheduling.model.footprint import Footprint
+from quorate.scheduling.model.history import ArchivedRecord, HistoryRow, RetentionFloor
+from quorate.scheduling.model.task import Task, TaskId
 
 BLOCKS = 128
-"""The history expires in blocks of about 1/128 of `Limits.history_bytes`, so that the state needs no size per task."""
+"""A block holds at most about 1/128 of the capacity of its pool, and spans at most 1/128 of the retention period."""
+MIN_BLOCK_MS = 1_000
 PAGE_BYTES = 4_096
 ROW_BYTES = 228
-"""The size of the fixed fields in a history row."""
-INDEX_BYTES = 138
-"""The size of the fixed fields in the index entries of a history row."""
+"""The size of the fixed fields in the row of a task."""
+INDEX_BYTES = 156
+"""The size of the fixed fields in the index entries of that row."""
+RECORD_BYTES = 200
+"""The size of the fixed fields in the row of an archived record and in its index entries."""
 LINEAGE_BYTES = 128
 """The size of a parent and a root in a history row. Their index entries take about as much again."""
 LABEL_BYTES = 24
 ID_BYTES = 28
 
+_last_seq_of = attrgetter("last_seq")
 
-def payload_bytes(task: Task) -> int:
-    """Return the size of the fields of a task that can be large."""
-    size = len(task.args) + len(task.result or b"") + len(task.timeline) + ID_BYTES * len(task.after)
-    if task.options or task.runtime or task.error or task.labels or task.retry:
-        size += len(encode((task.options, task.runtime, task.error, task.labels, task.retry)))
+
+# --- sizes
+
+
+def payload_bytes(row: HistoryRow) -> int:
+    """Return the size of the fields of a task or record that can be large."""
+    if isinstance(row, ArchivedRecord):
+        return len(row.name) + len(row.data)
+    size = len(row.args) + len(row.result or b"") + len(row.timeline) + ID_BYTES * len(row.after)
+    if row.options or row.runtime or row.error or row.labels or row.retry:
+        size += len(encode((row.options, row.runtime, row.error, row.labels, row.retry)))
     return size
 
 
-def _stored_bytes(task: Task, payload: int) -> int:
-    """Estimate the disk space of a history row, including its index entries and the unused part of its pages."""
+def estimate_task_bytes(task: Task, payload: int) -> int:
+    """Estimate the disk space of a task's row, including its index entries and the unused part of its pages."""
     names = len(task.namespace) + len(task.queue) + len(task.handler) + len(task.key)
     lineage = 0 if task.lineage is None else LINEAGE_BYTES
-    row = ROW_BYTES + 2 * names + len(task.principal) + len(task.trace) + len(task.types_digest) + payload + lineage
-    row = PAGE_BYTES // (PAGE_BYTES // row) if row <= PAGE_BYTES else -(-row // PAGE_BYTES) * PAGE_BYTES
+    texts = len(task.principal) + len(task.trace) + len(task.types_digest)
+    row = _round_to_pages(ROW_BYTES + 2 * names + texts + payload + lineage)
     if task.labels:
         # Each label is also stored in a table and in the index of that table.
         row += 2 * (len(encode(task.labels)) + LABEL_BYTES * len(task.labels))
-    return row + INDEX_BYTES + names + lineage
+    return row + INDEX_BYTES + names + len(task.namespace) + lineage
 
 
-def add_to_history(store: Store, task: Task, payload: int) -> None:
-    """Count a task that has just ended, and expire the oldest tasks if the history exceeds its byte limit."""
-    if store.blobs.records:
-        _retain_blobs(store, task)
-    usage, limit = store.now.history, store.bounds.history_bytes
-    size = _stored_bytes(task, payload)
-    usage.total_bytes += size
-    usage.open_bytes += size
-    if usage.open_bytes * BLOCKS >= limit:
-        usage.blocks.append((task.end_seq, usage.open_bytes))
-        usage.open_bytes = 0
-    if usage.total_bytes > limit:
-        trim_history(usage, limit)
+def _round_to_pages(size: int) -> int:
+    return PAGE_BYTES // (PAGE_BYTES // size) if size <= PAGE_BYTES else -(-size // PAGE_BYTES) * PAGE_BYTES
 
 
-def _retain_blobs(store: Store, task: Task) -> None:
-    handled = task.runtime and task.runtime.handled
-    values = [all_arguments(task), task.result or b"", handled or b""]
-    # A journal can be large, so it is searched only in a cluster that has blobs.
-    if store.blobs.records and (journal := store.workflows.records.get(task.id)) is not None:
-        values += [store.journal_chunks.records[task.id, number].data for number in range(journal.chunks)]
-    if (checkpoints := store.checkpoints.records.get(task.id)) is not None:
-        values += [saved.state for saved in checkpoints.saved]
-    if blobs := list(dict.fromkeys(find_blobs(b"".join(values)))):
-        store.history_blobs.put(HistoryBlobs(task.end_seq, task.ended_age, blobs, task.id))
+def footprint_of(row: HistoryRow) -> Footprint:
+    """Return the footprint of one row."""
+    if isinstance(row, Task):
+        return Footprint(row.end_seq, row.end_seq, row.namespace, row.is_failure, row.history_bytes, tasks=1)
+    size = _round_to_pages(RECORD_BYTES + 3 * (len(row.namespace) + len(row.name)) + len(row.data))
+    return Footprint(row.end_seq, row.end_seq, row.namespace, row.is_failure, size, named_records=int(bool(row.name)))
 
 
-def release_history_blobs(store: Store, end_seq: int) -> None:
-    """Release the blobs of a finished task that leaves the history."""
-    if end_seq in store.history_blobs.records:
-        store.history_blobs.drop(end_seq)
+def footprints_of(task: Task) -> tuple[Footprint, ...]:
+    """Return the footprint of an ended task's row, followed by that of its archive if it has one."""
+    return (footprint_of(task),) if task.archive is None else (footprint_of(task), task.archive)
 
 
-def trim_history(usage: HistoryUsage, limit_bytes: int) -> None:
-    """Expire the oldest blocks of tasks until the rest fits in the limit."""
-    while usage.total_bytes > limit_bytes and usage.blocks:
-        end_seq, size = usage.blocks.pop(0)
-        usage.floor = max(usage.floor, end_seq)
-        usage.total_bytes -= size
+def purge_target(task: Task) -> PurgedTask:
+    return PurgedTask(task.id, footprints_of(task))
 
 
-def expired_end_seq(store: Store) -> int:
-    """Return the highest completion sequence number that the limits on rows and bytes have expired, or 0."""
-    return max(store.now.history.floor, store.now.end_seq - store.bounds.history_rows)
+# --- retention periods
 
+
+def is_failure_row(task: Task) -> bool:
+    """Return whether a task that is ending gets the retention of failures, because a retry may need it."""
+    if task.state is FAILED or task.runtime is None:
+        return task.state is FAILED
+    # The retry of a workflow continues its cancelled child workflows from their journals.
+    is_cancelled_child = task.state is not SUCCEEDED and task.runtime.has_journal and task.lineage is not None
+    return is_cancelled_child or task.runtime.is_needed_for_retry
+
+
+def retention_ms(store: Store, is_failure: bool) -> int:
+    """Return the retention period of a pool. Failures are never kept for less time than other tasks."""
+    return max(store.bounds.failure_ms, store.bounds.history_ms) if is_failure else store.bounds.history_ms
+
+
+def current_age(store: Store) -> int:
+    """Return the `ended_age` of a row that is created now."""
+    return max(0, store.age - store.now.adjustments.revoked_ms)
+
+
+def find_floor(store: Store, age: int) -> RetentionFloor:
+    """Return the floor at an age of the cluster from which the revoked downtime has been subtracted."""
+    ages = [age - retention_ms(store, is_failure) for is_failure in (False, True)]
+    return RetentionFloor(ages[0], ages[1], store.history_index.floors)
+
+
+def deletion_time(store: Store, ended_age: int, is_failure: bool) -> int:
+    """Return the cluster monotonic time from which no clock correction can bring an expired row back."""
+    clocks = store.now.adjustments
+    offset_ms = clocks.revoked_ms + clocks.unconfirmed_ms - clocks.downtime_ms
+    return max(0, ended_age + retention_ms(store, is_failure) + offset_ms)
+
+
+def next_expiry(is_failure: bool, store: Store, timer: tuple[int, str]) -> int:
+    return deletion_time(store, timer[0], is_failure)
+
+
+def expire(is_failure: bool, store: Store, timer: tuple[int, str]) -> None:
+    """Stop counting the oldest block of a share, whose retention period has ended. Delete a share that has none."""
+    share = store.history_shares.records[is_failure, timer[1]]
+    if share.blocks:
+        with store.history_shares.edit(share):
+            _pop_block(share)
+    else:
+        store.history_shares.drop(share.id)
+
+
+# --- capacity
+
+
+def count_rows(store: Store, footprint: Footprint, *, starts_block: bool = True) -> None:
+    """Count rows that have just been created. `starts_block` is False to expire them with the previous rows."""
+    share = store.history_shares.records.get((footprint.is_failure, footprint.namespace))
+    age = current_age(store)
+    if share is None or not share.blocks or (starts_block and _is_closed(store, share, age)):
+        share = _open_block(store, footprint, age)
+    store.history_shares.touch(share.id)
+    share.blocks[-1].last_seq = footprint.last_seq
+    _add_usage(store, share, share.blocks[-1], footprint, 1)
+
+
+def _is_closed(store: Store, share: HistoryShare, age: int) -> bool:
+    block, bounds = share.blocks[-1], store.bounds
+    if age > block.until_age:
+        return True
+    if share.is_failure:
+        return block.size_bytes * BLOCKS >= bounds.failure_bytes
+    return block.size_bytes * BLOCKS >= bounds.history_bytes or block.tasks * BLOCKS >= bounds.history_rows
+
+
+def _open_block(store: Store, footprint: Footprint, age: int) -> HistoryShare:
+    is_failure, namespace = footprint.is_failure, footprint.namespace
+    share = store.history_shares.records.get((is_failure, namespace))
+    if share is None:
+        store.history_shares.put(share := HistoryShare(is_failure, namespace))
+    until_age = age + max(MIN_BLOCK_MS, retention_ms(store, is_failure) // BLOCKS)
+    with store.history_shares.edit(share):
+        share.blocks.append(HistoryBlock(footprint.first_seq, footprint.last_seq, until_age))
+    store.timers.expect(deletion_time(store, share.oldest_age, is_failure))
+    return share
+
+
+def _add_usage(store: Store, share: HistoryShare, block: HistoryBlock, footprint: Footprint, change: int) -> None:
+    """Change the sizes of a block, its share and its pool. This avoids `edit`, because every task needs it."""
+    size_bytes = max(change * footprint.size_bytes, -block.size_bytes)
+    tasks = max(change * footprint.tasks, -block.tasks)
+    block.named_records = max(0, block.named_records + change * footprint.named_records)
+    pool = store.history_index.pool_of(share.is_failure)
+    for usage in (block, share, pool):
+        usage.size_bytes += size_bytes
+        usage.tasks += tasks
+    pool.by_bytes.changed[share.namespace] = pool.by_tasks.changed[share.namespace] = share
+
+
+def enforce_limits(store: Store) -> None:
+    """Expire the oldest rows of the largest shares until both pools fit in their limits."""
+    ordinary, failures, bounds = store.history_index.ordinary, store.history_index.failures, store.bounds
+    while ordinary.tasks > bounds.history_rows and (namespace := ordinary.by_tasks.find_largest()) is not None:
+        _evict_block(store, store.history_shares.records[False, namespace], "history_rows")
+    while ordinary.size_bytes > bounds.history_bytes and (namespace := ordinary.by_bytes.find_largest()) is not None:
+        _evict_block(store, store.history_shares.records[False, namespace], "history_bytes")
+    while failures.size_bytes > bounds.failure_bytes and (namespace := failures.by_bytes.find_largest()) is not None:
+        _evict_block(store, store.history_shares.records[True, namespace], "failure_bytes")
+
+
+def _evict_block(store: Store, share: HistoryShare, limit: CapacityLimit) -> None:
+    with store.history_shares.edit(share):
+        block = _pop_block(share)
+        share.floor, share.floor_age = block.last_seq, block.until_age
+    with_blobs = store.blob_index.pool_of(share.is_failure).by_namespace
+    while share.namespace in with_blobs and with_blobs[share.namespace][0] <= share.floor:
+        store.history_blobs.drop(with_blobs[share.namespace][0])
+    if block.until_age > current_age(store) - retention_ms(store, share.is_failure):
+        report_early_expiry(store, share, block.tasks + block.named_records, limit)
+
+
+def _pop_block(share: HistoryShare) -> HistoryBlock:
+    block = share.blocks.pop(0)
+    share.size_bytes -= block.size_bytes
+    share.tasks -= block.tasks
+    return block
+
+
+def report_early_expiry(store: Store, share: HistoryShare, count: int, limit: CapacityLimit) -> None:
+    if not count:
+        return
+    store.history_shares.touch(share.id)
+    share.expired_early += count
+    share.expired_early_age = store.age
+    if share.is_failure:
+        store.now.failures_expired_early += count
+    else:
+        store.now.history_expired_early += count
+    store.output.expired_early.append(EarlyExpiry(share.is_failure, share.namespace, count, limit))
+
+
+def retain_blobs(store: Store, task: TaskId, footprints: tuple[Footprint, ...], blobs: Iterable[BlobId]) -> None:
+    """Keep blobs for as long as the rows that refer to them. The first footprint must be that of the newest row."""
+    if distinct := list(dict.fromkeys(blobs)):
+        store.history_blobs.put(HistoryBlobs(footprints, current_age(store), distinct, task))
+
+
+# --- early deletion
 
 Span = tuple[int, int]
 """An inclusive range of completion sequence numbers (`end_seq`)."""
 
 
+def find_block(store: Store, footprint: Footprint) -> HistoryBlock | None:
+    """Return the block that counts some rows, or None if they have expired."""
+    share = store.history_shares.records.get((footprint.is_failure, footprint.namespace))
+    blocks = () if share is None else share.blocks
+    position = bisect_left(blocks, footprint.last_seq, key=_last_seq_of)
+    if position == len(blocks) or not blocks[position].first_seq <= footprint.first_seq <= footprint.last_seq:
+        return None
+    return blocks[position]
+
+
+def is_retained(store: Store, footprint: Footprint) -> bool:
+    """Return whether rows have neither expired nor been deleted."""
+    return find_block(store, footprint) is not None and not is_purged(store, footprint.first_seq)
+
+
+def delete_rows(store: Store, footprint: Footprint) -> None:
+    """Delete rows from the history of every peer, and free their capacity and their blobs."""
+    block = find_block(store, footprint)
+    if block is None or is_purged(store, footprint.first_seq):
+        return
+    share = store.history_shares.records[footprint.is_failure, footprint.namespace]
+    store.history_shares.touch(share.id)
+    _add_usage(store, share, block, footprint, -1)
+    for end_seq in footprint.end_seqs:
+        mark_purged(store, end_seq)
+        for table in (store.history_blobs, store.recent_records):
+            if end_seq in table.records:
+                table.drop(end_seq)
+
+
 def mark_purged(store: Store, end_seq: int) -> None:
     number, bit = divmod(end_seq, PURGED_BLOCK_SIZE)
     block = store.purged.records.get(number)
-    if block is None:  # Delete the blocks that cover only expired rows, so that the bitmap does not grow forever.
-        for old in [old for old in store.purged.records if (old + 1) * PURGED_BLOCK_SIZE <= expired_end_seq(store)]:
-            store.purged.drop(old)
+    if block is None:
+        _trim_bitmap(store)
     bits = bytearray(PURGED_BLOCK_SIZE // 8 if block is None else block.bits)
     bits[bit >> 3] |= 1 << (bit & 7)
     store.purged.put(PurgedBlock(number, bytes(bits)))
     store.output.purged.append(end_seq)
-    release_history_blobs(store, end_seq)
 
 
-def is_retained(store: Store, end_seq: int) -> bool:
-    """Return whether a history row is still within the retention limits on rows and bytes."""
-    return expired_end_seq(store) < end_seq <= store.now.end_seq
+def _trim_bitmap(store: Store) -> None:
+    """Delete the parts of the bitmap that cover only expired rows, so that it does not grow forever."""
+    shares = store.history_shares.records.values()
+    oldest = min([share.blocks[0].first_seq for share in shares if share.blocks], default=0)
+    for number in [number for number in store.purged.records if (number + 1) * PURGED_BLOCK_SIZE <= oldest]:
+        store.purged.drop(number)
 
 
 def is_purged(store: Store, end_seq: int) -> bool:

@@ -12,11 +12,13 @@ from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
+from operator import attrgetter
 from sys import intern
 from typing import Any
 
 import msgspec
 
+from quorate.consensus.fsm.records.archives import ArchiveCopy, RecentRecord, RestoredPart
 from quorate.consensus.fsm.records.blobs import BlobIndex, BlobRecord, HistoryBlobs
 from quorate.consensus.fsm.records.conflicts import ConflictIndex, ConflictRecord, EpisodeKey, ReconciliationRecord
 from quorate.consensus.fsm.records.coordination import (
@@ -46,7 +48,8 @@ from quorate.consensus.fsm.records.core import (
     StoppingAttempt,
     Tombstone,
 )
-from quorate.consensus.fsm.records.kv import CheckpointIndex, KvIndex, KvRecord, TaskCheckpoints
+from quorate.consensus.fsm.records.history import EarlyExpiry, HistoryIndex, HistoryShare
+from quorate.consensus.fsm.records.kv import KvIndex, KvRecord, TaskCheckpoints
 from quorate.consensus.fsm.records.resources import (
     Breaker,
     BreakerIndex,
@@ -62,7 +65,7 @@ from quorate.consensus.fsm.records.resources import (
 from quorate.consensus.fsm.records.schedules import ScheduleIndex, ScheduleRecord
 from quorate.consensus.fsm.records.sorted_index import Counts, Groups, LargeGroups, Lookup, SortedIndex
 from quorate.consensus.fsm.records.updates import UPDATE_BYTES, UpdateIndex, UpdateRecord
-from quorate.consensus.fsm.records.workflows import AbandonedChildren, JournalChunk, RetainedJournals, WorkflowRecord
+from quorate.consensus.fsm.records.workflows import AbandonedChildren, JournalChunk, WorkflowRecord
 from quorate.consensus.fsm.store.indexes import IdempotencyIndex, ResourceUsage, TaskTimers
 from quorate.consensus.fsm.store.ready_queue import ReadyQueue
 from quorate.consensus.fsm.store.tables import AnyTable, StateTable, Tables, TaskTable
@@ -74,6 +77,7 @@ from quorate.consensus.protocol.levels import OLDEST
 from quorate.conversion.blobs import REFERENCE_MARKER
 from quorate.scheduling.model.configs import TaskConfigRecord
 from quorate.scheduling.model.declaration import Declaration
+from quorate.scheduling.model.history import ArchivedRecord, HistoryRow, ShareId
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.lifecycle import RETRIED_HOLDS, is_held
 from quorate.scheduling.model.task import (
@@ -132,8 +136,11 @@ class ApplyResult(msgspec.Struct):
     """
     ended: list[Task] = []
     """Final records of the tasks that ended, in order, to be written to history."""
+    archived: list[ArchivedRecord] = []
+    """The other new rows of the history, in order."""
     purged: list[int] = []
-    """The completion sequence numbers (`end_seq`) of the tasks to delete from the task history."""
+    """The completion sequence numbers (`end_seq`) of the rows to delete from the history."""
+    expired_early: list[EarlyExpiry] = []
     changed_peers: list[str] = []
     """The peers whose sessions were opened, opened again or ended."""
     changed_clients: list[str] = []
@@ -148,6 +155,13 @@ class ApplyResult(msgspec.Struct):
     """The workflows whose `cached_fence` was cleared."""
     published: list[TaskId] = []
     """The workflows whose published values have changed."""
+
+    @property
+    def history_rows(self) -> list[HistoryRow]:
+        """All new rows of the history, in order."""
+        if not self.archived:
+            return list(self.ended)
+        return sorted([*self.ended, *self.archived], key=attrgetter("end_seq"))
 
 
 class Store(Tables):
@@ -188,8 +202,14 @@ class Store(Tables):
         """(`end_seq`, task ID) of the ended tasks whose dependents are not all notified yet."""
         self.value_index = KvIndex()
         self.blob_index = BlobIndex()
-        self.checkpoint_index = CheckpointIndex()
-        self.retained_journals = RetainedJournals()
+        self.checkpoint_bytes = 0
+        self.history_index = HistoryIndex()
+        self.recent_names: Groups[str, int] = Groups()
+        """The `end_seq` of the recent records that have each name."""
+        self.recent_expiry: SortedIndex[tuple[int, int]] = SortedIndex()
+        """(expiry time, `end_seq`) of each recent record."""
+        self.copy_expiry: SortedIndex[tuple[int, TaskId]] = SortedIndex()
+        """(expiry time, task ID) of each copy of an archive."""
         self.abandoning: SortedIndex[TaskId] = SortedIndex()
         """The keys of the `abandoned` records that have children to cancel."""
         self.update_index = UpdateIndex()
@@ -251,6 +271,10 @@ class Store(Tables):
         self.updates = StateTable[int, UpdateRecord](UpdateRecord, "number", index=self._index_update)
         self.blobs = StateTable[str, BlobRecord](BlobRecord, "id", index=self.blob_index.adjust)
         self.history_blobs = StateTable[int, HistoryBlobs](HistoryBlobs, "end_seq", index=self.blob_index.count_history)
+        self.history_shares = StateTable[ShareId, HistoryShare](HistoryShare, "id", index=self.history_index.adjust)
+        self.recent_records = StateTable[int, RecentRecord](RecentRecord, "end_seq", index=self._index_recent)
+        self.archive_copies = StateTable[TaskId, ArchiveCopy](ArchiveCopy, "task", index=self._index_copy)
+        self.restored_parts = StateTable[ChunkKey, RestoredPart](RestoredPart, "task", "number")
         super().__init__()
 
         self.now = StateCounters()
@@ -560,9 +584,29 @@ class Store(Tables):
             self.keys[tombstone.namespace, tombstone.key] = tombstone.id
         if tombstone.end_seq:
             self.tombstone_expiry.append((tombstone.until_elapsed, tombstone.id, tombstone.end_seq))
-            self.timers.expect(tombstone.until_elapsed)
-        if self.tombstone_bytes > self.bounds.tombstone_bytes:
-            self.timers.expect(0)  # Older tombstones now expire early.
+        self._expect_removal(tombstone.until_elapsed)
+
+    def _index_recent(self, recent: RecentRecord, change: int) -> None:
+        row = recent.row
+        self.tombstone_bytes += change * (len(row.name) + len(row.data))
+        self.recent_expiry.adjust((recent.until_elapsed, row.end_seq), change)
+        if row.name:
+            self.recent_names.adjust(row.name, row.end_seq, change)
+        if change > 0:
+            self._expect_removal(recent.until_elapsed)
+
+    def _index_copy(self, copy: ArchiveCopy, change: int) -> None:
+        self.tombstone_bytes += change * copy.size_bytes
+        self.live_bytes += change * copy.size_bytes
+        self.copy_expiry.adjust((copy.until_elapsed, copy.task), change)
+        for dependency in copy.dependencies:
+            self.blob_index.count(copy.task, dependency.result or b"", change)
+        if change > 0:
+            self._expect_removal(copy.until_elapsed)
+
+    def _expect_removal(self, until_elapsed: int) -> None:
+        # Above the limit, the older tombstones, records and copies expire early.
+        self.timers.expect(0 if self.tombstone_bytes > self.bounds.tombstone_bytes else until_elapsed)
 
     def _index_schedule(self, schedule: ScheduleRecord, change: int) -> None:
         self.live_bytes += change * len(schedule.spec.task.args)
@@ -580,10 +624,8 @@ class Store(Tables):
             index.orphans.include(value.address, change > 0 and self.is_orphaned(value.session))
 
     def _index_checkpoints(self, record: TaskCheckpoints, change: int) -> None:
-        self.checkpoint_index.size += change * record.size
+        self.checkpoint_bytes += change * record.size
         self.blob_index.count(record.task, b"".join([saved.state for saved in record.saved]), change)
-        if record.until_elapsed:
-            self.checkpoint_index.ended.adjust((record.until_elapsed, record.task), change)
 
     def _index_ticket(self, ticket: LockTicket, change: int) -> None:
         self.live_bytes += change * len(ticket.data)
@@ -614,9 +656,7 @@ class Store(Tables):
             self.recovering.adjust(task, failure.number, change)
 
     def _index_journal(self, record: WorkflowRecord, change: int) -> None:
-        if record.until_elapsed:
-            self.retained_journals.count(record, change)
-        else:
+        if not record.is_closed:  # The copy of its archive counts a closed journal.
             self.live_bytes += change * record.size_bytes
 
     def _index_chunk(self, chunk: JournalChunk, change: int) -> None:

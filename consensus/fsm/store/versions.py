@@ -27,7 +27,7 @@ SCAN_LIMIT = 500
 def pinned_version(store: Store, task: Task) -> str:
     """Return the version with which a workflow began its journal, or "" for any other task."""
     record = store.workflows.records.get(task.id)
-    return "" if record is None or record.until_elapsed else record.version
+    return "" if record is None or record.is_closed else record.version
 
 
 def handler_rollout(store: Store, handler: str) -> RolloutRecord | None:

@@ -8,41 +8,40 @@ from msgspec.structs import replace
 
 from quorate.consensus.fsm.records.core import NotifyState
 from quorate.consensus.fsm.resources.priority import propagate_urgency, update_boost
-from quorate.consensus.fsm.store import journals, updates
-from quorate.consensus.fsm.store.retention import is_purged, is_retained, mark_purged
+from quorate.consensus.fsm.store import archive, updates
+from quorate.consensus.fsm.store.retention import delete_rows, is_purged, is_retained
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks.tombstones import drop
 from quorate.consensus.fsm.tasks.transitions import live_task, record_event
-from quorate.consensus.protocol.commands import Done, PurgeTasks
+from quorate.consensus.protocol.commands import Done, PurgedTask, PurgeTasks
 from quorate.consensus.protocol.commands.resources import SetPriority
 from quorate.scheduling.model.options import TaskOptions
-from quorate.scheduling.model.task import TaskId
 
 
 def purge(store: Store, command: PurgeTasks) -> Done:
     store.check_lookup(command.lookup_index)
-    return Done([_purge_one(store, task, end_seq) for task, end_seq in command.tasks])
+    return Done([_purge_one(store, target) for target in command.tasks])
 
 
-def _purge_one(store: Store, task: TaskId, end_seq: int) -> str:
+def _purge_one(store: Store, target: PurgedTask) -> str:
+    task, row = target.id, target.rows[0]
     if task in store.tasks.records:
         return "not_ended"
     tombstone = store.tombstones.records.get(task)
     if tombstone is not None:
         if task in store.dependents or tombstone.notify_state is not NotifyState.COMPLETE:
             return "needed"
-        if tombstone.end_seq != end_seq:
+        if tombstone.end_seq != row.last_seq:
             return "changed"
         drop(store, tombstone)
-    elif is_purged(store, end_seq):
+    elif is_purged(store, row.last_seq):
         return ""
-    elif not is_retained(store, end_seq):
+    elif not is_retained(store, row):
         return "not_found"
-    journals.drop(store, task)
+    archive.drop_copy(store, task)
     updates.purge(store, task)
-    if task in store.checkpoints.records:
-        store.checkpoints.drop(task)
-    mark_purged(store, end_seq)
+    for footprint in target.rows:
+        delete_rows(store, footprint)
     return ""
 
 

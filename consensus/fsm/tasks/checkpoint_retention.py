@@ -1,33 +1,27 @@
 """Retention of checkpoints after their task ends, and selection of the checkpoint to resume from.
 
-Invariant: a failed task keeps its checkpoints for the history retention period. A successful task keeps only the
+Invariant: a failed task keeps its checkpoints for as long as it is retained. A successful task keeps only the
 checkpoint committed with its result. A cancelled task keeps none.
 """
 
+from quorate.consensus.fsm.records.kv import TaskCheckpoints
 from quorate.consensus.fsm.store.store import SUCCEEDED, Store
 from quorate.scheduling.messages import Detail, coded
 from quorate.scheduling.model.effects import SavedCheckpoint
 from quorate.scheduling.model.task import State, TaskId
 
 
-def start_retention(store: Store, task: TaskId, state: State) -> None:
-    """Discard the checkpoints that an ended task no longer needs, and set an expiry time for the rest."""
+def discard_unneeded(store: Store, task: TaskId, state: State) -> None:
+    """Discard the checkpoints that an ended task no longer needs. The others become part of its archive."""
     record = store.checkpoints.records.get(task)
     if record is None:
         return
     with store.checkpoints.edit(record):
-        record.resumable, record.until_elapsed = state is State.FAILED, store.now.elapsed + store.bounds.history_ms
+        record.resumable = state is State.FAILED
         if not record.resumable:
             record.saved = [saved for saved in record.saved if state is SUCCEEDED and saved.number == record.final]
     if not record.saved:
         store.checkpoints.drop(task)
-
-
-def cancel_retention(store: Store, task: TaskId) -> None:
-    """Clear the expiry time of a task's checkpoints, so that a manual retry can resume from them."""
-    if (record := store.checkpoints.records.get(task)) is not None:
-        with store.checkpoints.edit(record):
-            record.until_elapsed = 0
 
 
 def describe_resume_point(store: Store, task: TaskId) -> Detail:
@@ -38,7 +32,10 @@ def describe_resume_point(store: Store, task: TaskId) -> Detail:
 
 def resume_candidates(store: Store, task: TaskId) -> tuple[SavedCheckpoint, ...]:
     """Return the checkpoints from which an attempt may resume, newest first."""
-    record = store.checkpoints.records.get(task)
+    return list_candidates(store.checkpoints.records.get(task))
+
+
+def list_candidates(record: TaskCheckpoints | None) -> tuple[SavedCheckpoint, ...]:
     if record is None:
         return ()
     newest = record.chosen or record.last

@@ -7,9 +7,8 @@ Invariants:
 - When storage is full, checkpoints of ended tasks are evicted first, oldest first.
 """
 
-from itertools import islice
-
 from quorate.consensus.fsm.records.kv import TaskCheckpoints
+from quorate.consensus.fsm.store import archive
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks.transitions import DETAIL_CHARS, check_fence, record_event
 from quorate.consensus.protocol.commands import (
@@ -23,12 +22,6 @@ from quorate.conversion.blobs import value_size
 from quorate.scheduling.messages import coded
 from quorate.scheduling.model.effects import Checkpoint, SavedCheckpoint, checksum_of
 from quorate.scheduling.model.task import Task
-
-EVICTED_MAX = 100
-"""Maximum number of ended tasks whose checkpoints are deleted to make room for one new checkpoint.
-
-This bounds the work per command.
-"""
 
 
 def save(store: Store, command: SaveCheckpoint) -> Done:
@@ -44,8 +37,7 @@ def validate(store: Store, checkpoint: Checkpoint) -> None:
         raise Rejection("checkpoint_too_large", field="state", size=total, limit=bounds.checkpoint_bytes)
     if checksum_of(checkpoint.state) != checkpoint.checksum:
         raise Rejection("checksum", field="state")
-    missing = store.checkpoint_index.size + size - bounds.checkpoint_total_bytes
-    if missing > 0 and missing > sum([ended.size for ended in _evictable(store)]):
+    if store.checkpoint_bytes + size > bounds.checkpoint_total_bytes:
         raise Rejection("too_many_bytes.checkpoints", field="state", size=size, limit=bounds.checkpoint_total_bytes)
 
 
@@ -54,10 +46,6 @@ def append(store: Store, task: Task, checkpoint: Checkpoint, *, is_final: bool =
 
     The final checkpoint is committed with the task's result, and retained after the task has succeeded.
     """
-    room = store.bounds.checkpoint_total_bytes - len(checkpoint.state)
-    for ended in _evictable(store):
-        if store.checkpoint_index.size > room:
-            store.checkpoints.drop(ended.task)
     record = store.checkpoints.drop(task.id) if task.id in store.checkpoints.records else TaskCheckpoints(task.id)
     record.last += 1
     record.final = record.last if is_final else record.final
@@ -71,10 +59,6 @@ def append(store: Store, task: Task, checkpoint: Checkpoint, *, is_final: bool =
     record.saved = [*(saved for saved in record.saved if saved not in evicted), new]
     store.checkpoints.put(record)
     return record.last
-
-
-def _evictable(store: Store) -> list[TaskCheckpoints]:
-    return [store.checkpoints.records[task] for _, task in islice(store.checkpoint_index.ended, EVICTED_MAX)]
 
 
 def reject_checkpoint(store: Store, command: RejectCheckpoint) -> None:
@@ -96,6 +80,7 @@ def restore_from(store: Store, command: RestoreCheckpoint) -> None:
     store.checkpoints.touch(command.task)
     saved.rejected = ""
     record.chosen, record.chosen_at = saved.number, store.now.fence
+    archive.keep_copy(store, command.task)
     task = store.tasks.records.get(command.task)
     if task is not None:
         store.tasks.touch(task.id)

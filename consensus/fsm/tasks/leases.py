@@ -28,12 +28,11 @@ from quorate.consensus.fsm.records.core import HandlerRecord, PeerLoss, PeerSess
 from quorate.consensus.fsm.resources import shards
 from quorate.consensus.fsm.resources.builds import record_build
 from quorate.consensus.fsm.resources.rollouts import record_outcome
-from quorate.consensus.fsm.store.retention import is_retained, mark_purged
 from quorate.consensus.fsm.store.store import HELD, READY, Store
 from quorate.consensus.fsm.tasks import schedules
 from quorate.consensus.fsm.tasks.failures import recover_lost_attempt
 from quorate.consensus.fsm.tasks.peer_failures import assess, record_return
-from quorate.consensus.fsm.tasks.transitions import end_call, record_end, record_event, requeue
+from quorate.consensus.fsm.tasks.transitions import end_call, record_event, replace_row, requeue
 from quorate.consensus.protocol.commands import (
     CloseSession,
     OpenSession,
@@ -77,9 +76,7 @@ def _record_stack(store: Store, attempt: StoppingAttempt, stack: str) -> None:
         task.error = TaskError("Cancelled", task.reason, traceback=stack, coded=message)
     elif task.error is not None:
         task.error = replace(task.error, traceback=stack)
-    if is_retained(store, task.end_seq):
-        mark_purged(store, task.end_seq)  # Rows of the history never change, so the task gets a new one.
-    record_end(store, task, tombstone.notify_state, tombstone.notified_seq)
+    replace_row(store, task)
 
 
 def _end(store: Store, attempt: StoppingAttempt) -> None:

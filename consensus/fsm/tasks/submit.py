@@ -24,14 +24,14 @@ from quorate.consensus.fsm.records.core import NotifyState, Tombstone, unpack_ta
 from quorate.consensus.fsm.resources import namespaces
 from quorate.consensus.fsm.resources.configs import validate_config_reference
 from quorate.consensus.fsm.resources.priority import propagate_urgency, update_boost
+from quorate.consensus.fsm.store import archive
 from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.journals import mark_workflow
 from quorate.consensus.fsm.store.ownership import check_owned
-from quorate.consensus.fsm.store.retention import is_purged, is_retained, mark_purged
+from quorate.consensus.fsm.store.retention import delete_rows, footprint_of, is_purged
 from quorate.consensus.fsm.store.store import FAILED, HELD, Store
 from quorate.consensus.fsm.store.unread_signals import find_receiver
 from quorate.consensus.fsm.tasks import transitions, workflows
-from quorate.consensus.fsm.tasks.checkpoint_retention import cancel_retention
 from quorate.consensus.fsm.tasks.deadlines import start_expiry, start_total_timeout
 from quorate.consensus.fsm.tasks.dependencies import fail_dependent, fails_dependent, retract_notifications
 from quorate.consensus.fsm.tasks.failures import is_in_failure_handler, reset_for_retry
@@ -425,6 +425,7 @@ def _begin(store: Store, task: Task, held: bool, kind: str) -> Tombstone | None:
             task.pending_dependencies += 1  # Keep the task blocked until the caller fails it.
     if task.options is not None:
         start_total_timeout(store, task)
+    archive.drop_copy(store, task.id)  # The ID may have belonged to a task that has left the history.
     store.tasks.put(task)
     store.attach(task)
     if held:
@@ -456,10 +457,8 @@ def retry(store: Store, command: RetryTask) -> Done:
     _check_unique_key(store, task)
     workflows.check_retry(store, task)
     plan = SubmissionPlan(new={task.id: NewTask(task.id, task.handler, task.args, task.namespace)})
-    found = {
-        dependency: FinishedDependency(dependency, FAILED if result is None else State.SUCCEEDED, result, producer)
-        for dependency, result, producer in (task.runtime.dependency_results if task.runtime else ())
-    } | {finished.id: finished for finished in command.found}
+    copy = archive.find_copy(store, task)
+    found = {finished.id: finished for finished in (*(copy.dependencies if copy else ()), *command.found)}
     for dependency in task.after:
         if not (dependency in found or dependency in store.tasks.records or dependency in store.tombstones.records):
             store.check_lookup(command.lookup_index)
@@ -513,16 +512,15 @@ def revive_task(store: Store, task: Task) -> None:
     """Clear an ended task's outcome so that it can run again, and delete the stored records of that outcome."""
     if task.id in store.tombstones.records:
         retract_notifications(store, store.tombstones.drop(task.id))
-    cancel_retention(store, task.id)
+    archive.revive(store, task)
     workflows.reopen(store, task)
-    if is_retained(store, task.end_seq):
-        # Delete the old outcome from the task history, so that a peer that misses the retry cannot report it.
-        mark_purged(store, task.end_seq)
+    # Delete the old outcome from the task history, so that a peer that misses the retry cannot report it.
+    delete_rows(store, footprint_of(task))
     task.failures = task.peer_failures = task.pending_dependencies = 0
     reset_for_retry(task)
     task.peer, task.incarnation, task.result, task.error = "", 0, None, None
-    task.ended_stamp = task.end_seq = task.due_ms = 0
-    task.due_by_age = False
+    task.ended_stamp = task.end_seq = task.due_ms = task.history_bytes = 0
+    task.due_by_age = task.is_failure = False
 
 
 def is_replaceable(task: Task | NewTask) -> bool:

@@ -7,15 +7,15 @@ been notified. A peer that searched its history before the task ended would then
 raises `lookup_floor`, and commands based on such a search are rejected.
 """
 
+from collections.abc import Callable
+from typing import Any
+
 from quorate.consensus.fsm.records.core import NotifyState, Tombstone
+from quorate.consensus.fsm.store.archive import RECENT_MS
 from quorate.consensus.fsm.store.store import Store
 from quorate.scheduling.model.task import TaskId
 
-TOMBSTONE_MS = 15_000
-"""How long an ended task normally stays in the replicated state.
-
-This is longer than the default request timeout, so a request in flight rarely has to repeat its history lookup.
-"""
+TOMBSTONE_MS = RECENT_MS
 MIN_TOMBSTONE_MS = 2_000
 """How long an ended task stays in the replicated state while the tombstones exceed `Limits.tombstone_bytes`."""
 IDLE_DELAY_MS = 300_000
@@ -58,13 +58,18 @@ def next_expiry(store: Store, _item: object) -> int | None:
     return None
 
 
-def idle_expiry(store: Store, item: object) -> int | None:
-    """Return the cluster monotonic time (ms) at which an idle leader appends an entry to delete tombstones.
+def next_removal(store: Store, timer: tuple[int, object]) -> int:
+    """Return when a recent record or the copy of an archive expires. These follow the rules of tombstones."""
+    return max(0, timer[0] - _lifetime_reduction_ms(store))
+
+
+def when_idle(next_due: Callable[[Store, Any], int | None], store: Store, item: object) -> int | None:
+    """Return the cluster monotonic time (ms) at which an idle leader appends an entry for an expiry of this module.
 
     The delay keeps a cluster from writing to disk after every burst of tasks. It does not apply while the tombstones
     exceed their size limit, and it does not keep a task visible beyond the retention period of the history.
     """
-    due = next_expiry(store, item)
+    due = next_due(store, item)
     if due is None or _lifetime_reduction_ms(store):
         return due
     return due + min(IDLE_DELAY_MS, max(0, store.bounds.history_ms - TOMBSTONE_MS))

@@ -10,8 +10,6 @@ Invariants:
   cancellation, timeout or lease expiry, its commands are rejected with `stale_fence`.
 """
 
-from collections.abc import Iterator
-
 import msgspec
 
 from quorate.consensus.fsm.records.coordination import attempt_lease
@@ -20,9 +18,8 @@ from quorate.consensus.fsm.records.workflows import AbandonedChildren, WorkflowR
 from quorate.consensus.fsm.resources.breakers import end_probe, start_probe
 from quorate.consensus.fsm.resources.priority import find_overtaken, record_run_time, update_boost
 from quorate.consensus.fsm.resources.rollouts import assign_variants
-from quorate.consensus.fsm.store import journals, unread_signals
+from quorate.consensus.fsm.store import archive, journals, retention, unread_signals
 from quorate.consensus.fsm.store.indexes import runtime_of
-from quorate.consensus.fsm.store.retention import add_to_history, payload_bytes
 from quorate.consensus.fsm.store.store import (
     BLOCKED,
     CANCELLED,
@@ -37,13 +34,13 @@ from quorate.consensus.fsm.store.store import (
     Store,
 )
 from quorate.consensus.fsm.store.tables import encode
-from quorate.consensus.fsm.tasks.checkpoint_retention import describe_resume_point, start_retention
+from quorate.consensus.fsm.tasks.checkpoint_retention import describe_resume_point, discard_unneeded
 from quorate.consensus.fsm.tasks.peer_failures import close_plan, record_recovery
-from quorate.consensus.fsm.tasks.tombstones import TOMBSTONE_MS, drop_if_unused
-from quorate.consensus.protocol.commands import Rejection
+from quorate.consensus.fsm.tasks.tombstones import drop_if_unused
+from quorate.consensus.protocol.commands import FinishedDependency, Rejection
 from quorate.consensus.protocol.commands.entry import AttemptCommand
 from quorate.consensus.protocol.events import TaskEvent
-from quorate.conversion.blobs import find_blobs
+from quorate.conversion.blobs import BlobId, find_blobs
 from quorate.scheduling.messages import Detail, truncate
 from quorate.scheduling.model.failures import describe_as_call, failed_calls_of
 from quorate.scheduling.model.journal import TEXT_MAX, Ended, JournalEvent
@@ -55,6 +52,7 @@ from quorate.scheduling.model.task import (
     TaskError,
     TaskId,
     TimelineEvent,
+    all_arguments,
     total_args_bytes,
     unique_key_of,
 )
@@ -66,11 +64,6 @@ NEEDS_INTERVENTION = "needs_intervention"
 """The `reason` of a task that a recovery strategy has held for an operator."""
 CUSTOM_EVENT = "event"
 """Event kind of the custom events that handlers emit."""
-KEPT_RESULTS_BYTES = 8_192
-"""The total size of the results of its dependencies that a failed task keeps."""
-KEPT_RESULT_OVERHEAD_BYTES = 64
-TOMBSTONE_STEP_MS = 1_000
-"""The removal times of ended tasks are rounded up to this interval, so that one log entry removes many tasks."""
 
 
 _timeline_decoder = msgspec.msgpack.Decoder(list[msgspec.Raw])
@@ -380,21 +373,7 @@ def fail(store: Store, task: Task, error: TaskError, reason: str) -> None:
     """Fail an unfinished task permanently, whether it is running or waiting."""
     stop(store, task)
     task.error, task.reason = error, reason
-    if task.after and (kept := tuple(_select_kept_results(store, task))):
-        runtime_of(task).dependency_results = kept
     _end(store, task, FAILED, reason or error.type)
-
-
-def _select_kept_results(store: Store, task: Task) -> Iterator[tuple[TaskId, bytes | None, tuple[str, str] | None]]:
-    """Yield the outcomes of a task's dependencies that let it run, as far as they are small and need no blob."""
-    room_bytes = KEPT_RESULTS_BYTES
-    for ended in filter(None, map(store.tombstones.records.get, task.after)):
-        size = KEPT_RESULT_OVERHEAD_BYTES + len(ended.result or b"")
-        is_satisfied = ended.state is SUCCEEDED or task.run_after_failure
-        if is_satisfied and size <= room_bytes and not find_blobs(ended.result or b""):
-            room_bytes -= size
-            producer = ended.producer if (record := ended.record) is None else record.producer
-            yield ended.id, ended.result, producer
 
 
 def cancel(store: Store, task: Task, reason: str, *, has_stopped: bool = False) -> None:
@@ -410,32 +389,78 @@ def _end(store: Store, task: Task, state: State, detail: Detail) -> None:
     if task.runtime is not None:
         close_plan(task, "ended")
     task.state, task.ended_stamp = state, store.now.stamp
+    if task.lineage is not None:
+        _note_caller(store, task, task.lineage.parent)
     record_event(store, task, str(state), detail)
     if store.workflows.records or store.abandoned.records:
         hand_over_signals(store, task, state)
         journals.close(store, task, has_succeeded=state is SUCCEEDED)
         store.throttle_index.suspect(task.id)
         if task.lineage is not None:
-            if state is FAILED and (parent := journals.find_open(store, task.lineage.parent)) is not None:
-                runtime_of(task).failed_while_awaited |= task.id in parent.children
             end_call(store, task.lineage.parent, outcome_of(task))
     if store.checkpoints.records:
-        start_retention(store, task.id, state)
+        discard_unneeded(store, task.id, state)
     if store.recovering:
         record_recovery(store, task)
     store.tasks.drop(task.id)
     store.detach(task)
-    record_end(store, task, PENDING if task.id in store.dependents else COMPLETE)
+    dependencies = _keep_dependencies(store, task) if state is FAILED else []
+    task.is_failure = retention.is_failure_row(task)
+    archived_blobs = archive.save(store, task, dependencies)
+    _add_row(store, task, archived_blobs, PENDING if task.id in store.dependents else COMPLETE)
     for dependency in task.after:
         store.stale_priorities[dependency] = None
         drop_if_unused(store, dependency)
 
 
-def record_end(store: Store, task: Task, notify_state: NotifyState, notified_seq: int = 0) -> None:
+def _note_caller(store: Store, task: Task, parent: TaskId) -> None:
+    """Record in an ending task whether a workflow waits for it, or has ended and will ask for it when it is retried."""
+    record, abandoned = journals.find_open(store, parent), store.abandoned.records.get(parent)
+    if record is not None and task.id in record.children:
+        if task.state is FAILED:
+            runtime_of(task).failed_while_awaited = True
+    elif task.state is SUCCEEDED:
+        was_retried_alone = task.runtime is not None and task.runtime.failed_while_awaited
+        if was_retried_alone or (abandoned is not None and task.id in abandoned.children):
+            runtime_of(task).is_needed_for_retry = True
+
+
+def _keep_dependencies(store: Store, task: Task) -> list[FinishedDependency]:
+    """Return the outcomes that let a failed task run, and retain the dependencies that have no such outcome yet."""
+    if task.id in store.dependents:
+        runtime_of(task).is_needed_for_retry = True  # Its dependents can be retried long after this task.
+    outcomes = []
+    for dependency in task.after:
+        if (ended := store.tombstones.records.get(dependency)) is None:
+            store.tasks.touch(dependency)
+            runtime_of(store.tasks.records[dependency]).is_needed_for_retry = True
+        elif ended.state is SUCCEEDED or task.run_after_failure:
+            producer = ended.producer if (record := ended.record) is None else record.producer
+            outcomes.append(FinishedDependency(ended.id, ended.state, ended.result, producer))
+    return outcomes
+
+
+def replace_row(store: Store, task: Task) -> None:
+    """Store a changed copy of an ended task. Rows of the history never change, so the task gets a new one."""
+    tombstone, old = store.tombstones.records.get(task.id), store.history_blobs.records.get(task.end_seq)
+    retention.delete_rows(store, retention.footprint_of(task))
+    blobs = [] if old is None else old.blobs
+    if tombstone is None:
+        _add_row(store, task, blobs, COMPLETE)
+    else:
+        _add_row(store, task, blobs, tombstone.notify_state, tombstone.notified_seq)
+
+
+def _add_row(
+    store: Store, task: Task, archived_blobs: list[BlobId], notify_state: NotifyState, notified_seq: int = 0
+) -> None:
     """Give an ended task a new row in the history, and the tombstone that stays in the replicated state for a while."""
     now = store.now
     now.end_seq += 1
-    task.end_seq, task.ended_age = now.end_seq, max(0, store.age - now.adjustments.revoked_ms)
+    follows_archive = task.archive is not None and not task.end_seq
+    task.end_seq, task.ended_age = now.end_seq, retention.current_age(store)
+    payload_bytes = retention.payload_bytes(task)
+    task.history_bytes = retention.estimate_task_bytes(task, payload_bytes)
     result, task.result = task.result, None
     packed = encode(task)
     task.result = result
@@ -451,16 +476,20 @@ def record_end(store: Store, task: Task, notify_state: NotifyState, notified_seq
         result,
         now.index,
         task.end_seq,
-        ((now.elapsed + TOMBSTONE_MS) // TOMBSTONE_STEP_MS + 1) * TOMBSTONE_STEP_MS,
+        archive.removal_time(store),
         args_bytes + len(result or b"") + len(handled or b""),
         packed,
         notify_state,
         notified_seq,
-        payload_bytes(task),
+        payload_bytes,
     )
     store.tombstones.put(tombstone)
     store.output.ended.append(task)
-    add_to_history(store, task, tombstone.payload_bytes)
+    retention.count_rows(store, retention.footprint_of(task), starts_block=not follows_archive)
+    if store.blobs.records:
+        blobs = find_blobs(b"".join([all_arguments(task), result or b"", handled or b""]))
+        retention.retain_blobs(store, task.id, retention.footprints_of(task), [*blobs, *archived_blobs])
+    retention.enforce_limits(store)
 
 
 def _without_oldest(timeline: bytes) -> bytes:

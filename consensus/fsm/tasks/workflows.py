@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from quorate.consensus.fsm.idempotency import record_duplicate
 from quorate.consensus.fsm.records.updates import UPDATE_BYTES
 from quorate.consensus.fsm.records.workflows import AbandonedChildren, WorkflowRecord
-from quorate.consensus.fsm.store import journals, unread_signals, updates
+from quorate.consensus.fsm.store import archive, journals, unread_signals, updates
 from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import encode
@@ -418,6 +418,7 @@ def release(store: Store, task: Task, event: Released) -> None:
 
 def check_retry(store: Store, task: Task) -> None:
     """Reject the retry of an ended workflow that cannot continue from its journal."""
+    archive.check_restored(store, task)
     if task.runtime is None or not task.runtime.has_journal:
         return
     record = store.workflows.records.get(task.id)
@@ -436,7 +437,7 @@ def reopen(store: Store, task: Task) -> None:
     if record is None:
         return
     with store.workflows.edit(record):
-        record.until_elapsed, record.timed_out, record.has_started = 0, False, False
+        record.is_closed = record.timed_out = record.has_started = False
     # A run that has not started can have withdrawn signals too, and only this entry hides them from the code.
     if record.version or record.signals or record.cancellation is not None:
         journals.append(store, record, Retried())

@@ -94,9 +94,11 @@ from quorate.consensus.protocol.commands.tasks import (
     MakeReady,
     OutcomeOp,
     PlannedRecovery,
+    PurgedTask,
     PurgeTasks,
     ReportStop,
     Requeue,
+    RestoreArchive,
     RetryTask,
     SetError,
     SetResult,
@@ -123,5 +125,5 @@ Command = (
     | CreateJoinToken | RevokeJoinToken | Join
     | Reconcile | ResolveConflict
     | SetRollout | FinishRollout | DeleteRollout
-    | ActivateShard | TransferNamespace | RecordOwners
+    | ActivateShard | TransferNamespace | RecordOwners | RestoreArchive
 )  # fmt: skip

@@ -60,7 +60,7 @@ class Limits(LogStruct, frozen=True):
     """The circuit breaker settings for handlers that do not declare their own, or None for no default breaker."""
     peer_breaker: BreakerRule | None = DEFAULT_PEER_RULE
     history_bytes: Limit = 1 << 30
-    """The maximum disk space of the task history on each peer."""
+    """The maximum disk space of the task history on each peer, without the failures."""
     tombstone_bytes: Limit = 16 << 20
     """The total payload of recently finished tasks above which the oldest leave the replicated state early."""
     journal_entries: Annotated[int, msgspec.Meta(ge=1, le=1 << 46)] = 20_000
@@ -69,6 +69,9 @@ class Limits(LogStruct, frozen=True):
     """The size at which the journal of a workflow accepts no more calls and signals."""
     blob_bytes: Limit = 16 << 30
     """The maximum total size of the large values, of which every voter has a copy."""
+    failure_ms: Limit = 30 * 24 * 3600 * 1000
+    failure_bytes: Limit = 4 << 30
+    """The maximum disk space of the failed tasks, and of whatever their retries need, on each peer."""
 
 
 class SetLimits(LogStruct, frozen=True, tag="set_limits"):

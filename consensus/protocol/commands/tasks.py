@@ -6,6 +6,7 @@ import msgspec
 
 from quorate.consensus.protocol.commands.entry import AttemptCommand, LogStruct, SessionCommand
 from quorate.scheduling.model.effects import Effect
+from quorate.scheduling.model.footprint import Footprint
 from quorate.scheduling.model.journal import FinalWrite, Text, WorkflowOutcome
 from quorate.scheduling.model.task import Count, Ms, NewTask, State, TaskError, TaskId
 from quorate.scheduling.policy.recovery import FailureType, RecoveryAction
@@ -14,17 +15,22 @@ MAX_PURGE = 1_000
 """The maximum number of tasks per purge command, which keeps the work of applying one log entry small."""
 
 
+class PurgedTask(LogStruct, frozen=True):
+    id: TaskId
+    rows: Annotated[tuple[Footprint, ...], msgspec.Meta(min_length=1)]
+    """The task's own row, followed by the other rows of the history that belong to it."""
+
+
 class PurgeTasks(LogStruct, frozen=True, tag="purge"):
     """Delete finished tasks from the history and free their idempotency keys.
 
-    Each task is given as (task ID, completion sequence number) and is processed independently and idempotently. See
-    `Submit` for `lookup_index`.
+    Each task is processed independently and idempotently. See `Submit` for `lookup_index`.
 
     Result: per task, "" on success, `not_ended`, `needed` (an unfinished task depends on it), `changed` (it was retried
     since) or `not_found`.
     """
 
-    tasks: Annotated[tuple[tuple[TaskId, Count], ...], msgspec.Meta(max_length=MAX_PURGE)]
+    tasks: Annotated[tuple[PurgedTask, ...], msgspec.Meta(max_length=MAX_PURGE)]
     lookup_index: Count
 
 
@@ -181,11 +187,21 @@ class Cancel(LogStruct, frozen=True, tag="cancel"):
     """Whether a started workflow ends at once, without its cleanup."""
 
 
+class RestoreArchive(LogStruct, frozen=True, tag="restore_archive"):
+    """Copy one part of an ended task's archive from the history to the replicated state, where a retry can use it."""
+
+    task: TaskId
+    archive: Footprint
+    number: Count
+    data: bytes
+
+
 class RetryTask(LogStruct, frozen=True, tag="retry"):
     """Manually retry a failed task with a fresh retry budget.
 
     The state machine keeps finished tasks only briefly. For an older task, `record` supplies the task from the history
-    database, encoded as msgpack. See `Submit` for `lookup_index` and `found`.
+    database, encoded as msgpack. See `Submit` for `lookup_index` and `found`. The task's archive must have been
+    restored.
     """
 
     task: TaskId

@@ -8,6 +8,7 @@ from quorate.netsim.checkers.core.checker import Checker
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.world import World
+from quorate.scheduling.model.history import HistoryRow
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import TERMINAL_STATES, Task
 
@@ -96,7 +97,7 @@ class HistoriesEqual(Checker):
         A key may be used again once the retention period of its earlier task has passed.
         """
         super().end()
-        first_rows: dict[int, Task] = {}
+        first_rows: dict[int, HistoryRow] = {}
         for host in self.world.live():
             keys: dict[tuple[str, str], Task] = {}
             last_seq = host.live_peer.machine.end_seq
@@ -106,8 +107,8 @@ class HistoriesEqual(Checker):
                 if host.live_peer.machine.is_purged(seq):
                     if row is not None:
                         raise self.violation(
-                            f"peer {host.id} still has task {row.id} in its task history (row {seq}), although the "
-                            "task was purged"
+                            f"peer {host.id} still has task {_task_of(row)} in its task history (row {seq}), although "
+                            "the task was purged"
                         )
                     continue
                 if row is None:
@@ -118,7 +119,7 @@ class HistoriesEqual(Checker):
                         f"row {seq} of the task history differs between peer {host.id} and other peers: "
                         f"{_difference(first, row)}"
                     )
-                if row.key:
+                if isinstance(row, Task) and row.key:
                     self._check_key(
                         keys.get((row.namespace, row.key), row), row, host.live_peer.machine.limits.history_ms
                     )
@@ -131,10 +132,14 @@ class HistoriesEqual(Checker):
             raise self.violation(f"idempotency key {row.key} belongs to two tasks: {earlier.id} and {row.id}")
 
 
-def _difference(first: Task, row: Task) -> str:
+def _task_of(row: HistoryRow) -> str:
+    return row.id if isinstance(row, Task) else row.task
+
+
+def _difference(first: HistoryRow, row: HistoryRow) -> str:
     """Describe the first field in which two records differ."""
     for field in row.__struct_fields__:
-        expected, other = getattr(first, field), getattr(row, field)
+        expected, other = getattr(first, field, None), getattr(row, field)
         if expected != other:
-            return f"{field} of {row.id} is {other!r}, but {expected!r} on other peers"
+            return f"{field} of {_task_of(row)} is {other!r}, but {expected!r} on other peers"
     return ""

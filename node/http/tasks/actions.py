@@ -14,7 +14,9 @@ from quorate.api.tasks import (
     TaskCancelRequest,
     TaskInfo,
 )
+from quorate.consensus.fsm.tasks.checkpoint_retention import list_candidates
 from quorate.consensus.protocol.commands import Cancel, Command, MakeReady, RestoreCheckpoint
+from quorate.consensus.replica.archives import read_checkpoints
 from quorate.node.admission.errors import ProblemError, invalid_field
 from quorate.node.admission.tasks import to_epoch_ms
 from quorate.node.http.addresses import resolve_address
@@ -116,13 +118,14 @@ async def list_checkpoints(service: HttpService, request: HttpRequest) -> Checkp
 @route(api.RESTORE)
 async def restore(service: HttpService, request: HttpRequest, body: CheckpointRestoreRequest) -> CheckpointListInfo:
     await authorize_task(service, request)
-    await service.gateway.propose(RestoreCheckpoint(request.task_id, body.checkpoint), request.timeout_s())
+    start = partial(service.peer.restore_checkpoint, RestoreCheckpoint(request.task_id, body.checkpoint))
+    await service.gateway.await_done(start, request.timeout_s())
     return _render_checkpoints(service, request)
 
 
 def _render_checkpoints(service: HttpService, request: HttpRequest) -> CheckpointListInfo:
-    store = service.peer.machine.kv
-    record = store.checkpoints(request.task_id)
+    task = service.peer.find(request.task_id)
+    record = None if task is None else read_checkpoints(service.peer.replica, task)
     if record is None:
         return CheckpointListInfo(request.task_id, [], None)
     may_read = request.caller.allows("read", service.require_task(request).namespace)
@@ -140,5 +143,5 @@ def _render_checkpoints(service: HttpService, request: HttpRequest) -> Checkpoin
         )
         for checkpoint in reversed(record.saved)
     ]
-    candidates = store.resume_candidates(request.task_id) if record.resumable else ()
+    candidates = list_candidates(record) if record.resumable else ()
     return CheckpointListInfo(request.task_id, checkpoints, candidates[0].number if candidates else None)

@@ -30,6 +30,7 @@ from quorate.api.bulk import (
 )
 from quorate.api.endpoint import NDJSON
 from quorate.consensus.fsm import SeqRange, TaskFilter
+from quorate.consensus.fsm.store.retention import purge_target
 from quorate.consensus.protocol.commands import (
     Cancel,
     Done,
@@ -313,7 +314,7 @@ class _BulkAction:
     async def _purge(self, tasks: Sequence[Task], index: int) -> Sequence[ActionResult]:
         """Purge tasks that were read at a log index."""
         for _ in range(MAX_LOOKUPS):
-            targets = tuple([(task.id, task.end_seq) for task in tasks])
+            targets = tuple([purge_target(task) for task in tasks])
             outcome = await self.service.gateway.try_propose(PurgeTasks(targets, index), self.timeout_s)
             if isinstance(outcome, Done):
                 return [_purge_problem(task, reason) for task, reason in zip(tasks, outcome.value, strict=True)]

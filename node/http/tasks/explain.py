@@ -260,7 +260,7 @@ class _Explainer:
                 yield f"{handler} failed as well{_error_suffix(runtime.handling_error)}"
             elif runtime.handled is not None:
                 yield f"{handler} succeeded"
-        obstacle = "its journal is no longer retained" if workflow is None else workflow.obstacle
+        obstacle = "its journal is no longer retained" if task.archive is None else workflow and workflow.obstacle
         if runtime.has_journal and obstacle:
             yield f"it cannot be retried, because {obstacle}"
         else:

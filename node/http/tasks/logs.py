@@ -74,7 +74,7 @@ async def get_logs(service: HttpService, request: HttpRequest, query: LogsQuery)
 @route(api.PROGRESS)
 async def get_progress(service: HttpService, request: HttpRequest, query: ProgressQuery) -> ProgressInfo:
     task = service.require_task(request)
-    workflow = service.peer.machine.workflows.get(task.id)
+    workflow = service.peer.machine.workflows.get(task.id) or task.runtime
     stored = None
     if workflow is not None and workflow.progress is not None:
         done, total, text = workflow.progress

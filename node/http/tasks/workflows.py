@@ -11,6 +11,7 @@ from quorate.api.workflows import JournalEntryInfo, JournalInfo, PublishedInfo, 
 from quorate.consensus.fsm.queries.tasks import PAGE_BYTES
 from quorate.consensus.protocol.commands import SendSignal
 from quorate.consensus.protocol.commands.outcomes import reject
+from quorate.consensus.replica.archives import read_journal
 from quorate.node.admission.errors import ProblemError, problem_from_outcome
 from quorate.node.http.parameters import decode_number_cursor
 from quorate.node.http.request import HttpRequest, scoped_idempotency_key
@@ -69,7 +70,7 @@ def _read_published(service: HttpService, request: HttpRequest, selected: str | 
 @route(api.JOURNAL)
 async def get_journal(service: HttpService, request: HttpRequest, query: PageQuery) -> JournalInfo:
     limit, cursor = query.limit, decode_number_cursor(query.cursor) or 0
-    page = service.peer.machine.workflows.read(service.require_task(request).id, cursor)
+    page = read_journal(service.peer.replica, service.require_task(request), cursor)
     if page.problem:
         raise ProblemError(409, "journal_unreadable", page.problem)
     entries = [render_entry(number, entry) for number, entry in enumerate(page.entries[:limit], cursor)]

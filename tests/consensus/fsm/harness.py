@@ -9,7 +9,9 @@ from xxhash import xxh3_64_intdigest, xxh3_128_intdigest
 from quorate.consensus.fsm import ApplyResult, SnapshotRestore, StateMachine
 from quorate.consensus.fsm.codec import read_command
 from quorate.consensus.fsm.records.core import Tombstone
+from quorate.consensus.fsm.records.history import HistoryIndex
 from quorate.consensus.fsm.records.sorted_index import SortedIndex
+from quorate.consensus.fsm.store.retention import purge_target
 from quorate.consensus.fsm.store.tables import AnyTable, Tables
 from quorate.consensus.fsm.store.throttles import ThrottleQueue
 from quorate.consensus.fsm.tasks import deadlocks
@@ -24,7 +26,10 @@ from quorate.consensus.protocol.commands import (
     Op,
     OpenSession,
     PeerDescriptor,
+    PurgeTasks,
     Refused,
+    RestoreArchive,
+    RetryTask,
     SetError,
     SetResult,
     Submit,
@@ -165,6 +170,28 @@ class LogHarness:
     def cancel(self, number: int) -> None:
         self.done(Cancel(id_of(number), "enough"))
 
+    def row(self, number: int) -> Task:
+        """Return the latest row of a task in the history."""
+        return next(
+            task for change in reversed(self.changes) for task in change.ended[::-1] if task.id == id_of(number)
+        )
+
+    def purge(self, *numbers: int) -> list[str]:
+        return self.done(PurgeTasks(tuple([purge_target(self.row(number)) for number in numbers]), self.machine.index))
+
+    def restore_commands(self, task: Task) -> list[RestoreArchive]:
+        """Return the commands with which a peer restores the archive of an ended task."""
+        if task.archive is None:
+            return []
+        parts = [row for change in self.changes for row in change.archived if row.end_seq in task.archive.end_seqs]
+        return [RestoreArchive(task.id, task.archive, number, part.data) for number, part in enumerate(parts)]
+
+    def retry_from_history(self, number: int) -> Applied:
+        """Retry a task that has left the replicated state, as a peer does."""
+        for command in self.restore_commands(self.row(number)):
+            self.done(command)
+        return self.do(RetryTask(id_of(number), encode(self.row(number)), self.machine.index))
+
     def state(self, number: int) -> str:
         task = self.machine.tasks.get(id_of(number))
         return str(task.state if task is not None else self.machine.tombstones[id_of(number)].state)
@@ -176,6 +203,13 @@ class LogHarness:
     def kinds(self) -> list[str]:
         """Return the kinds of the events that the last log entry emitted."""
         return [event.kind for event in self.changes[-1].events]
+
+
+def purge_command(machine: StateMachine, task: TaskId) -> PurgeTasks:
+    """Return the command that purges a task that has ended recently."""
+    record = machine.tombstones[task].record
+    assert record is not None
+    return PurgeTasks((purge_target(record),), machine.index)
 
 
 def content(machine: StateMachine) -> Any:
@@ -227,15 +261,18 @@ INDEXES = (
     "barrier_index",
     "blob_index",
     "breaker_index",
-    "checkpoint_index",
+    "checkpoint_bytes",
     "children",
     "conflict_index",
+    "copy_expiry",
     "descendants",
+    "history_index",
     "idempotency_index",
     "lock_index",
     "notify_queue",
+    "recent_expiry",
+    "recent_names",
     "resource_usage",
-    "retained_journals",
     "schedule_index",
     "value_index",
 )
@@ -247,6 +284,17 @@ def dump_index(index: object) -> object:
         return list(index)
     if isinstance(index, dict):
         return {key: dump_index(value) for key, value in index.items()}
+    if isinstance(index, HistoryIndex):
+        return index.floors, [
+            (
+                pool.size_bytes,
+                pool.tasks,
+                list(pool.expiring),
+                pool.by_bytes.find_largest(),
+                pool.by_tasks.find_largest(),
+            )
+            for pool in (index.ordinary, index.failures)
+        ]
     if isinstance(index, ThrottleQueue):
         return list(index.waiting), index.admitted, dict(index.holders), index.live, index.due
     return (
@@ -277,7 +325,8 @@ def check_journals(machine: StateMachine) -> None:
     for record in records:
         entries = machine.workflows.read(record.task, 0, 1 << 40).entries
         assert (record.length, record.size_bytes) == (len(entries), sum([len(canonical(one)) for one in entries]))
-        assert record.until_elapsed or record.task in machine.tasks, "the journal of an ended task is open"
+        is_copy = record.is_closed and record.task in store.archive_copies.records
+        assert is_copy or record.task in machine.tasks, "the journal of an ended task is open, or never expires"
         assert all(map(is_pending, record.children))
 
 
@@ -309,6 +358,8 @@ def check_invariants(machine: StateMachine) -> None:
     for index in INDEXES:
         assert dump_index(getattr(restored, index)) == dump_index(getattr(store, index)), index
     check_journals(machine)
+    assert all(task in machine.tasks or task in store.archive_copies.records for task in store.checkpoints.records)
+    assert not any(task in machine.tasks for task in store.archive_copies.records)
     assert restored.parked == store.parked
     assert restored.recovering == store.recovering
     assert queued_tombstones(rebuilt) == queued_tombstones(machine)

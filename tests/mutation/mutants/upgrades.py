@@ -3,7 +3,7 @@
 from typing import Any
 
 from quorate.consensus.admin.upgrade import UpgradeManager
-from quorate.consensus.fsm.tasks import tombstones, transitions
+from quorate.consensus.fsm.store import archive
 from quorate.consensus.peer import Peer
 from quorate.consensus.replica.divergence import DivergenceDetector
 from quorate.consensus.replica.proposer import Proposer
@@ -37,12 +37,12 @@ def raise_level_without_all_voters(patch: Patcher) -> None:
 def use_new_behaviour_before_level_raise(patch: Patcher) -> None:
     """Make upgraded peers apply a log entry differently before the cluster has enabled the new version's features."""
     apply: Any = Peer.apply
-    tombstone_ms = tombstones.TOMBSTONE_MS
-    patch.setattr(transitions, "TOMBSTONE_MS", tombstone_ms)
+    recent_ms = archive.RECENT_MS
+    patch.setattr(archive, "RECENT_MS", recent_ms)
 
     def mutated(self: Peer, *entry: Any) -> None:
         is_new = self.settings.levels[1] >= TRIAL_LEVEL
-        vars(transitions)["TOMBSTONE_MS"] = tombstone_ms + (transitions.TOMBSTONE_STEP_MS if is_new else 0)
+        vars(archive)["RECENT_MS"] = recent_ms + (archive.RECENT_STEP_MS if is_new else 0)
         apply(self, *entry)
 
     patch.setattr(Peer, "apply", mutated)

@@ -2,6 +2,7 @@
 
 from msgspec.structs import replace
 
+from quorate.consensus.fsm.store.retention import purge_target
 from quorate.consensus.protocol.commands import Cancel, MakeReady, PurgeTasks
 from quorate.consensus.protocol.messages import AppendEntries, Forward, HistoryReply
 from quorate.consensus.protocol.ports import PeerId
@@ -239,9 +240,7 @@ def awaited_task_is_purged_in_snapshot() -> None:
         cluster.write(leader.id)
         ended = leader.find(task.id)
         assert ended is not None
-        leader.propose(
-            PurgeTasks(((task.id, ended.end_seq),), leader.machine.index), leader.now() + 5.0, ReplyRecorder()
-        )
+        leader.propose(PurgeTasks((purge_target(ended),), leader.machine.index), leader.now() + 5.0, ReplyRecorder())
         cluster.write(leader.id, 60)
         require(leader.find(task.id) is None, SETUP, "the task was not purged")
     cluster.run_until(lambda: task.id not in lagging.machine.tasks, 20.0, "the peer installs a snapshot")

@@ -3,7 +3,7 @@
 import pytest
 
 from quorate.consensus.admin.backup import BackupStream
-from quorate.consensus.protocol.commands import Cancel, Command, Done, PurgeTasks, Refused, SetNamespace
+from quorate.consensus.protocol.commands import Cancel, Command, Done, Refused, SetNamespace
 from quorate.consensus.protocol.members import ConfChange
 from quorate.consensus.protocol.messages import BlobChunk
 from quorate.consensus.replica.blob_transfers import BlobTransfers
@@ -14,6 +14,7 @@ from quorate.netsim.world.blobs import attach_blob
 from quorate.netsim.world.world import World
 from quorate.scheduling.model.options import PartitionOptions
 from quorate.scheduling.model.task import NewTask, TaskId, TaskOptions
+from tests.consensus.fsm.harness import purge_command
 from tests.netsim.cluster import ReplyRecorder, cluster, leader_id, others, running, start_peers, submit, wait_for_reply
 
 pytestmark = pytest.mark.sampled
@@ -175,7 +176,7 @@ def test_purge_deletes_the_files_even_on_a_peer_that_was_down() -> None:
     propose(world, leader, Cancel(reply.task))
     assert not world.run_until(lambda: len(holders(world, blob)) < 3, 30.0)
     machine = running(world, leader).machine
-    propose(world, leader, PurgeTasks(((reply.task, machine.end_seq),), machine.index))
+    propose(world, leader, purge_command(machine, reply.task))
     assert world.run_until(lambda: holders(world, blob) == {absent}, 5.0)
     world.start(absent)
     assert world.run_until(lambda: not holders(world, blob), 10.0)
@@ -186,7 +187,7 @@ def test_replaying_a_deletion_keeps_a_value_that_was_uploaded_again() -> None:
     blob, reply = submit_large(world, "a")
     propose(world, "a", Cancel(reply.task))
     machine = running(world, "a").machine
-    propose(world, "a", PurgeTasks(((reply.task, machine.end_seq),), machine.index))
+    propose(world, "a", purge_command(machine, reply.task))
     assert isinstance(submit_large(world, "b")[1].outcome, Done)
     assert world.run_until(lambda: len(holders(world, blob)) == 3, 5.0)
     for peer in world.ids:
@@ -228,7 +229,7 @@ def purge_only_task(world: World, task: TaskId) -> None:
     leader = leader_id(world)
     propose(world, leader, Cancel(task))
     machine = running(world, leader).machine
-    propose(world, leader, PurgeTasks(((task, machine.end_seq),), machine.index))
+    propose(world, leader, purge_command(machine, task))
 
 
 def upload(world: World, peer: str) -> ReplyRecorder:

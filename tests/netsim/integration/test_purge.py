@@ -3,6 +3,7 @@
 import pytest
 from msgspec.json import encode
 
+from quorate.consensus.fsm.store.retention import purge_target
 from quorate.consensus.protocol.commands import Done, PurgeTasks
 from quorate.consensus.replica.settings import PeerSettings
 from quorate.netsim.world.workers import HandlerBehavior
@@ -35,7 +36,7 @@ def purge(world: World, peer_id: str, tasks: list[TaskId]) -> None:
     peer = running(world, peer_id)
     found = [peer.find(task) for task in tasks]
     reply = ReplyRecorder()
-    named = tuple((task.id, task.end_seq) for task in found if task is not None)
+    named = tuple(purge_target(task) for task in found if task is not None)
     peer.propose(PurgeTasks(named, peer.machine.index), peer.now() + 10.0, reply)
     world.wake(peer_id)
     assert world.run_until(lambda: reply.answered, 15.0)

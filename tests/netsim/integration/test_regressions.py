@@ -11,6 +11,7 @@ from quorate.consensus.execution.placement import LoadMeter
 from quorate.consensus.execution.plugins import TaskAnnotator
 from quorate.consensus.execution.proctor import Proctor
 from quorate.consensus.fsm import StateMachine
+from quorate.consensus.fsm.store.retention import purge_target
 from quorate.consensus.protocol.commands import Done, PeerDescriptor, PurgeTasks
 from quorate.consensus.protocol.events import Event, TaskEvent
 from quorate.consensus.protocol.levels import NEWEST
@@ -246,7 +247,7 @@ def test_lagging_peer_does_not_deduplicate_against_purged_task() -> None:
     peer, purged = running(world, leader), ReplyRecorder()
     found = peer.find(first.task)
     assert found is not None
-    peer.propose(PurgeTasks(((first.task, found.end_seq),), peer.machine.index), peer.now() + 10.0, purged)
+    peer.propose(PurgeTasks((purge_target(found),), peer.machine.index), peer.now() + 10.0, purged)
     world.wake(leader)
     assert wait_for_reply(world, purged)
     assert purged.outcome == Done([""])
@@ -280,9 +281,7 @@ def test_lagging_peer_lets_child_task_reuse_idempotency_key_of_purged_task() -> 
     leader_peer, purged = running(world, leader), ReplyRecorder()
     found = leader_peer.find(first.task)
     assert found is not None
-    leader_peer.propose(
-        PurgeTasks(((first.task, found.end_seq),), leader_peer.machine.index), leader_peer.now() + 2.0, purged
-    )
+    leader_peer.propose(PurgeTasks((purge_target(found),), leader_peer.machine.index), leader_peer.now() + 2.0, purged)
     world.wake(leader)
     assert wait_for_reply(world, purged, 2.0)
     staged = NewTask(id=peer.new_id(), handler="sim.work", args=b"{}", key="k", digest=b"1")

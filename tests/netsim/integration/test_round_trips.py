@@ -7,10 +7,10 @@ import pytest
 
 from quorate.consensus.leader.pacing import COMMIT_DELAY_S
 from quorate.consensus.protocol import codec
-from quorate.consensus.protocol.commands import PurgeTasks
 from quorate.consensus.protocol.messages import AppendEntries
 from quorate.netsim.scenario.scenario import Conditions
 from quorate.netsim.world.world import World
+from tests.consensus.fsm.harness import purge_command
 from tests.netsim.cluster import ended_everywhere, leader_id, others, running, start_peers, submit, wait_for_reply
 from tests.netsim.integration.test_spreading import keep_short_tasks, propose, run_task
 
@@ -97,7 +97,7 @@ def test_purge_reaches_quiet_followers_at_once() -> None:
         reply = submit(world, leader, args=INSTANT)
         world.run(0.33)
         machine = running(world, leader).machine
-        propose(world, leader, PurgeTasks(((reply.task, machine.end_seq),), machine.index))
+        propose(world, leader, purge_command(machine, reply.task))
         world.run(0.003)
         assert [running(world, peer).find(reply.task) for peer in world.ids] == [None] * 3
 

@@ -80,7 +80,7 @@ def created_tasks(world: World, peer_id: str) -> list[Task]:
         if tombstone.record is not None:
             known[tombstone.id] = tombstone.record
     history = world.hosts[peer_id].history
-    for row in history.rows_between(0, peer.machine.end_seq, 1 << 30):
+    for row in history.latest_rows():
         known.setdefault(row.id, row)
     return [task for task in known.values() if task.options is not None and task.options.schedule == "default/beat"]
 

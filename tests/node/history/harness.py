@@ -1,13 +1,19 @@
 """Helpers for the history tests."""
 
 import asyncio
+from collections.abc import Sequence
 from pathlib import Path
 
 from quorate.node.history import FILE_NAME, HistoryError, SqliteHistory
-from quorate.scheduling.model.task import Task
+from quorate.scheduling.model.history import HistoryRow, RetentionFloor
 from tests.polling import wait_until
 
-NO_FLOOR = (0, 0)
+NO_FLOOR = RetentionFloor(0, 0)
+
+
+def floor_at(end_seq: int = 0, age: int = 0) -> RetentionFloor:
+    """Return a floor for the ordinary rows of the default namespace."""
+    return RetentionFloor(age, age, {(False, "default"): end_seq})
 
 
 class HistoryHarness:
@@ -38,5 +44,5 @@ async def wait_until_durable(history: SqliteHistory) -> None:
     await wait_until(lambda: history.backlog() == 0)
 
 
-def end_seqs(rows: list[Task]) -> list[int]:
+def end_seqs(rows: Sequence[HistoryRow]) -> list[int]:
     return [row.end_seq for row in rows]

@@ -15,10 +15,8 @@ from quorate.scheduling.model.lifecycle import DEPENDENCY_FAILED
 from quorate.scheduling.model.options import TaskRuntime
 from quorate.scheduling.model.task import State, Task, TaskError
 from quorate.scheduling.model.types import FailedCall
-from tests.node.history.harness import HistoryHarness, wait_until_durable
+from tests.node.history.harness import NO_FLOOR, HistoryHarness, floor_at, wait_until_durable
 from tests.node.history.rows import row
-
-NO_FLOOR = (0, 0)
 
 
 def ended(end: int) -> Task:
@@ -32,8 +30,8 @@ def ended(end: int) -> Task:
     [
         FailureQuery(None, NO_FLOOR, 1000, 10),
         FailureQuery("bank", NO_FLOOR, 1000, 2),
-        FailureQuery(None, (40, 0), 1000, 10),
-        FailureQuery("shop", (0, 70_000), 1000, 10),
+        FailureQuery(None, floor_at(age=40_000), 1000, 10),
+        FailureQuery("shop", floor_at(age=70_000), 1000, 10),
         FailureQuery(None, NO_FLOOR, 7, 10),
     ],
 )
@@ -45,7 +43,7 @@ async def test_database_groups_like_the_in_memory_form(harness: HistoryHarness, 
     history = await harness.reopen()
     selected = [
         task
-        for task in rows[max(query.floor[0], query.floor[1] // 1000) : 98]
+        for task in rows[query.floor.failure_age // 1000 : 98]
         if task.state is State.FAILED and query.namespace in (None, task.namespace)
     ]
     assert history.summarize_failures(query) == group_failures(selected[-query.max_tasks :], query.max_groups)

@@ -13,7 +13,7 @@ from quorate.consensus.fsm import SeqRange, TaskFilter
 from quorate.node.history import SqliteHistory
 from quorate.node.history.reader import HistoryReader
 from quorate.scheduling.model.task import Task
-from tests.node.history.harness import NO_FLOOR, HistoryHarness, end_seqs, wait_until_durable
+from tests.node.history.harness import NO_FLOOR, HistoryHarness, end_seqs, floor_at, wait_until_durable
 from tests.node.history.rows import row
 from tests.polling import wait_until
 
@@ -109,7 +109,7 @@ async def test_labels_are_deleted_with_purged_or_expired_tasks(harness: HistoryH
     await wait_until_durable(history)
     assert end_seqs(history.list_ended(TaskFilter(labels=(("team", "red"),)), SeqRange(), 2, NO_FLOOR)) == [9, 8]
     history.purge([(8, 9)])
-    history.shrink((3, 0))
+    history.shrink(floor_at(3, 0))
     await wait_until(lambda: stored_end_seqs(harness) == [4, 5, 6, 7])
     with closing(sqlite3.connect(harness.file)) as connection:
         assert sorted(seq for (seq,) in connection.execute("SELECT seq FROM label")) == [4, 5, 6, 7]

@@ -18,6 +18,7 @@ from quorate.node.history.store import row_matches
 from quorate.node.history.writer import HistoryBatch, HistoryWriter
 from quorate.scheduling.model.options import TaskRuntime
 from quorate.scheduling.model.task import Lineage, State, Task, TaskError, TaskId, TaskOptions
+from tests.node.history.harness import NO_FLOOR
 from tests.node.history.rows import row
 
 pytestmark = pytest.mark.sampled
@@ -123,7 +124,7 @@ def test_sql_query_returns_same_tasks_as_reference_implementation(
         reader = HistoryReader(file)
         try:
             writer.execute(HistoryBatch(list(tasks), [(1, len(tasks))], 0))
-            assert reader.query(task_filter, window, limit, (0, 0)) == expected[:limit]
+            assert reader.query(task_filter, window, limit, NO_FLOOR) == expected[:limit]
         finally:
             reader.close()
             writer.close()
@@ -166,7 +167,7 @@ def test_id_filter_selects_exactly_those_tasks(tasks: list[Task], chosen: set[in
 def test_list_query_searches_index_without_sorting(
     tmp_path: Path, task_filter: TaskFilter, window: SeqRange, search: str
 ) -> None:
-    sql, values = build_list_query(task_filter, window, (0, 0))
+    sql, values = build_list_query(task_filter, window, NO_FLOOR)
     with closing(open_for_writing(tmp_path / FILE_NAME)) as connection:
         # A sort would be a second step of the plan.
         (step,) = [detail for *_, detail in connection.execute(f"EXPLAIN QUERY PLAN {sql}", values)]
@@ -176,7 +177,7 @@ def test_list_query_searches_index_without_sorting(
 
 @pytest.mark.parametrize("state", [None, State.FAILED])
 def test_label_query_neither_sorts_nor_collects_all_labelled_tasks(tmp_path: Path, state: State | None) -> None:
-    sql, values = build_list_query(TaskFilter(state=state, labels=(("x", "a"), ("y", "b"))), SeqRange(), (0, 0))
+    sql, values = build_list_query(TaskFilter(state=state, labels=(("x", "a"), ("y", "b"))), SeqRange(), NO_FLOOR)
     with closing(open_for_writing(tmp_path / FILE_NAME)) as connection:
         plan = [detail for *_, detail in connection.execute(f"EXPLAIN QUERY PLAN {sql}", values)]
     assert ("(state=? AND seq>?" if state else "(name=? AND value=? AND seq>?") in plan[0]
@@ -205,9 +206,9 @@ def test_sql_search_agrees_with_in_memory_search(tmp_path: Path, text: str) -> N
     ]
     # The other tasks are newer, so the query must not count them towards its limit.
     tasks = [msgspec.structs.replace(row(end), **fields) for end, fields in enumerate(matching + others, start=1)]
-    task_filter, window, floor = TaskFilter(search=text), SeqRange(), (0, 0)
+    task_filter, window, floor = TaskFilter(search=text), SeqRange(), NO_FLOOR
     with closing(HistoryWriter(open_for_writing(tmp_path / FILE_NAME))) as writer:
-        writer.execute(HistoryBatch(tasks, [(1, len(tasks))], 0))
+        writer.execute(HistoryBatch([*tasks], [(1, len(tasks))], 0))
     with closing(HistoryReader(tmp_path / FILE_NAME)) as reader:
         found = reader.query(task_filter, window, len(matching), floor)
     assert found[::-1] == tasks[: len(matching)]

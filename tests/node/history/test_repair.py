@@ -31,7 +31,7 @@ Damage = Callable[[bytearray], None]
 
 def write_rows(file: Path) -> None:
     with closing(HistoryWriter(open_for_writing(file))) as writer:
-        writer.execute(HistoryBatch(ROWS, [(1, len(ROWS))], 7))
+        writer.execute(HistoryBatch([*ROWS], [(1, len(ROWS))], 7))
 
 
 def damage_page(file: Path, tree: str, damage: Damage, *, is_leaf: bool = True) -> None:

@@ -10,7 +10,7 @@ from quorate.consensus.protocol.commands import Finish, Limits, SetLimits, SetRe
 from quorate.node.history.store import BATCH_BYTES
 from quorate.node.history.writer import HistoryBatch, HistoryWriter
 from tests.consensus.fsm.harness import LogHarness, id_of, new
-from tests.node.history.harness import NO_FLOOR, HistoryHarness, end_seqs, wait_until_durable
+from tests.node.history.harness import NO_FLOOR, HistoryHarness, end_seqs, floor_at, wait_until_durable
 from tests.node.history.rows import row
 from tests.polling import wait_until
 
@@ -100,7 +100,7 @@ async def test_expired_rows_are_deleted_while_writes_never_pause(harness: Histor
     history = harness.open()
     for end in range(1, 121):
         history.append(end, [row(end, result=LARGE)])
-        history.prune((end - 8, 0))
+        history.prune(floor_at(end - 8, 0))
         await wait_until(lambda: history.backlog_bytes() < 2 * BATCH_BYTES)
     history.close()
     assert harness.file.stat().st_size < 8 * MIB

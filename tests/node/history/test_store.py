@@ -15,7 +15,7 @@ from quorate.consensus.fsm import SeqRange, TaskFilter
 from quorate.node.history import FILE_NAME, HistoryError
 from quorate.scheduling.model.options import TaskOptions
 from quorate.scheduling.model.task import State, Task, TaskId
-from tests.node.history.harness import NO_FLOOR, HistoryHarness, end_seqs, wait_until_durable
+from tests.node.history.harness import NO_FLOOR, HistoryHarness, end_seqs, floor_at, wait_until_durable
 from tests.node.history.rows import row
 from tests.polling import wait_until
 
@@ -143,10 +143,10 @@ async def test_listing_paginates_across_stored_and_still_buffered_rows(harness: 
 async def test_listing_hides_rows_older_than_retention_cutoff(harness: HistoryHarness) -> None:
     history = harness.open()
     history.append(1, [row(end) for end in range(1, 6)])
-    for floor, expected in (((2, 0), [5, 4, 3]), ((0, 4000), [5])):
+    for floor, expected in ((floor_at(2), [5, 4, 3]), (floor_at(age=4000), [5])):
         assert end_seqs(history.list_ended(TaskFilter(), SeqRange(below=99), 9, floor)) == expected
     await wait_until_durable(history)
-    for floor, expected in (((2, 0), [5, 4, 3]), ((0, 4000), [5])):
+    for floor, expected in ((floor_at(2), [5, 4, 3]), (floor_at(age=4000), [5])):
         assert end_seqs(history.list_ended(TaskFilter(), SeqRange(below=99), 9, floor)) == expected
 
 
@@ -154,9 +154,9 @@ async def test_prune_deletes_only_rows_older_than_retention_cutoff(harness: Hist
     history = harness.open()
     history.append(1, [row(end) for end in range(1, 2001)])
     await wait_until_durable(history)
-    history.shrink((1200, 0))
+    history.shrink(floor_at(1200, 0))
     await wait_until(lambda: history.rows_between(0, 3000, 1)[0].end_seq == 1201)
-    history.shrink((0, 1_999_000))
+    history.shrink(floor_at(0, 1_999_000))
     await wait_until(lambda: end_seqs(history.rows_between(0, 3000, 10_000)) == [2000])
     assert history.last_end() == 2000
     history = await harness.reopen()

@@ -62,6 +62,7 @@ from quorate.netsim.world.blobs import SimBlobFiles, SimBlobs
 from quorate.netsim.world.history import SimHistory
 from quorate.node.system.zones import load_zone
 from quorate.scheduling.model import ulid
+from quorate.scheduling.model.history import ArchivedRecord, RetentionFloor
 from quorate.scheduling.model.task import TERMINAL_STATES, NewTask, Task, TaskError, TaskId
 from quorate.scheduling.placement.score import PeerLoad
 from tests.consensus.fsm.expiry import FakeLeases
@@ -399,8 +400,14 @@ class FakePeer:
         else:
             self._loop.call_later(deadline - self.now(), reply, None)
 
-    def history_floor(self) -> tuple[int, int]:
+    def restore_checkpoint(self, command: Command, deadline: float, reply: Reply) -> None:
+        self.propose(command, deadline, reply)
+
+    def history_floor(self) -> RetentionFloor:
         return self.machine.history_floor()
+
+    def find_record_at(self, end_seq: int) -> ArchivedRecord | None:
+        return self.ports.history.find_record_at(end_seq)
 
     def find(self, task: TaskId) -> Task | None:
         live = self.machine.tasks.get(task)
@@ -456,14 +463,14 @@ class FakePeer:
         )
 
     async def list_history(
-        self, task_filter: TaskFilter, window: SeqRange, limit: int, floor: tuple[int, int]
+        self, task_filter: TaskFilter, window: SeqRange, limit: int, floor: RetentionFloor
     ) -> list[Task]:
         await asyncio.sleep(0)
         rows = [
             row
             for row in self.history.values()
             if window.above < row.seq < window.below
-            and row.end_seq > floor[0]
+            and floor.retains(row)
             and task_filter.matches(row)
             and task_filter.reason in (None, row.reason)
             and not self.machine.is_purged(row.end_seq)
@@ -553,7 +560,7 @@ class FakePeer:
         self.raft.applied_index = self._index
         self.leases.on_applied(self.machine, change)
         self.history.update((row.id, row) for row in change.ended)
-        self.ports.history.fill(change.ended)
+        self.ports.history.fill(change.history_rows)
         self.reactor.publish(self._index, change.events)
         self.reactor.wake_readers(change.published)
         self.waiters.on_events(change.events)

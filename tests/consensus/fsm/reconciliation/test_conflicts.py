@@ -18,12 +18,14 @@ from quorate.consensus.protocol.commands import (
     Finish,
     OpenSession,
     PeerDescriptor,
+    PurgedTask,
     PurgeTasks,
     Reconcile,
     ResolveConflict,
     SetError,
     SetResult,
 )
+from quorate.scheduling.model.footprint import Footprint
 from quorate.scheduling.model.options import Compensation
 from quorate.scheduling.model.task import Task, TaskError, TaskId, TaskOptions
 from quorate.scheduling.policy.graph import fill_results
@@ -152,7 +154,8 @@ def test_conflict_is_resolved_if_its_task_finishes_and_is_purged_in_one_log_entr
     log = with_task(options, "running")
     heal(log, options)
     end = Finish(id_of(1), log.task(1).fence, (SetResult(CLUSTER),))
-    log.entry([log.op(end), log.op(PurgeTasks(((id_of(1), log.machine.end_seq + 1),), log.machine.index))])
+    row = Footprint(log.machine.end_seq + 1, log.machine.end_seq + 1, "default", False, 500, tasks=1)
+    log.entry([log.op(end), log.op(PurgeTasks((PurgedTask(id_of(1), (row,)),), log.machine.index))])
     assert (only_conflict(log).phase, only_conflict(log).outcome) == ("settled", "cluster")
     assert log.machine.next_due()[0] != 0
     check_invariants(log.machine)
@@ -227,9 +230,8 @@ def test_manual_resolution_is_rejected_if_it_cannot_be_applied_to_the_conflict()
     log.rejected(ResolveConflict(number + 9, "cluster"), "not_found")
     log.rejected(ResolveConflict(number, "compensate"), "impossible", "keep")
     log.rejected(ResolveConflict(number, "merge"), "impossible", "keep")
-    end_seq = log.machine.tombstones[id_of(1)].end_seq
     log.wait(60_000)
-    log.done(PurgeTasks(((id_of(1), end_seq),), log.machine.index))
+    log.purge(1)
     log.rejected(ResolveConflict(number, "island"), "impossible", "keep")
 
 

@@ -6,7 +6,6 @@ from quorate.consensus.fsm.resources.blobs import UPLOAD_MS
 from quorate.consensus.protocol.commands import (
     AddBlobs,
     Limits,
-    PurgeTasks,
     ReportBlobs,
     SaveCheckpoint,
     SendSignal,
@@ -43,7 +42,7 @@ def stored(log: LogHarness) -> list[int]:
 
 
 def purge(log: LogHarness, number: int, end_seq: int) -> None:
-    assert log.done(PurgeTasks(((id_of(number), end_seq),), log.machine.index)) == [""]
+    assert log.purge(number) == [""]
 
 
 def test_abandoned_upload_expires(log: LogHarness) -> None:

@@ -20,6 +20,7 @@ from quorate.consensus.protocol.commands import (
     StageTasks,
 )
 from quorate.consensus.protocol.events import TaskEvent
+from quorate.scheduling.model.history import RetentionFloor
 from quorate.scheduling.model.task import Retry, TaskError, TimelineEvent
 from tests.consensus.fsm.harness import START_MS, LogHarness, check_invariants, id_of, new
 
@@ -268,10 +269,14 @@ def test_set_limits_command_changes_cluster_limits() -> None:
 
 def test_history_pruning_cutoff_follows_row_and_age_limits() -> None:
     log = running()
+    log.done(SetLimits(Limits(history_rows=3)))
     log.succeed(1)
     log.submit(new(2), new(3))
     log.cancel(2)
     log.cancel(3)
-    assert log.machine.history_floor() == (0, log.elapsed - 7 * 24 * 3_600_000)
+    day_ms = 24 * 3_600_000
+    assert log.machine.history_floor() == RetentionFloor(log.elapsed - 7 * day_ms, log.elapsed - 30 * day_ms)
     log.done(SetLimits(Limits(history_rows=2, history_ms=1_000)))
-    assert log.machine.history_floor() == (1, log.elapsed - 1_000)
+    assert log.machine.history_floor() == RetentionFloor(
+        log.elapsed - 1_000, log.elapsed - 30 * day_ms, {(False, "default"): 1}
+    )

@@ -8,7 +8,8 @@ from hypothesis import strategies as st
 
 from quorate.consensus.fsm.records.core import PURGED_BLOCK_SIZE
 from quorate.consensus.fsm.store.retention import spans_of
-from quorate.consensus.protocol.commands import Cancel, Done, Limits, PurgeTasks, RetryTask, SetLimits
+from quorate.consensus.protocol.commands import Cancel, Done, Limits, PurgedTask, PurgeTasks, RetryTask, SetLimits
+from quorate.scheduling.model.footprint import Footprint
 from quorate.scheduling.model.task import TaskId
 from tests.consensus.fsm.harness import LogHarness, check_invariants, copy_of, encode, id_of, new
 
@@ -31,8 +32,12 @@ def started() -> LogHarness:
     return log
 
 
+def target(number: int, end_seq: int, *, is_failure: bool = False) -> PurgedTask:
+    return PurgedTask(id_of(number), (Footprint(end_seq, end_seq, "default", is_failure, 500, tasks=1),))
+
+
 def purge(log: LogHarness, *named: tuple[int, int]) -> list[str]:
-    return log.done(PurgeTasks(tuple((id_of(number), end) for number, end in named), log.machine.index))
+    return log.done(PurgeTasks(tuple(target(number, end) for number, end in named), log.machine.index))
 
 
 def test_purge_deletes_finished_task_from_memory_and_from_task_history() -> None:
@@ -81,7 +86,7 @@ def test_purge_based_on_outdated_read_of_task_history_is_rejected() -> None:
     lookup_index = log.machine.index - 3
     log.wait(TOMBSTONE_GONE_MS)
     log.wait(1)
-    log.rejected(PurgeTasks(((id_of(1), ends[1]),), lookup_index), "stale_lookup")
+    log.rejected(PurgeTasks((target(1, ends[1]),), lookup_index), "stale_lookup")
     assert purge(log, (1, ends[1])) == [""]
 
 
@@ -92,7 +97,7 @@ def test_purged_task_cannot_be_retried() -> None:
     log.fail(1)
     record = log.machine.tombstones[id_of(1)].record
     assert record is not None
-    purge(log, (1, record.end_seq))
+    log.purge(1)
     log.rejected(RetryTask(id_of(1), encode(record), log.machine.index), "not_found")
     log.rejected(Cancel(id_of(1)), "not_found")
 
@@ -124,13 +129,13 @@ def test_record_of_purged_history_rows_survives_snapshot() -> None:
 
 def test_state_machine_stops_tracking_purged_tasks_once_they_are_past_history_retention() -> None:
     log = started()
-    log.done(SetLimits(Limits(history_rows=10)))
+    log.done(SetLimits(Limits(history_rows=1)))
     rows = 2 * PURGED_BLOCK_SIZE
     store = log.machine._store
     ends = ended(log, 1)
     purge(log, (1, ends[1]))
     store.now.end_seq += rows
-    ends = ended(log, 2)
+    ends = ended(log, 4, 2)
     purge(log, (2, ends[2]))
     assert list(store.purged.records) == [ends[2] // PURGED_BLOCK_SIZE]
     assert purge(log, (3, 5)) == ["not_found"], "outside history retention"
@@ -142,7 +147,7 @@ def test_bitmap_of_purged_rows_behaves_like_a_python_set(batches: list[set[int]]
     ends = ended(log, *range(1, 61))
     model: set[int] = set()
     for batch in batches:
-        outcome = log.do(PurgeTasks(tuple((id_of(n), ends[n]) for n in sorted(batch)), log.machine.index))
+        outcome = log.do(PurgeTasks(tuple(target(n, ends[n]) for n in sorted(batch)), log.machine.index))
         assert outcome == Done([""] * len(batch))
         assert set(log.changes[-1].purged) == {ends[n] for n in batch} - model
         model |= {ends[n] for n in batch}

@@ -15,7 +15,6 @@ from quorate.consensus.protocol.commands import (
     FinishRollout,
     Limits,
     MakeReady,
-    PurgeTasks,
     ReportStop,
     Requeue,
     RetryTask,
@@ -366,7 +365,7 @@ def test_outcome_of_a_child_workflow_waits_until_its_descendants_have_stopped(
     else:
         log.raise_error(2)
     ended = log.ended(2)
-    log.done(PurgeTasks(((ended.id, ended.end_seq),), log.machine.index))
+    log.purge(1)
     assert log.state(1) == "blocked"
     log.end(3, AcceptCancel())
     check_invariants(log.machine)
@@ -616,7 +615,7 @@ def test_journal_is_deleted_by_a_purge_and_expires_with_the_history(log: Workflo
     for number in (1, 2):
         log.start(number)
         log.succeed(number)
-    log.done(PurgeTasks(((ONE, log.ended(1).end_seq),), log.machine.index))
+    log.purge(1)
     log.wait(6 * DAY_MS)
     assert (log.events(1), len(log.events(2))) == ([], 1)
     log.wait(2 * DAY_MS)

@@ -3,7 +3,10 @@
 from random import Random
 from typing import Any
 
+from msgspec.structs import replace
+
 from quorate.consensus.fsm.codec import read_command
+from quorate.consensus.fsm.store.retention import purge_target
 from quorate.consensus.protocol.codec import decode_op
 from quorate.consensus.protocol.commands import (
     Cancel,
@@ -15,9 +18,11 @@ from quorate.consensus.protocol.commands import (
     MakeReady,
     OpenSession,
     PeerDescriptor,
+    PurgedTask,
     PurgeTasks,
     ReportStop,
     Requeue,
+    RestoreArchive,
     RetryTask,
     SetError,
     SetLimits,
@@ -27,8 +32,9 @@ from quorate.consensus.protocol.commands import (
     UpdateSession,
     WithdrawClaim,
 )
+from quorate.scheduling.model.footprint import Footprint
 from quorate.scheduling.model.task import NewTask, Retry, State, Task, TaskError, TaskId, TaskOptions
-from tests.consensus.fsm.harness import LogHarness, id_of, new, ready_head
+from tests.consensus.fsm.harness import LogHarness, encode, id_of, new, ready_head
 from tests.consensus.fsm.traffic import failures
 from tests.consensus.fsm.traffic.configs import config_command
 from tests.consensus.fsm.traffic.kv import kv_command, staged_effects
@@ -102,7 +108,7 @@ class Traffic:
             case "x":
                 return Cancel(self.some_id(), "enough")
             case "a":
-                return RetryTask(self.some_id())
+                return self.retry()
             case "g":
                 return MakeReady(self.some_id(), self.rng.choice((None, self.log.wall_ms + 500)))
             case "o":
@@ -261,9 +267,31 @@ class Traffic:
         named = []
         for _ in range(rng.choice((1, 3))):
             candidate = self.some_id()
-            tombstone = machine.tombstones.get(candidate)
-            named.append((candidate, rng.randrange(machine.end_seq + 2) if tombstone is None else tombstone.end_seq))
+            rows = self.list_rows(candidate)
+            end_seq = rng.randrange(machine.end_seq + 2)
+            unknown = PurgedTask(candidate, (Footprint(end_seq, end_seq, "default", False, 1_000, tasks=1),))
+            named.append(purge_target(rng.choice(rows)) if rows else unknown)
         return PurgeTasks(tuple(named), machine.index - rng.choice((0, 0, 9)))
+
+    def list_rows(self, task: TaskId) -> list[Task]:
+        """Return the rows that a task has had in the history, oldest first."""
+        return [row for change in self.log.changes for row in change.ended if row.id == task]
+
+    def retry(self) -> RetryTask | RestoreArchive:
+        """Return a retry, with or without the task's row from the history, or a command that prepares one."""
+        task, choice = self.some_id(), self.rng.random()
+        if choice < 0.2:
+            return self.restore_archive()
+        rows = self.list_rows(task) if choice < 0.6 else []
+        return RetryTask(task, encode(rows[-1]), self.log.machine.index) if rows else RetryTask(task)
+
+    def restore_archive(self) -> RestoreArchive:
+        """Return a command that restores an archive, which may be outdated or damaged."""
+        rows = [row for change in self.log.changes for row in change.ended if row.archive is not None]
+        if not rows:
+            return RestoreArchive(self.some_id(), Footprint(1, 1, "default", True, 1_000), 0, b"")
+        command = self.log.restore_commands(self.rng.choice(rows[-10:]))[0]
+        return replace(command, data=command.data[:-1]) if self.rng.random() < 0.1 else command
 
     def some_id(self) -> TaskId:
         return id_of(self.rng.randrange(max(1, self.last - 20), self.last + 2))

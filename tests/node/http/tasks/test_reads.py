@@ -9,6 +9,7 @@ from quorate.consensus.fsm import SeqRange, TaskFilter
 from quorate.consensus.protocol.commands import Cancel
 from quorate.node.history.database import CorruptHistoryError
 from quorate.node.http import HttpLimits, HttpSettings
+from quorate.scheduling.model.history import RetentionFloor
 from quorate.scheduling.model.lifecycle import EVENT_DESCRIPTIONS
 from quorate.scheduling.model.task import State, Task, TaskId
 from tests.node.http.conftest import OpenSite, Site
@@ -189,7 +190,7 @@ class Busy(FakePeer):
     failed: TaskId | None = None
 
     async def list_history(
-        self, task_filter: TaskFilter, window: SeqRange, limit: int, floor: tuple[int, int]
+        self, task_filter: TaskFilter, window: SeqRange, limit: int, floor: RetentionFloor
     ) -> list[Task]:
         if self.failed is not None:
             self.retry(self.failed, 0, lambda _outcome, _index: None)

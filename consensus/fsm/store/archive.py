@@ -1,0 +1,221 @@
+"""Moves data other than tasks from the replicated state to the history, and back for a retry.
+
+A *named record* is looked up by the peer that proposes a command, like the idempotency key of a finished task. The
+*archive* of an ended task holds its journal, its checkpoints and the results of its dependencies. A peer restores it
+with `RestoreArchive` before it proposes a command that needs it.
+
+Invariants:
+- A new record stays in the replicated state for as long as a tombstone, and its removal raises `lookup_floor`.
+- An ended task has a journal or checkpoints in the replicated state only while it has a complete `ArchiveCopy`. Copies
+  expire within a minute, so the memory of a peer does not grow with the history.
+"""
+
+from collections.abc import Iterable, Sequence
+
+import msgspec
+
+from quorate.consensus.fsm.records.archives import ArchiveCopy, RecentRecord, RestoredPart, TaskArchive
+from quorate.consensus.fsm.records.workflows import WorkflowRecord
+from quorate.consensus.fsm.store import journals, retention
+from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.store.tables import encode
+from quorate.consensus.protocol.codec import DECODE_ERRORS
+from quorate.consensus.protocol.commands import FinishedDependency, Rejection, RestoreArchive
+from quorate.conversion.blobs import BlobId, find_blobs
+from quorate.scheduling.model.footprint import Footprint
+from quorate.scheduling.model.history import ArchivedRecord
+from quorate.scheduling.model.task import Task, TaskId
+
+PART_BYTES = 256 * 1024
+"""The size of the rows into which an archive is split, so that each fits in a message or a command."""
+RECENT_MS = 15_000
+"""How long an ended task or a new record normally stays in the replicated state.
+
+This is longer than the default request timeout, so a request in flight rarely has to repeat its history lookup.
+"""
+RECENT_STEP_MS = 1_000
+"""Removal times are rounded up to this interval, so that one log entry removes many records."""
+RESTORED_MS = 60_000
+"""How long a restored archive waits for its next part, or for the command that needs it."""
+
+decode_archive = msgspec.msgpack.Decoder(TaskArchive).decode
+
+
+def removal_time(store: Store) -> int:
+    """Return the cluster monotonic time at which something that enters the history now leaves the replicated state."""
+    return ((store.now.elapsed + RECENT_MS) // RECENT_STEP_MS + 1) * RECENT_STEP_MS
+
+
+# --- named records
+
+
+def put(
+    store: Store,
+    name: str,
+    namespace: str,
+    task: TaskId,
+    data: bytes,
+    *,
+    is_failure: bool = False,
+    blobs: Iterable[BlobId] = (),
+) -> None:
+    """Add a named record to the history. It hides any older record with that name, and keeps `blobs` while it lasts."""
+    footprint = retention.footprint_of(_add_row(store, namespace, is_failure, task, name, data))
+    retention.count_rows(store, footprint)
+    retention.retain_blobs(store, task, (footprint,), blobs)
+    retention.enforce_limits(store)
+
+
+def find_recent(store: Store, name: str) -> ArchivedRecord | None:
+    """Return the newest record with a name, if it is still in the replicated state."""
+    end_seqs = store.recent_names.get(name)
+    return store.recent_records.records[end_seqs[-1]].row if end_seqs else None
+
+
+def expire_recent(store: Store, timer: tuple[int, int]) -> None:
+    store.now.lookup_floor = max(store.now.lookup_floor, store.recent_records.drop(timer[1]).index)
+
+
+def _add_row(store: Store, namespace: str, is_failure: bool, task: TaskId, name: str, data: bytes) -> ArchivedRecord:
+    store.now.end_seq += 1
+    row = ArchivedRecord(store.now.end_seq, retention.current_age(store), namespace, is_failure, task, name, data)
+    store.recent_records.put(RecentRecord(row, store.now.index, removal_time(store)))
+    store.output.archived.append(row)
+    return row
+
+
+# --- the archives of tasks
+
+
+def save(store: Store, task: Task, dependencies: list[FinishedDependency]) -> list[BlobId]:
+    """Add the archive of a task that is ending to the history, if it needs one. Return the blobs that it refers to."""
+    workflow, checkpoints = store.workflows.records.get(task.id), store.checkpoints.records.get(task.id)
+    if workflow is None and checkpoints is None and not dependencies:
+        return []
+    chunks = [] if workflow is None else journals.list_chunks(store, workflow)
+    data = encode(TaskArchive(workflow, chunks, checkpoints, dependencies))
+    parts = [
+        _add_row(store, task.namespace, task.is_failure, task.id, "", data[offset : offset + PART_BYTES])
+        for offset in range(0, len(data), PART_BYTES)
+    ]
+    size_bytes = sum([retention.footprint_of(part).size_bytes for part in parts])
+    task.archive = Footprint(parts[0].end_seq, parts[-1].end_seq, task.namespace, task.is_failure, size_bytes)
+    retention.count_rows(store, task.archive)
+    copy = ArchiveCopy(task.id, task.archive.first_seq, removal_time(store), len(data), dependencies=dependencies)
+    store.archive_copies.put(copy)
+    if not store.blobs.records:
+        return []  # A journal can be large, so it is searched only in a cluster that has blobs.
+    values = [chunk.data for chunk in chunks] + [each.result or b"" for each in dependencies]
+    if checkpoints is not None:
+        values += [saved.state for saved in checkpoints.saved]
+    return find_blobs(b"".join(values))
+
+
+def find_copy(store: Store, task: Task) -> ArchiveCopy | None:
+    """Return the copy of an ended task's archive, if it is complete."""
+    copy = store.archive_copies.records.get(task.id)
+    is_current = copy is not None and task.archive is not None and copy.first_seq == task.archive.first_seq
+    return copy if copy is not None and is_current and not copy.received_parts else None
+
+
+def needs_restore(store: Store, task: Task) -> bool:
+    """Return whether an ended task has an archive that is only in the history."""
+    return task.archive is not None and find_copy(store, task) is None and retention.is_retained(store, task.archive)
+
+
+def check_restored(store: Store, task: Task) -> None:
+    """Reject a command whose proposer must first restore the archive of an ended task."""
+    if needs_restore(store, task):
+        raise Rejection("stale_lookup")
+
+
+def count_received(store: Store, task: Task) -> int:
+    """Return how many parts of an ended task's archive have been restored so far."""
+    copy = store.archive_copies.records.get(task.id)
+    is_current = copy is not None and task.archive is not None and copy.first_seq == task.archive.first_seq
+    return copy.received_parts if copy is not None and is_current else 0
+
+
+def restore(store: Store, command: RestoreArchive) -> None:
+    """Add a part to the copy of an archive. Ignore a part that is not the next one, because peers may compete."""
+    task, footprint = command.task, command.archive
+    if task in store.tasks.records or not retention.is_retained(store, footprint):
+        return
+    copy = store.archive_copies.records.get(task)
+    is_started = copy is not None and copy.first_seq == footprint.first_seq
+    received, size_bytes = (copy.received_parts, copy.size_bytes) if copy is not None and is_started else (0, 0)
+    if command.number != received or (is_started and not received):
+        return
+    store.check_live_bytes(len(command.data))
+    copy = ArchiveCopy(task, footprint.first_seq, store.now.elapsed + RESTORED_MS, size_bytes + len(command.data))
+    if received + 1 < len(footprint.end_seqs):
+        if not is_started:
+            drop_copy(store, task)
+        copy.received_parts = received + 1
+        store.restored_parts.put(RestoredPart(task, received, command.data))
+        store.archive_copies.put(copy)
+        return
+    earlier_parts = [store.restored_parts.records[task, number].data for number in range(received)]
+    archive = _decode_valid(task, [*earlier_parts, command.data])
+    drop_copy(store, task)
+    _install(store, copy, archive)
+
+
+def _decode_valid(task: TaskId, parts: Sequence[bytes]) -> TaskArchive:
+    try:
+        archive = decode_archive(b"".join(parts))
+        is_valid = archive.checkpoints is None or archive.checkpoints.task == task
+        is_valid = is_valid and journals.is_closed_journal(archive.workflow or _no_journal(task), archive.chunks, task)
+    except DECODE_ERRORS:
+        raise Rejection("malformed.history_record", field="data", task=task) from None
+    if not is_valid:
+        raise Rejection("malformed.history_record", field="data", task=task)
+    return archive
+
+
+def _no_journal(task: TaskId) -> WorkflowRecord:
+    return WorkflowRecord(task, is_closed=True)
+
+
+def _install(store: Store, copy: ArchiveCopy, archive: TaskArchive) -> None:
+    copy.dependencies = archive.dependencies
+    store.archive_copies.put(copy)
+    if archive.workflow is not None:
+        store.workflows.put(archive.workflow)
+    for chunk in archive.chunks:
+        store.journal_chunks.put(chunk)
+    if archive.checkpoints is not None:
+        store.checkpoints.put(archive.checkpoints)
+
+
+def keep_copy(store: Store, task: TaskId) -> None:
+    """Keep the copy of a failed task's archive until a retry, because it now differs from the archive."""
+    if (copy := store.archive_copies.records.get(task)) is not None:
+        with store.archive_copies.edit(copy):
+            copy.until_elapsed = store.now.elapsed + retention.retention_ms(store, is_failure=True)
+
+
+def revive(store: Store, task: Task) -> None:
+    """Delete the archive of a task that runs again. Its journal and checkpoints stay, if they were restored."""
+    if find_copy(store, task) is None:
+        drop_copy(store, task.id)
+    else:
+        store.archive_copies.drop(task.id)
+    if task.archive is not None:
+        retention.delete_rows(store, task.archive)
+    task.archive = None
+
+
+def drop_copy(store: Store, task: TaskId) -> None:
+    """Delete the copy of an ended task's archive from the replicated state, if there is one."""
+    if task not in store.archive_copies.records:
+        return
+    for number in range(store.archive_copies.drop(task).received_parts):
+        store.restored_parts.drop((task, number))
+    journals.drop(store, task)
+    if task in store.checkpoints.records:
+        store.checkpoints.drop(task)
+
+
+def expire_copy(store: Store, timer: tuple[int, TaskId]) -> None:
+    drop_copy(store, timer[1])
