@@ -11,7 +11,7 @@ from quorate.consensus.fsm.records.archives import TaskArchive
 from quorate.consensus.fsm.records.kv import TaskCheckpoints
 from quorate.consensus.fsm.store.archive import decode_archive
 from quorate.consensus.fsm.store.journals import read_chunks
-from quorate.consensus.protocol.commands import Done, Outcome, Refused, RestoreArchive, reject
+from quorate.consensus.protocol.commands import Done, Outcome, Refused, RestoreArchive
 from quorate.consensus.replica.replica import Replica
 from quorate.scheduling.model.journal import JournalPage
 from quorate.scheduling.model.task import Task
@@ -64,7 +64,8 @@ def restore_archives(
     number = replica.machine.count_restored_parts(task)
     part = replica.find_record_at(task.archive.first_seq + number)
     if part is None:
-        then(reject("not_retryable.archive", task=task.id))
+        detail = f"the history of this peer lacks the journal or checkpoints of task {task.id}; try another peer"
+        then(Refused("not_retryable", detail))
         return
     continue_restore = partial(restore_archives, replica, remaining, deadline, then)
 

@@ -125,9 +125,6 @@ MESSAGES: Final[Mapping[str, str]] = {
         "passes"
     ),
     "not_paused": "{target} is not paused",
-    "not_retryable.archive": (
-        "cannot retry task {task} because this peer's history lacks its journal or checkpoints; try another peer"
-    ),
     "not_retryable.dependency": (
         "cannot retry task {task} because its dependency {dependency} is no longer retained; submit the task again"
     ),

@@ -68,6 +68,8 @@ class TaskCheckpoints(msgspec.Struct, array_like=True, gc=False, forbid_unknown_
     """Number of the checkpoint committed with the task's result."""
     resumable: bool = True
     """Whether the task can still have another attempt."""
+    is_closed: bool = False
+    """Whether the task has ended. The record is then a copy from its archive, and does not count against the limit."""
 
     @property
     def size(self) -> int:

@@ -201,6 +201,9 @@ def revive(store: Store, task: Task) -> None:
         drop_copy(store, task.id)
     else:
         store.archive_copies.drop(task.id)
+    if (checkpoints := store.checkpoints.records.get(task.id)) is not None:
+        with store.checkpoints.edit(checkpoints):
+            checkpoints.is_closed = False
     if task.archive is not None:
         retention.delete_rows(store, task.archive)
     task.archive = None

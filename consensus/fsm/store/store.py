@@ -624,7 +624,7 @@ class Store(Tables):
             index.orphans.include(value.address, change > 0 and self.is_orphaned(value.session))
 
     def _index_checkpoints(self, record: TaskCheckpoints, change: int) -> None:
-        self.checkpoint_bytes += change * record.size
+        self.checkpoint_bytes += 0 if record.is_closed else change * record.size
         self.blob_index.count(record.task, b"".join([saved.state for saved in record.saved]), change)
 
     def _index_ticket(self, ticket: LockTicket, change: int) -> None:

@@ -17,7 +17,7 @@ def discard_unneeded(store: Store, task: TaskId, state: State) -> None:
     if record is None:
         return
     with store.checkpoints.edit(record):
-        record.resumable = state is State.FAILED
+        record.resumable, record.is_closed = state is State.FAILED, True
         if not record.resumable:
             record.saved = [saved for saved in record.saved if state is SUCCEEDED and saved.number == record.final]
     if not record.saved:

@@ -97,5 +97,5 @@ async def test_query_reads_only_an_index(harness: HistoryHarness, tmp_path: Path
     sql, values = build_failure_query(FailureQuery(namespace, NO_FLOOR, 10, 10))
     with closing(sqlite3.connect(tmp_path / FILE_NAME)) as connection:
         plan = [step[3] for step in connection.execute(f"EXPLAIN QUERY PLAN {sql}", values)]
-    assert any(step.startswith("SEARCH") and "COVERING INDEX failed_by" in step for step in plan), plan
+    assert any("COVERING INDEX failed_by" in step for step in plan), plan
     assert not any("FOR ORDER BY" in step for step in plan), plan

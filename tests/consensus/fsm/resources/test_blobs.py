@@ -114,10 +114,13 @@ def test_oldest_finished_tasks_expire_before_their_blobs_fill_the_store(log: Log
         log.submit(new(number, args=refer(number)))
         log.cancel(number)
     assert stored(log) == [4, 5]
-    assert log.machine.history_floor()[0] == 4
+    assert log.machine.purged_spans() == [(1, 4)]
+    assert log.machine.history_expired_early == 4
 
 
-@pytest.mark.parametrize("limits", [Limits(blob_bytes=4_000), Limits(history_rows=2)], ids=["blob_bytes", "rows"])
+@pytest.mark.parametrize(
+    "limits", [Limits(blob_bytes=4_000), Limits(failure_bytes=3_000)], ids=["blob_bytes", "failure_bytes"]
+)
 @pytest.mark.parametrize("holder", ["journal", "checkpoint"])
 def test_blobs_of_journals_and_checkpoints_leave_with_their_task(limits: Limits, holder: str) -> None:
     log = WorkflowHarness()
@@ -131,4 +134,5 @@ def test_blobs_of_journals_and_checkpoints_leave_with_their_task(limits: Limits,
         else:
             log.done(SaveCheckpoint(id_of(number), fence, Checkpoint(value, checksum_of(value))))
         log.fail(number)
+    log.wait(60_000)
     assert stored(log) == [4, 5]

@@ -5,6 +5,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from quorate.consensus.protocol.commands import (
+    Done,
     Finish,
     Limits,
     RejectCheckpoint,
@@ -133,17 +134,28 @@ def test_checkpoints_of_failed_task_no_longer_expire_once_it_is_retried_manually
     check_invariants(log.machine)
 
 
-def test_checkpoints_of_failed_task_are_deleted_after_history_retention_period() -> None:
+def test_checkpoints_of_failed_task_leave_the_state_and_return_for_a_retry() -> None:
     log = running()
-    log.done(SetLimits(Limits(history_ms=60_000)))
     save(log, 1)
     log.fail(1)
-    log.wait(59_000)
-    assert resume_candidates(log) == [1]
-    log.wait(2_000)
+    log.wait(60_000)
     assert log.machine.kv.checkpoints(id_of(1)) is None
-    assert log.machine.checkpoint_bytes == 0
+    assert log.retry_from_history(1) == Done([id_of(1)])
+    log.wait(120_000)
+    assert resume_candidates(log) == [1]
+    assert log.machine.checkpoint_bytes > 0
     check_invariants(log.machine)
+
+
+def test_choice_of_a_checkpoint_lasts_until_the_failed_task_is_retried() -> None:
+    log = running()
+    save(log, 1)
+    save(log, 2)
+    log.fail(1)
+    log.done(RestoreCheckpoint(id_of(1), 1))
+    log.wait(20 * 24 * 3_600_000)
+    assert log.retry_from_history(1) == Done([id_of(1)])
+    assert resume_candidates(log) == [1]
 
 
 def test_successful_task_keeps_only_final_checkpoint() -> None:
@@ -166,7 +178,7 @@ def test_success_and_cancellation_delete_interim_checkpoints(method: str) -> Non
     check_invariants(log.machine)
 
 
-def test_checkpoints_of_oldest_ended_task_are_evicted_first() -> None:
+def test_checkpoints_of_ended_tasks_do_not_count_against_the_limit() -> None:
     log = LogHarness()
     log.done(SetLimits(Limits(checkpoint_total_bytes=30)))
     log.open()
@@ -177,7 +189,6 @@ def test_checkpoints_of_oldest_ended_task_are_evicted_first() -> None:
         log.fail(n)
     log.claim(3)
     log.done(SaveCheckpoint(id_of(3), log.task(3).fence, checkpoint(3, 11)))
-    assert [log.machine.kv.checkpoints(id_of(n)) is None for n in (1, 2, 3)] == [True, False, False]
     log.rejected(SaveCheckpoint(id_of(3), log.task(3).fence, checkpoint(4, 29)), "too_many_bytes", "state")
 
 

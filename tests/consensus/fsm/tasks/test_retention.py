@@ -4,13 +4,15 @@ from typing import Any
 
 import pytest
 
+from quorate.consensus.fsm.records.history import EarlyExpiry
 from quorate.consensus.fsm.tasks.tombstones import MIN_TOMBSTONE_MS, TOMBSTONE_MS
-from quorate.consensus.protocol.commands import FinishedDependency, Limits, SetLimits, Submit
+from quorate.consensus.protocol.commands import FinishedDependency, Limits, RetryTask, SetLimits, Submit
 from quorate.scheduling.model.options import Constraint, TaskOptions
 from quorate.scheduling.model.task import State
 from tests.consensus.fsm.harness import LogHarness, check_invariants, copy_of, id_of, is_due, new
 
 MIB = 1024 * 1024
+DAY_MS = 24 * 3_600_000
 LARGE = b'"' + b"x" * 250_000 + b'"'
 EARLY_MS = MIN_TOMBSTONE_MS + 1_000
 
@@ -70,16 +72,89 @@ def test_result_with_a_dependent_survives_early_expiry_and_is_freed_with_it(log:
     assert restored.dump() == log.machine.dump()
 
 
+def retained(log: LogHarness, numbers: range) -> list[int]:
+    floor = log.machine.history_floor()
+    assert floor == copy_of(log.machine).history_floor()
+    return [number for number in numbers if floor.retains(log.row(number))]
+
+
+def fail_tasks(log: LogHarness, numbers: range, namespace: str = "default") -> None:
+    for number in numbers:
+        log.submit(new(number, args=LARGE, namespace=namespace))
+        log.claim(number)
+        log.fail(number)
+
+
 def test_history_cutoff_follows_the_byte_limit(log: LogHarness) -> None:
     log.done(SetLimits(Limits(history_bytes=MIB)))
     run_tasks(log, range(1, 5))
-    assert log.machine.history_floor()[0] == 0
+    assert retained(log, range(1, 5)) == [1, 2, 3, 4]
     run_tasks(log, range(5, 11))
-    assert log.machine.history_floor()[0] == copy_of(log.machine).history_floor()[0] == 6
+    assert retained(log, range(1, 11)) == [7, 8, 9, 10]
     log.done(SetLimits(Limits(history_bytes=MIB // 2)))
-    assert log.machine.history_floor()[0] == 8
+    assert retained(log, range(1, 11)) == [9, 10]
+    assert log.changes[-1].expired_early == [EarlyExpiry(False, "default", 1, "history_bytes")] * 2
     log.done(SetLimits(Limits()))
-    assert log.machine.history_floor()[0] == 8, "deleted rows must not reappear"
+    assert retained(log, range(1, 11)) == [9, 10], "deleted rows must not reappear"
+    assert log.machine.history_expired_early == 8
+
+
+@pytest.mark.parametrize("limits", [Limits(history_rows=2), Limits(history_bytes=MIB)])
+def test_successes_never_expire_a_failure(log: LogHarness, limits: Limits) -> None:
+    log.done(SetLimits(limits))
+    fail_tasks(log, range(1, 4))
+    run_tasks(log, range(4, 20))
+    assert retained(log, range(1, 10)) == [1, 2, 3]
+    assert log.machine.failures_expired_early == 0
+    check_invariants(log.machine)
+
+
+def test_namespace_that_fails_most_loses_only_its_own_failures(log: LogHarness) -> None:
+    log.done(SetLimits(Limits(failure_bytes=2 * MIB)))
+    fail_tasks(log, range(1, 3), "quiet")
+    fail_tasks(log, range(3, 21), "noisy")
+    assert retained(log, range(1, 21)) == [1, 2, 15, 16, 17, 18, 19, 20]
+    assert [share.expired_early for share in log.machine.history_shares.values()] == [0, 12]
+    check_invariants(log.machine)
+
+
+def test_namespace_that_succeeds_most_loses_only_its_own_keys(log: LogHarness) -> None:
+    log.done(SetLimits(Limits(history_rows=4)))
+    log.submit(new(1, namespace="quiet"))
+    log.run(1)
+    run_tasks(log, range(2, 11), b"1")
+    assert retained(log, range(1, 11)) == [1, 8, 9, 10]
+
+
+def test_retries_and_purges_free_the_capacity_of_their_failures(log: LogHarness) -> None:
+    log.done(SetLimits(Limits(failure_bytes=MIB)))
+    fail_tasks(log, range(1, 5))
+    log.done(RetryTask(id_of(3)))
+    log.purge(4)
+    log.purge(4)
+    fail_tasks(log, range(5, 7))
+    assert retained(log, range(1, 3)) == [1, 2]
+    fail_tasks(log, range(7, 8))
+    assert retained(log, range(1, 3)) == [2]
+    check_invariants(log.machine)
+
+
+def test_failures_have_their_own_retention_period(log: LogHarness) -> None:
+    fail_tasks(log, range(1, 2))
+    run_tasks(log, range(2, 3))
+    log.wait(29 * DAY_MS)
+    assert retained(log, range(1, 3)) == [1]
+    assert log.machine.history.ordinary.size_bytes == 0 < log.machine.history.failures.size_bytes
+    log.wait(2 * DAY_MS)
+    assert retained(log, range(1, 3)) == []
+    assert (log.machine.history_shares, log.machine.failures_expired_early) == ({}, 0)
+
+
+def test_failures_are_kept_at_least_as_long_as_successes(log: LogHarness) -> None:
+    log.done(SetLimits(Limits(history_ms=90 * DAY_MS)))
+    fail_tasks(log, range(1, 2))
+    log.wait(89 * DAY_MS)
+    assert retained(log, range(1, 2)) == [1]
 
 
 @pytest.mark.parametrize(

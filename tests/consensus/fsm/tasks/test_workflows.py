@@ -365,7 +365,7 @@ def test_outcome_of_a_child_workflow_waits_until_its_descendants_have_stopped(
     else:
         log.raise_error(2)
     ended = log.ended(2)
-    log.purge(1)
+    log.purge(2)
     assert log.state(1) == "blocked"
     log.end(3, AcceptCancel())
     check_invariants(log.machine)
@@ -598,28 +598,16 @@ def test_retry_is_rejected_after_compensations_and_after_an_interrupted_cleanup(
     assert "its compensations have run" in log.rejected(RetryTask(ONE), "not_retryable").detail
 
 
-def test_journals_of_successes_are_evicted_first_and_a_retry_needs_its_journal(log: WorkflowHarness) -> None:
-    log.done(SetLimits(Limits(live_bytes=16 * 10_000)))
-    retained = []
-    for number in range(1, 5):
-        log.start(number)
-        log.signal(number, b"1" * 4_000)
-        (log.succeed if number == 2 else log.raise_error)(number)
-        retained.append([kept for kept in range(1, 5) if log.events(kept)])
-    assert retained == [[1], [1, 2], [1, 3], [3, 4]]
-    log.rejected(RetryTask(ONE), "not_retryable")
-    log.done(RetryTask(id_of(3)))
-
-
-def test_journal_is_deleted_by_a_purge_and_expires_with_the_history(log: WorkflowHarness) -> None:
+def test_journal_leaves_the_state_with_a_purge_or_soon_after_the_end(log: WorkflowHarness) -> None:
     for number in (1, 2):
         log.start(number)
         log.succeed(number)
     log.purge(1)
-    log.wait(6 * DAY_MS)
     assert (log.events(1), len(log.events(2))) == ([], 1)
-    log.wait(2 * DAY_MS)
-    assert (log.events(2), log.machine.live_bytes, log.machine.next_due()) == ([], 0, (None, None))
+    log.wait(2 * TOMBSTONE_MS)
+    assert (log.events(2), log.machine.live_bytes, log.machine.tombstone_bytes) == ([], 0, 0)
+    log.wait(8 * DAY_MS)
+    assert (log.machine.history_shares, log.machine.next_due()) == ({}, (None, None))
 
 
 # --- Versions
