@@ -22,7 +22,7 @@ from quorate.consensus.execution.planner import Planner, UrgentQueue, find_succe
 from quorate.consensus.execution.plugins import DEFAULT_OPTIONS, TaskAnnotator, plan_recovery
 from quorate.consensus.execution.proctor import Proctor
 from quorate.consensus.fsm import PeerSession, StateMachine
-from quorate.consensus.fsm.records.sort_keys import sort_priority
+from quorate.consensus.fsm.records.sort_keys import effective_priority, sort_priority
 from quorate.consensus.fsm.records.workflows import WorkflowRecord
 from quorate.consensus.protocol.commands import (
     Claim,
@@ -107,6 +107,7 @@ def build_attempt(machine: StateMachine, task: Task, fence: int, now: float) -> 
         trace=task.trace,
         seq=task.seq,
         priority=sort_priority(task),
+        task_priority=effective_priority(task),
         failure=task.error if is_failing else None,
         checkpoint_interval_ms=options.checkpoint_interval_ms,
         schedule=options.schedule,

@@ -30,7 +30,7 @@ from quorate.consensus.execution.placement import (
     rank_peers,
 )
 from quorate.consensus.fsm import PeerSession, StateMachine
-from quorate.consensus.fsm.records.sort_keys import order_key, sort_priority
+from quorate.consensus.fsm.records.sort_keys import sort_priority, start_key
 from quorate.consensus.fsm.records.sorted_index import Counts
 from quorate.consensus.fsm.store.capacity import SlotUsage
 from quorate.consensus.fsm.store.throttles import queue_key_of
@@ -403,7 +403,7 @@ class Planner:
                 peers = [peer for peer, served in handlers.items() if not served.isdisjoint(wanted)]
                 unclaimed = sum([task.id not in self._claiming for task in tasks])
                 slots.balance(peers, unclaimed)
-        return (found[0] if len(found) == 1 else merge(*found, key=order_key)), ledgers
+        return (found[0] if len(found) == 1 else merge(*found, key=start_key)), ledgers
 
     def _find_woken_room(
         self, machine: StateMachine, session: PeerSession, held: Collection[TaskId], kind: bool

@@ -134,14 +134,14 @@ def call_strategy(
         return None, f"{BUILT_IN} ({type(error).__name__[:STRATEGY_NAME_CHARS]})"
     if not _is_valid_decision(decision, actions):
         return None, f"{BUILT_IN} (invalid decision from {name})"[:STRATEGY_NAME_CHARS]
-    return decision, name
+    return replace(decision, delay_ms=max(0, decision.delay_ms)), name
 
 
 def _is_valid_decision(decision: Any, actions: Sequence[RecoveryAction]) -> bool:
     if not isinstance(decision, RecoveryDecision) or decision.action not in actions:
         return False
     times: tuple[Any, ...] = (decision.delay_ms, decision.recovery_ms)
-    return all(isinstance(ms, int) and 0 <= ms <= DELAY_MAX_MS for ms in times)
+    return all(isinstance(ms, int) and ms <= DELAY_MAX_MS for ms in times) and decision.recovery_ms >= 0
 
 
 class TaskAnnotator:

@@ -16,7 +16,7 @@ from quorate.netsim.checkers.attempts import (
 )
 from quorate.netsim.checkers.barriers import AtomicBarriers, IdempotentIncrements, VoteOutcome, WaitersServed
 from quorate.netsim.checkers.blobs import BlobsDurable, BlobsSettle
-from quorate.netsim.checkers.claims import ClaimedInTime, DependencyOrder, NoStarvation, PriorityOrder
+from quorate.netsim.checkers.claims import ClaimedInTime, DependencyOrder, NoStarvation, PriorityOrder, WorkflowOrder
 from quorate.netsim.checkers.core.checker import Checker
 from quorate.netsim.checkers.core.liveness import (
     HistoriesEqual,
@@ -212,6 +212,7 @@ ALL_CHECKERS: tuple[type[Checker], ...] = (
     ArgumentsAccepted,
     NoStarvation,
     PriorityOrder,
+    WorkflowOrder,
     DeadlinesEnforced,
     ExpiryEnforced,
     DelaysEnforced,

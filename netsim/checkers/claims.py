@@ -179,8 +179,13 @@ class _QueueModel(Struct):
 
 class _TurnModel(Struct):
     waiting: set[TaskId] = set()
-    """The ready tasks of one queue and priority that have no options and have not slept."""
+    """The ready tasks of one queue and priority that nothing restricts and that have not slept."""
     woken_in_a_row: int = 0
+
+
+def _is_unrestricted(task: Task) -> bool:
+    options = task.options
+    return options is None or not (options.throttle or options.requires or options.where or options.unique_key)
 
 
 class PriorityOrder(LedgerChecker):
@@ -226,7 +231,7 @@ class PriorityOrder(LedgerChecker):
         turns.waiting.discard(event.task)
         if event.kind == "suspended" and event.state is State.SCHEDULED:
             self._asleep.add(event.task)
-        elif event.state is State.READY and not has_slept and event.record.options is None:
+        elif event.state is State.READY and not has_slept and _is_unrestricted(event.record):
             turns.waiting.add(event.task)
         elif event.kind == "running":
             self._asleep.discard(event.task)
@@ -247,6 +252,62 @@ class PriorityOrder(LedgerChecker):
             raise self.bad_entry(
                 f"starts task {event.task}, so {queue.overtakes} in a row have overtaken an older task"
             )
+
+
+class _BacklogModel(Struct):
+    started: set[TaskId] = set()
+    """The ready tasks of one queue and priority that continue a started workflow."""
+    plain: set[TaskId] = set()
+    """Those that belong to no workflow."""
+    new_in_a_row: int = 0
+    workflows_in_a_row: int = 0
+
+
+class WorkflowOrder(TaskEventChecker):
+    """Checks the order in which a backlog of workflows is drained.
+
+    Invariants:
+    - A child workflow starts with the priority of its workflow, because the scripts give it none of its own.
+    - While a started workflow or its child waits, at most `MAX_SKIPPED_GRANTS` new workflows start in a row.
+    - While a plain task waits, at most `MAX_SKIPPED_GRANTS` workflows and children start in a row.
+    """
+
+    name = "workflow_order"
+
+    _priorities: dict[TaskId, int] = {}
+    """The priority of each workflow that has started."""
+    _backlogs: dict[tuple[str, str, int], _BacklogModel] = field(default_factory=lambda: defaultdict(_BacklogModel))
+
+    def on_task_event(self, event: TaskEvent) -> None:
+        task = event.record
+        is_child = task.lineage is not None and task.lineage.parent in self._priorities
+        is_started = is_child or task.id in self._priorities
+        is_workflow = task.runtime is not None and bool(task.runtime.workflow_role)
+        backlog = self._backlogs[event.namespace, event.queue, task.priority]
+        backlog.started.discard(task.id)
+        backlog.plain.discard(task.id)
+        if event.kind in ("restarted", "retried"):
+            self._priorities.pop(task.id, None)
+        elif event.state is State.READY and _is_unrestricted(task) and (is_started or not is_workflow):
+            (backlog.started if is_started else backlog.plain).add(task.id)
+        elif event.kind == "running":
+            is_new = is_workflow and not is_started
+            backlog.new_in_a_row = backlog.new_in_a_row + 1 if is_new and backlog.started else 0
+            is_ahead = (is_workflow or is_child) and backlog.plain
+            backlog.workflows_in_a_row = backlog.workflows_in_a_row + 1 if is_ahead else 0
+            self._check_start(task, backlog)
+            if is_workflow:
+                self._priorities[task.id] = task.priority
+
+    def _check_start(self, task: Task, backlog: _BacklogModel) -> None:
+        if backlog.new_in_a_row > MAX_SKIPPED_GRANTS:
+            raise self.violation(f"{backlog.new_in_a_row} new workflows start in a row while a started one waits")
+        if backlog.workflows_in_a_row > MAX_SKIPPED_GRANTS:
+            raise self.violation(f"workflows take {backlog.workflows_in_a_row} starts in a row while a task waits")
+        is_called = task.lineage is not None and task.runtime is not None and task.runtime.workflow_role == "child"
+        expected = self._priorities.get(task.lineage.parent) if task.lineage is not None and is_called else None
+        if expected is not None and task.priority != expected:
+            raise self.violation(f"the child {task.id} has the priority {task.priority}, and its workflow {expected}")
 
 
 class NoStarvation(LedgerChecker):

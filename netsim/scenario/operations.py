@@ -277,6 +277,7 @@ class WorkflowParams(StrictSpec, frozen=True, tag="workflow"):
         stop_at: The index of an action. If set, the time until a `cancel` or `force` counts from its start instead.
         change_s: The time after the submission at which incompatible code is deployed for two seconds.
         loses_worker: Whether each attempt is lost with its shared worker, unless it runs isolated.
+        priority: The priority of the workflow, which its calls inherit.
     """
 
     actions: tuple[WorkflowAction, ...] = ("step", "child")
@@ -291,6 +292,7 @@ class WorkflowParams(StrictSpec, frozen=True, tag="workflow"):
     stop_at: NonNegative | None = None
     change_s: Seconds = 0.0
     loses_worker: bool = False
+    priority: Priority = 0
 
 
 OperationParams = (

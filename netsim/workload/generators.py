@@ -313,7 +313,7 @@ def _workflows(rng: SeededEntropy, at: float, count: int, _conditions: Condition
     params = generate_workflow(rng, longest_s=0.3)
     if count % 2:
         params = replace(params, actions=("send", *params.actions))
-    params = replace(params, loses_worker=count % 5 == 4)
+    params = replace(params, loses_worker=count % 5 == 4, priority=5 * (count % 7 == 6))
     yield Operation(at=at, do="run_workflow", key=f"workflow{count}", params=params)
 
 

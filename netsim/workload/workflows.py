@@ -93,6 +93,7 @@ class WorkflowClient(SimClient):
             ASYNC_WORKFLOW if params.is_async else SYNC_WORKFLOW,
             script.encode_arguments(),
             key=self.key,
+            priority=params.priority,
             timeout_ms=TIMEOUT_MS,
             deadline_ms=deadline_ms * (params.stop == "deadline"),
             options=TaskOptions(at_deadline="cancel", total_timeout_ms=total_timeout_ms, throttle=throttle),

@@ -11,14 +11,14 @@ import asyncio
 import hashlib
 import re
 from collections.abc import Callable, Mapping, Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 from functools import partial
 from typing import Any, Final
 
 import msgspec
 from msgspec import UNSET
 
-from quorate.api.task_options import parse_options
+from quorate.api.task_options import check_lasting_expiry, parse_options, to_delay_ms
 from quorate.api.tasks import CompensationRequest, PartitionRequest, TaskRequest
 from quorate.api.types import MAX_TIMEOUT_S
 from quorate.conversion.blobs import (
@@ -95,6 +95,10 @@ class SubmissionContext(msgspec.Struct, frozen=True):
     """Whether the task is a schedule's template. Each of its tasks gets the options that are declared at the time."""
     write_blob: BlobWriter | None = None
     """Stores a large part of the arguments. Without it, they stay inline."""
+    default_queue: str = "default"
+    """The queue of a task if neither its request nor its handler names one."""
+    inherited_priority: int | None = None
+    """The priority of the calling workflow, if there is one."""
 
 
 def admit_task(
@@ -179,14 +183,16 @@ def build_task(
     args = _encode_args(request.args, "args", after, request.namespace, context)
     defaults = context.defaults
     declared = defaults.declaration(request.handler) or _NO_DECLARATION
-    queue = (declared.queue or "default") if request.queue is UNSET else request.queue
+    queue = (declared.queue or context.default_queue) if request.queue is UNSET else request.queue
+    own_priority = declared.priority if request.priority is UNSET else request.priority
     timeout_ms = defaults.cluster.timeout_ms if declared.timeout_ms is None else declared.timeout_ms
     timeout_ms = timeout_ms if request.timeout is None else round(request.timeout * 1000)
     if request.timeout and not timeout_ms:
         expected = f"0 for no timeout, or 0.001 to {MAX_TIMEOUT_S} seconds"
         raise invalid_field("timeout", f"invalid timeout: got {request.timeout:g}; expected {expected}")
     partition = _build_partition_options(request, task, context, declared, queue)
-    not_before_ms = to_epoch_ms(request.not_before, "not_before")
+    is_immediate = request.not_before is None or request.not_before < hlc.EPOCH + timedelta(milliseconds=1)
+    not_before_ms = 0 if is_immediate else to_epoch_ms(request.not_before, "not_before")
     deadline_ms = to_epoch_ms(request.deadline, "deadline") if isinstance(request.deadline, datetime) else 0
     if not_before_ms and request.delay:
         raise invalid_field("delay", "`delay` and `not_before` both set the start time; remove one of them")
@@ -196,7 +202,8 @@ def build_task(
         args=args,
         namespace=request.namespace,
         queue=queue,
-        priority=(declared.priority or 0) if request.priority is UNSET else request.priority,
+        priority=(context.inherited_priority or 0) if own_priority is None else own_priority,
+        inherits_priority=own_priority is None and context.inherited_priority is not None,
         key=key,
         digest=context.caller.bind_digest(compute_digest(request, not_before_ms, deadline_ms)) if key else b"",
         held=request.held,
@@ -210,8 +217,8 @@ def build_task(
         principal=context.caller.principal,
         trace=request.traceparent or context.trace,
         options=_build_options(request, context, partition, declared.options, config),
-        deadline_in_ms=round(request.deadline * 1000) if isinstance(request.deadline, int | float) else 0,
-        delay_ms=round(request.delay * 1000),
+        deadline_in_ms=to_delay_ms(request.deadline) if isinstance(request.deadline, int | float) else 0,
+        delay_ms=round(max(request.delay, 0) * 1000),
         dependency_scope=context.caller.dependency_scope if after else None,
         signal=_build_signal(request, key, context) if request.signal or request.update else None,
     )
@@ -288,6 +295,8 @@ def _build_options(
 ) -> TaskOptions | None:
     """Build the task's rarely used options. Return None if the request sets none of them, to save memory."""
     try:
+        if context.is_template:
+            check_lasting_expiry(request)
         fields = parse_options(request)
     except InvalidOptionError as error:
         raise invalid_field(error.field, str(error)) from None

@@ -279,6 +279,10 @@ class EffectBuffer:
                 configs={} if own.configured is None else {own.configured.name: own.configured},
                 write_blob=self.values.files.write,
             )
+            # A signal with start is not part of the workflow's work: its receiver serves other senders too.
+            if task_id is not None and request.signal is None:
+                queue, priority = self.attempt.queue, self.attempt.task_priority
+                submitter = msgspec.structs.replace(submitter, default_queue=queue, inherited_priority=priority)
             return admit_task(request, "", submitter, self._task_ids, next_id)
         except ProblemError as problem:
             raise InvalidEffectError(problem.field, problem.detail) from None

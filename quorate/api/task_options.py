@@ -51,7 +51,8 @@ def parse_options(request: TaskRequest) -> dict[str, Any]:
     if request.total_timeout:
         fields["total_timeout_ms"] = max(1, round(request.total_timeout * 1000))
     if isinstance(request.expires, int | float):
-        fields["expires_in_ms"] = round(request.expires * 1000)
+        # An expiry that has passed becomes the earliest time, so that the task cannot start.
+        fields |= {"expires_in_ms": to_delay_ms(request.expires)} if request.expires > 0 else {"expires_at_ms": 1}
     if request.at_deadline != "nothing":
         if request.deadline is None:
             raise InvalidOptionError(
@@ -60,9 +61,20 @@ def parse_options(request: TaskRequest) -> dict[str, Any]:
         fields["at_deadline"] = request.at_deadline
     if request.unique_key is not None:
         fields["unique_key"] = request.unique_key
-    if request.debounce or request.debounce_max:
+    if request.debounce is not None or request.debounce_max is not None:
         fields["debounce_ms"], fields["debounce_max_ms"] = _parse_debounce(request)
     return fields
+
+
+def to_delay_ms(seconds: float) -> int:
+    """Convert the time until a moment, which may have passed. The result is at least 1, because 0 means unset."""
+    return round(max(seconds, 0.001) * 1000)
+
+
+def check_lasting_expiry(request: TaskRequest) -> None:
+    """Reject an expiry that would cancel every task of a handler or schedule."""
+    if isinstance(request.expires, int | float) and request.expires <= 0:
+        raise InvalidOptionError("expires", f"got {request.expires:g}, expected more than 0 seconds")
 
 
 def render_options(info: TaskInfo, options: TaskOptions, throttle: Throttle | None) -> None:
@@ -106,6 +118,7 @@ def parse_declared_options(
         except (TypeError, ValueError) as error:
             raise InvalidOptionError(name, str(error)) from None
     request = TaskRequest(handler=handler, **fields)
+    check_lasting_expiry(request)
     options = parse_options(request)
     if (call := request.on_failure) is not None:
         options["on_failure"] = HandlerCall(call.handler, msgspec.json.encode(call.args))
@@ -149,7 +162,7 @@ def _parse_constraint_field(field: str, requested: Mapping[str, Any]) -> tuple[C
 def _parse_debounce(request: TaskRequest) -> tuple[int, int]:
     """Return `debounce` and `debounce_max` in milliseconds."""
     debounce, limit = request.debounce, request.debounce_max
-    if debounce is None or (limit is not None and limit < debounce):
+    if debounce is None or (limit is not None and to_delay_ms(limit) < to_delay_ms(debounce)):
         raise InvalidOptionError("debounce_max", f"got {limit:g} seconds; set `debounce` to at most that many seconds")
     if request.unique_key is None:
         raise InvalidOptionError(
@@ -159,7 +172,7 @@ def _parse_debounce(request: TaskRequest) -> tuple[int, int]:
         if getattr(request, field):
             what = "`after` or a handle among its arguments" if field == "after" else f"`{field}`"
             raise InvalidOptionError(field, f"`debounce` decides when the task starts, so the task cannot have {what}")
-    return round(debounce * 1000), round((limit or 0) * 1000)
+    return to_delay_ms(debounce), 0 if limit is None else to_delay_ms(limit)
 
 
 def _render_partition(options: PartitionOptions) -> PartitionInfo:

@@ -67,9 +67,11 @@ Arguments = Annotated[dict[str, Any] | list[Any], Meta(description="an object or
 AttemptSeconds = Annotated[
     float, Meta(ge=0, le=MAX_TIMEOUT_S, description=f"seconds per attempt, at most {MAX_TIMEOUT_S}; 0 for none")
 ]
+SecondsFromNow = Annotated[float, Meta(le=MAX_DELAY_S, description=f"seconds, at most {MAX_DELAY_S:,}")]
+"""The time until a moment. It is negative if the moment has passed."""
 TimeOrSeconds = Annotated[
-    Annotated[float, Meta(ge=0.001, le=MAX_DELAY_S)] | Timestamp,
-    Meta(description=f"seconds, 0.001 to {MAX_DELAY_S:,}, or an RFC 3339 time with a time zone"),
+    Annotated[float, Meta(le=MAX_DELAY_S)] | Timestamp,
+    Meta(description=f"seconds, at most {MAX_DELAY_S:,}, or an RFC 3339 time with a time zone"),
 ]
 StrategyName = Annotated[
     str,
@@ -161,9 +163,6 @@ class ThrottleRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, o
     per: Annotated[float, seconds_range(0.001, MAX_THROTTLE_PERIOD_S)] | None = None
 
 
-DebounceSeconds = Annotated[float, seconds_range(0.001, MAX_DELAY_S)]
-
-
 class StartSignalRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """A signal or update that is sent together with a submission.
 
@@ -200,12 +199,13 @@ class TaskRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_
             runs after it. It cannot be combined with `delay`, `not_before`, `held` or `after`.
         debounce_max: Seconds from the first submission after which a debounced task is no longer postponed.
         namespace: Namespace name.
-        queue: Queue name. Defaults to the handler's queue, then to `default`.
-        priority: Higher priorities run first. Defaults to the handler's priority, then to 0.
+        queue: Queue name. Defaults to the handler's queue, then to that of the calling workflow, then to `default`.
+        priority: Higher priorities run first. Defaults to the handler's priority, then to that of the calling workflow,
+            then to 0.
         deadline: Time by which the task should finish, or the seconds from the commit of the submission until then.
         not_before: Earliest start time.
         delay: Seconds from the commit of the submission to the earliest start time, on the cluster's clock. It cannot
-            be combined with `not_before`.
+            be combined with `not_before`. A negative delay means now.
         expires: Seconds from the submission, or a time, after which the task is cancelled if it has not started.
         timeout: Seconds per attempt, or 0 for no limit. Defaults to the handler's timeout, then to the cluster's.
         at_deadline: Action at the deadline: do nothing, cancel the task, or escalate it to the highest priority.
@@ -235,14 +235,14 @@ class TaskRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_
     unique_key: Key | None = None
     signal: StartSignalRequest | None = None
     update: StartSignalRequest | None = None
-    debounce: DebounceSeconds | None = None
-    debounce_max: DebounceSeconds | None = None
+    debounce: SecondsFromNow | None = None
+    debounce_max: SecondsFromNow | None = None
     namespace: Identifier = "default"
     queue: Identifier | UnsetType = UNSET
     priority: Priority | UnsetType = UNSET
     deadline: TimeOrSeconds | None = None
     not_before: Timestamp | None = None
-    delay: Annotated[float, seconds_range(0, MAX_DELAY_S)] = 0.0
+    delay: SecondsFromNow = 0.0
     expires: TimeOrSeconds | None = None
     timeout: AttemptSeconds | None = None
     at_deadline: DeadlineAction = "nothing"

@@ -262,6 +262,13 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False, forbid_unknown_f
     """For a workflow, whether another workflow of its namespace has called it. Lists select workflows by this field."""
     published: dict[str, VersionedValue] | None = None
     """The values that the workflow has published, by name. They stay with the task in the history."""
+    inherits_priority: bool = False
+    """Whether the task is a child whose priority follows that of its workflow."""
+    start_rank: Count = 0
+    """The fencing token with which the workflow, or the outermost one that has called the task, has started.
+
+    Lower ranks go first in the ready queue. It is 0 until the start, and again after a restart or a retry.
+    """
     rerun_as: str = ""
     """The task that runs this failed workflow again from the start. The failure then counts as handled."""
     rerun_of: str = ""

@@ -52,16 +52,16 @@ class Snooze(PicklableError):
     """Run the task again later, without counting a failure or using up `retry.max`.
 
     Args:
-        seconds: Delay before the next attempt, in seconds or as a `timedelta`.
+        seconds: Delay before the next attempt, in seconds or as a `timedelta`. A negative delay means now.
         reason: Explanation to record with the task.
 
     Raises:
-        ValueError: The delay is negative or longer than 31 days.
+        ValueError: The delay is longer than 31 days.
     """
 
     def __init__(self, seconds: Duration, reason: str = "") -> None:
-        super().__init__(reason or f"snoozed for {to_seconds(seconds):g} s")
         self.seconds = _validate_delay(to_seconds(seconds))
+        super().__init__(reason or f"snoozed for {self.seconds:g} s")
         self.reason = reason
 
 
@@ -71,21 +71,21 @@ class RetryAfter(PicklableError):
     The failure counts against `retry.max`. The policy's delays and its `on` filter do not apply.
 
     Args:
-        seconds: Delay before the next attempt, in seconds or as a `timedelta`.
+        seconds: Delay before the next attempt, in seconds or as a `timedelta`. A negative delay means now.
         message: Description of the failure.
         code: Machine-readable cause, reported as `error.code`.
 
     Raises:
-        ValueError: The delay is negative or longer than 31 days.
+        ValueError: The delay is longer than 31 days.
     """
 
     def __init__(self, seconds: Duration, message: str = "", code: str | int = "") -> None:
-        super().__init__(message or f"retry requested in {to_seconds(seconds):g} s")
         self.seconds = _validate_delay(to_seconds(seconds))
+        super().__init__(message or f"retry requested in {self.seconds:g} s")
         self.code = str(code)
 
 
 def _validate_delay(seconds: float) -> float:
-    if not math.isfinite(seconds) or not 0 <= seconds <= SNOOZE_MAX_S:
-        raise ValueError(f"seconds: got {seconds!r}, expected 0 to {SNOOZE_MAX_S:,.0f} (31 days)")
-    return float(seconds)
+    if not math.isfinite(seconds) or seconds > SNOOZE_MAX_S:
+        raise ValueError(f"seconds: got {seconds!r}, expected at most {SNOOZE_MAX_S:,.0f} (31 days)")
+    return max(0.0, float(seconds))

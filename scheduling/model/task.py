@@ -187,6 +187,8 @@ class NewTask(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
     has_recorded_arguments: bool = False
     """See `Task.has_recorded_arguments`. A client's request has no such field."""
     signal: StartSignal | None = None
+    inherits_priority: bool = False
+    """Whether the task is a workflow's call, and neither the call nor its handler sets a priority."""
 
 
 class Lineage(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
@@ -313,6 +315,10 @@ class Task(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True
     @property
     def is_woken_by_timer(self) -> bool:
         return self.runtime is not None and self.runtime.is_woken_by_timer
+
+    @property
+    def start_rank(self) -> int:
+        return 0 if self.runtime is None else self.runtime.start_rank
 
     @property
     def throttle(self) -> Throttle | None:
@@ -471,6 +477,8 @@ class Attempt(msgspec.Struct, frozen=True):
     """Task defaults that a worker has read during an attempt with the same value are still current."""
     published_moments: dict[str, Moment] | None = None
     """For a workflow, the moment at which it set each of its published values."""
+    task_priority: int = 0
+    """The priority of the task, without a promotion. The calls of a workflow inherit it."""
 
     @property
     def owner_id(self) -> str:

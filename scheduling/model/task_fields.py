@@ -123,6 +123,8 @@ RUNTIME_FIELDS: Final[FieldDeclarations] = {
     "failed_while_awaited": (Size.FIXED, Visibility.READER),
     "dependency_results": (Size.PAYLOAD, Visibility.READER),
     "is_woken_by_timer": (Size.FIXED, Visibility.READER),
+    "inherits_priority": (Size.FIXED, Visibility.READER),
+    "start_rank": (Size.FIXED, Visibility.READER),
     "workflow_role": (Size.FIXED, Visibility.READER),
     "published": (Size.LIVE, Visibility.READER),
     "rerun_as": (Size.SMALL, Visibility.READER),

@@ -68,7 +68,7 @@ class RecoveryDecision(msgspec.Struct, frozen=True):
 
     Attributes:
         action: What to do with the task.
-        delay_ms: Delay before the next attempt, if the action is `retry`.
+        delay_ms: Delay before the next attempt, if the action is `retry`. A negative delay means now.
         recovery_ms: Estimated time until the task succeeds. 0 means the delay plus the failed attempt's run time.
     """
 

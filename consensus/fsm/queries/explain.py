@@ -8,7 +8,7 @@ import msgspec
 from quorate.consensus.fsm.queries.routing import ArgumentRouter
 from quorate.consensus.fsm.records.core import PeerSession
 from quorate.consensus.fsm.records.resources import Breaker, PauseRecord, ThrottleState
-from quorate.consensus.fsm.records.sort_keys import order_key, priority_offset_of
+from quorate.consensus.fsm.records.sort_keys import priority_offset_of, start_key
 from quorate.consensus.fsm.resources import pauses
 from quorate.consensus.fsm.resources.priority import expected_ms
 from quorate.consensus.fsm.store.capacity import (
@@ -99,7 +99,7 @@ def _ahead(store: Store, task: Task) -> int:
         return 0
     if store.throttle_index.is_waiting(task):
         return store.throttle_index.ahead_of(task)
-    return store.ready.ahead_of(task, order_key(task))
+    return store.ready.ahead_of(task, start_key(task))
 
 
 def _eligibility_on(store: Store, router: ArgumentRouter, task: Task, session: PeerSession) -> PeerEligibility:

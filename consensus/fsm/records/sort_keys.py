@@ -12,7 +12,11 @@ from quorate.scheduling.policy.priority import PROMOTED
 
 SEQ_BITS = 48
 SEQ_MASK = (1 << SEQ_BITS) - 1
-PRIORITY_UNIT = 1 << 100
+RANK_UNIT = 1 << 100
+"""The distance between the keys of adjacent start ranks. It is more than twice the range of the rest of a key."""
+RANK_LIMIT = 1 << 64
+"""A number above every start rank."""
+PRIORITY_UNIT = 4 * RANK_LIMIT * RANK_UNIT
 """The distance between the keys of adjacent priorities. It is more than twice the range of the rest of a key."""
 MAX_PROMOTED = 8
 """Maximum number of promoted tasks per scheduling class or throttle, so that blocked ones do not use every turn."""
@@ -35,6 +39,27 @@ def order_key(task: Task) -> int:
     if task.options is None and task.runtime is None and not task.priority:  # Inlined fast path.
         return task.ready_elapsed << SEQ_BITS | task.seq
     return with_seq(task.ready_elapsed - priority_offset_of(task), task.seq) - sort_priority(task) * PRIORITY_UNIT
+
+
+def is_workflow_work(task: Task) -> bool:
+    """Return whether a task is a workflow or the child of one, and no priority plugin decides its position."""
+    runtime = task.runtime
+    if runtime is None or not (runtime.start_rank or runtime.workflow_role):
+        return False
+    return task.options is None or task.options.priority_offset_ms is None
+
+
+def start_key(task: Task) -> int:
+    """Return the `order_key`, moved so that workflows and their children go in the order in which they have started.
+
+    Those with a near deadline go before the others, and the workflows that have not started go last.
+    """
+    key = order_key(task)
+    if not is_workflow_work(task):
+        return key
+    is_urgent = task.deadline_ms and priority_offset_of(task) > 0
+    rank = 0 if is_urgent else task.start_rank or RANK_LIMIT
+    return key - (RANK_LIMIT - rank) * RANK_UNIT
 
 
 def effective_priority(task: Task) -> int:
@@ -65,7 +90,7 @@ def priority_offset_of(task: Task) -> int:
 
 
 def priority_in(key: int) -> int:
-    """Return the `sort_priority` of the task that has this `order_key`."""
+    """Return the `sort_priority` of the task that has this `order_key` or `start_key`."""
     return -((key + PRIORITY_UNIT // 2) // PRIORITY_UNIT)
 
 

@@ -99,12 +99,35 @@ def update_boost(store: Store, task: Task) -> None:
 
 
 def find_overtaken(store: Store, task: Task) -> Task | None:
-    """Return the oldest task of a lower priority that waits in the same queue or throttle as a ready task."""
+    """Return the task that has waited longest among those that a ready task overtakes in its queue or throttle.
+
+    These are the tasks of lower priorities and, if the task has a `start_rank`, the workflows and calls of its own.
+    """
     if task.runtime is not None and task.runtime.promoted:
         return None
     queues = store.ready.queued_with(task) + store.throttle_index.queued_with(task)
-    seq = oldest_below(sort_priority(task), store.now.elapsed - PROMOTION_AGE_MS, queues)
-    return None if seq is None else store.by_seq[seq]
+    priority, ready_before = sort_priority(task), store.now.elapsed - PROMOTION_AGE_MS
+    found = [oldest_below(priority, ready_before, queues)]
+    if task.start_rank:
+        workflow_queues = store.ready.queued_with(task, only_workflows=True)
+        found.append(oldest_below(priority + 1, min(ready_before, task.ready_elapsed), workflow_queues))
+    overtaken = [store.by_seq[seq] for seq in found if seq is not None and seq != task.seq]
+    return min(overtaken, key=lambda other: (other.ready_elapsed, other.seq), default=None)
+
+
+def pass_priority_to_children(store: Store, workflow: Task) -> None:
+    """Give the new priority of a workflow to its unfinished descendants that have none of their own."""
+    parents, budget = [workflow], MAX_VISITS
+    while parents and budget > 0:
+        parent = parents.pop()
+        record = store.workflows.records.get(parent.id)
+        for child in filter(None, map(store.tasks.records.get, () if record is None else record.children)):
+            budget -= 1
+            if child.runtime is not None and child.runtime.inherits_priority:
+                with store.reorder(child):
+                    child.priority = effective_priority(parent)
+                store.stale_priorities.update(dict.fromkeys(child.after))
+                parents.append(child)
 
 
 class Urgency(msgspec.Struct, frozen=True, gc=False):

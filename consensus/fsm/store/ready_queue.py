@@ -5,9 +5,10 @@ resource requests and constraints.
 
 Invariants:
 - Namespaces, and the queues within each, are ordered by virtual time (see `fair_share`). Tasks within a queue are
-  ordered by `order_key` across all classes. With one namespace and one queue, this is a single total order.
-- The exception is that workflows which their timers have woken leave every second start to the other tasks of their
-  priority. Any number of timers can be due at once, and a new task would otherwise wait for all of them.
+  ordered by `start_key` across all classes. With one namespace and one queue, this is a single total order.
+- The exception is that workflows and their children leave every second start to the plain tasks of their priority.
+  Likewise, workflows that their timers have woken leave every second start to all others. Any number of timers can be
+  due at once, and a new task would otherwise wait for all of them.
 - If a peer is not eligible for the first task of a class, it skips the whole class.
 - Only virtual times are stored. Everything else is rebuilt on restore.
 """
@@ -18,7 +19,14 @@ from functools import partial
 from heapq import merge
 from itertools import islice
 
-from quorate.consensus.fsm.records.sort_keys import SEQ_MASK, SortedInts, order_key, priority_in
+from quorate.consensus.fsm.records.sort_keys import (
+    SEQ_MASK,
+    SortedInts,
+    is_workflow_work,
+    order_key,
+    priority_in,
+    start_key,
+)
 from quorate.consensus.fsm.records.sorted_index import SortedIndex
 from quorate.consensus.fsm.store.fair_share import FairScheduler, Shares
 from quorate.scheduling.model.task import Task
@@ -52,31 +60,37 @@ class QueueNode:
         by_handler = self.by_handler
         names = handlers if len(handlers) <= len(by_handler) else filter(handlers.__contains__, by_handler)
         woken: list[Iterable[int]] = []
-        others: list[Iterable[int]] = []
+        workflows: list[Iterable[int]] = []
+        plain: list[Iterable[int]] = []
         for name in names:
             for task_class in by_handler.get(name, ()):
                 part = select(task_class.keys) if task_class.keys.head else None
                 if part is not None:
-                    (woken if task_class.is_woken_by_timer else others).append(part)
+                    is_plain = task_class.by_wait is None
+                    (woken if task_class.is_woken_by_timer else plain if is_plain else workflows).append(part)
+        others = workflows or plain
+        if workflows and plain:
+            # Doubling the token makes these turns independent of those below.
+            others = [_take_turns(merge(*workflows), merge(*plain), may_overtake=is_turn(2 * fence, 2))]
         if woken and others:
             return _take_turns(merge(*woken), merge(*others), may_overtake=is_turn(fence, 2))
         parts = woken or others
         return iter(parts[0]) if len(parts) == 1 else merge(*parts)
 
 
-def _take_turns(woken: Iterable[int], others: Iterable[int], *, may_overtake: bool) -> Iterator[int]:
+def _take_turns(leading: Iterable[int], others: Iterable[int], *, may_overtake: bool) -> Iterator[int]:
     """Merge two ascending sequences of sort keys. In every second place, `others` go first if the priority is equal."""
-    woken, others = iter(woken), iter(others)
-    next_woken, next_other = next(woken, None), next(others, None)
-    while next_woken is not None and next_other is not None:
-        if next_other < next_woken or (may_overtake and priority_in(next_other) == priority_in(next_woken)):
+    leading, others = iter(leading), iter(others)
+    next_leading, next_other = next(leading, None), next(others, None)
+    while next_leading is not None and next_other is not None:
+        if next_other < next_leading or (may_overtake and priority_in(next_other) == priority_in(next_leading)):
             yield next_other
             next_other = next(others, None)
         else:
-            yield next_woken
-            next_woken = next(woken, None)
+            yield next_leading
+            next_leading = next(leading, None)
         may_overtake = not may_overtake
-    for key, rest in ((next_woken, woken), (next_other, others)):
+    for key, rest in ((next_leading, leading), (next_other, others)):
         if key is not None:
             yield key
             yield from rest
@@ -89,7 +103,10 @@ class SchedulingClass:
     handler: str
     queue: QueueNode
     is_woken_by_timer: bool
+    by_wait: SortedInts | None
+    """For workflows and their children, the `order_key` of each. That of a plain task is the same as in `keys`."""
     keys: SortedInts = field(default_factory=SortedIndex)
+    """The `start_key` of each task."""
 
 
 @dataclass(slots=True, eq=False)
@@ -126,7 +143,10 @@ class ReadyQueue:
         is_plain = task.options is None and task.runtime is None
         key = (task.namespace, task.queue, task.handler) if is_plain else _class_key(task)
         task_class = self._classes.get(key) or self._open(key, task)
-        if change > 0:
+        if task_class.by_wait is not None:
+            task_class.by_wait.adjust(order_key(task), change)
+            task_class.keys.adjust(start_key(task), change)
+        elif change > 0:
             task_class.keys.add(order_key(task))
         else:
             task_class.keys.remove(order_key(task))
@@ -153,7 +173,8 @@ class ReadyQueue:
     def _open(self, key: ClassKey, task: Task) -> SchedulingClass:
         parent = self._namespace_node(task.namespace)
         queue = parent.queues.setdefault(task.queue, QueueNode(task.queue, parent))
-        task_class = self._classes[key] = SchedulingClass(task.current_handler, queue, task.is_woken_by_timer)
+        by_wait: SortedInts | None = SortedIndex() if is_workflow_work(task) else None
+        task_class = self._classes[key] = SchedulingClass(task.current_handler, queue, task.is_woken_by_timer, by_wait)
         queue.by_handler.setdefault(task_class.handler, []).append(task_class)
         return task_class
 
@@ -199,13 +220,18 @@ class ReadyQueue:
         return list(islice(self.iter_seqs(handlers, select), limit))
 
     def ahead_of(self, task: Task, key: int) -> int:
-        """Count the ready tasks in the queue of `task` whose sort key is lower than `key`."""
-        return sum([keys.bisect_left(key) for keys in self.queued_with(task)])
+        """Count the ready tasks in the queue of `task` whose `start_key` is lower than `key`."""
+        return sum([task_class.keys.bisect_left(key) for task_class in self._list_classes_with(task)])
 
-    def queued_with(self, task: Task) -> list[SortedInts]:
-        """Return the sort keys of each scheduling class in the queue of a ready task."""
-        classes = self._classes[_class_key(task)].queue.by_handler.values()
-        return [task_class.keys for handler_classes in classes for task_class in handler_classes]
+    def queued_with(self, task: Task, *, only_workflows: bool = False) -> list[SortedInts]:
+        """Return the `order_key`s of each scheduling class in the queue of a ready task."""
+        classes = self._list_classes_with(task)
+        workflows = [each.by_wait for each in classes if each.by_wait is not None]
+        return workflows if only_workflows else workflows + [each.keys for each in classes if each.by_wait is None]
+
+    def _list_classes_with(self, task: Task) -> list[SchedulingClass]:
+        by_handler = self._classes[_class_key(task)].queue.by_handler
+        return [task_class for classes in by_handler.values() for task_class in classes]
 
     def class_heads(self) -> Iterator[tuple[int, int]]:
         """Yield (first task's sequence number, task count) for each set of interchangeable ready tasks.
@@ -245,4 +271,6 @@ def _class_key(task: Task) -> ClassKey:
     key: ClassKey = (task.namespace, task.queue, task.current_handler)
     if options is not None:
         key += (tuple(sorted(options.requires.items())), options.where)
+    if is_workflow_work(task):
+        key += ("workflow",)
     return (*key, "woken") if task.is_woken_by_timer else key

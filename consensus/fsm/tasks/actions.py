@@ -7,7 +7,7 @@ depends, is never purged.
 from msgspec.structs import replace
 
 from quorate.consensus.fsm.records.core import NotifyState
-from quorate.consensus.fsm.resources.priority import propagate_urgency, update_boost
+from quorate.consensus.fsm.resources.priority import pass_priority_to_children, propagate_urgency, update_boost
 from quorate.consensus.fsm.store import archive, updates
 from quorate.consensus.fsm.store.retention import delete_rows, is_purged, is_retained
 from quorate.consensus.fsm.store.store import Store
@@ -50,9 +50,12 @@ def set_priority(store: Store, command: SetPriority) -> None:
     task, offset_ms = live_task(store, command.task), command.priority_offset_ms
     with store.reorder(task):
         task.priority = command.priority
+        if task.runtime is not None:
+            task.runtime.inherits_priority = False
         if task.options is not None or offset_ms is not None:
             task.options = replace(task.options or TaskOptions(), priority_offset_ms=offset_ms)
         update_boost(store, task)
     record_event(store, task, "prioritized", str(command.priority))
     propagate_urgency(store, [task], store.now.seq + 1)
     store.stale_priorities.update(dict.fromkeys((*task.after, task.id)))
+    pass_priority_to_children(store, task)

@@ -4,6 +4,7 @@ Invariant: housekeeping handles one task per step and continues in the next log 
 retry does not reset a deadline, so a deadline in the past applies again immediately.
 """
 
+from quorate.consensus.fsm.resources.priority import pass_priority_to_children
 from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import transitions, workflows
@@ -83,5 +84,6 @@ def enforce_deadline(store: Store, task: Task) -> None:
         workflows.cancel(store, task, DEADLINE)
         return
     with store.reorder(task), store.timers.edit_limits(task) as runtime:
-        task.priority, runtime.escalated = MAX_PRIORITY, True
+        task.priority, runtime.escalated, runtime.inherits_priority = MAX_PRIORITY, True, False
     transitions.record_event(store, task, "escalated")
+    pass_priority_to_children(store, task)

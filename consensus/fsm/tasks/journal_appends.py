@@ -8,6 +8,7 @@ Invariants:
 from msgspec.structs import replace
 
 from quorate.consensus.fsm.records.coordination import attempt_lease
+from quorate.consensus.fsm.records.sort_keys import effective_priority
 from quorate.consensus.fsm.records.workflows import WorkflowRecord
 from quorate.consensus.fsm.store import journals
 from quorate.consensus.fsm.store.indexes import runtime_of
@@ -74,8 +75,22 @@ def append(store: Store, command: AppendJournal) -> Done:
     _append_records(store, task, record, command)
     record.children += [new.id for new in children]
     staged.apply(task)
+    for child in children:
+        _link_child(store, task, child)
     _settle_calls(store, record, command, repeated)
     return Done()
+
+
+def _link_child(store: Store, workflow: Task, new: NewTask) -> None:
+    """Give a child the place of its workflow in the ready queue, whose priority may have changed during the attempt."""
+    child = store.tasks.records.get(new.id)
+    if child is None:
+        return
+    with store.reorder(child):
+        runtime = runtime_of(child)
+        runtime.start_rank, runtime.inherits_priority = runtime_of(workflow).start_rank, new.inherits_priority
+        if new.inherits_priority:
+            child.priority = effective_priority(workflow)
 
 
 def _send_signal(store: Store, sender: Task, signal: OutgoingSignal) -> None:

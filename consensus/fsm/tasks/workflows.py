@@ -62,6 +62,9 @@ def start(store: Store, task: Task) -> WorkflowRecord:
     record = journals.open_journal(store, task)
     record.has_started = True
     hold_throttle(store, task)
+    if not task.start_rank:
+        store.tasks.touch(task.id)
+        runtime_of(task).start_rank = task.fence
     if not record.version:
         store.tasks.touch(task.id)
         runtime = runtime_of(task)
@@ -261,6 +264,7 @@ def restart(store: Store, task: Task, outcome: Restart) -> None:
     store.blob_index.count(task.id, task.args, -1)
     store.blob_index.count(task.id, outcome.args, 1)
     task.state, task.args, task.has_recorded_arguments = State.READY, outcome.args, True
+    runtime_of(task).start_rank = 0
     transitions.end_attempt(store, task, "restarted", "")
 
 
@@ -432,7 +436,7 @@ def reopen(store: Store, task: Task) -> None:
     """Let a task that is being retried continue from its journal, if it has one."""
     transitions.withhold_outcome(store, task.id, None)  # Its parent receives the outcome of the retry instead.
     if task.runtime is not None:
-        task.runtime.held_throttle = None
+        task.runtime.held_throttle, task.runtime.start_rank = None, 0
     record = store.workflows.records.get(task.id)
     if record is None:
         return

@@ -53,7 +53,7 @@ INVALID_DECISIONS: list[object] = [
     None,
     "retry",
     RecoveryDecision("explode"),  # type: ignore[arg-type]  # A plugin can return anything.
-    RecoveryDecision("retry", -1),
+    RecoveryDecision("retry", 10**15),
     RecoveryDecision("retry", 1 << 60),
 ]
 

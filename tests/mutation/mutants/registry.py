@@ -407,6 +407,14 @@ _ALL = (
     Mutant(scheduler.never_promote, "", ("urgent_stream_meets_old_backlog",), checkers=[("priority_order", SCRIPTED)]),
     Mutant(scheduler.queue_woken_workflows_by_age, "", ("timers_are_due_together",)),
     Mutant(
+        scheduler.start_new_workflows_first,
+        "",
+        ("backlog_of_workflows_drains",),
+        checkers=[("workflow_order", SCRIPTED)],
+    ),
+    Mutant(scheduler.starve_plain_tasks, "", ("backlog_of_workflows_drains",)),
+    Mutant(scheduler.reset_priority_of_children, "", ("backlog_of_workflows_drains",)),
+    Mutant(
         scheduler.ignore_throttle_concurrency,
         "",
         ("throttled_tasks_with_idle_workers",),

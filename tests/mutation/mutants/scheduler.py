@@ -11,7 +11,7 @@ from quorate.consensus.fsm import dispatch, housekeeping
 from quorate.consensus.fsm.records import sort_keys
 from quorate.consensus.fsm.records.resources import Breaker
 from quorate.consensus.fsm.resources import breakers, namespaces, pauses, rollouts
-from quorate.consensus.fsm.store import capacity, fair_share, throttles, versions
+from quorate.consensus.fsm.store import capacity, fair_share, ready_queue, throttles, versions
 from quorate.consensus.fsm.store.indexes import ResourceUsage, TaskTimers
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.throttles import ThrottleIndex
@@ -21,6 +21,7 @@ from quorate.consensus.fsm.tasks import (
     effects,
     eligibility,
     failures,
+    journal_appends,
     leases,
     schedules,
     submit,
@@ -72,6 +73,21 @@ def ignore_priorities(patch: Patcher) -> None:
 def queue_woken_workflows_by_age(patch: Patcher) -> None:
     """Start all workflows whose timers were due before any task that became ready later."""
     patch.setattr(Task, "is_woken_by_timer", property(always(False)))
+
+
+def start_new_workflows_first(patch: Patcher) -> None:
+    """Order workflows and their children only by the time at which they became ready."""
+    patch.setattr(ready_queue, "start_key", sort_keys.order_key)
+
+
+def starve_plain_tasks(patch: Patcher) -> None:
+    """Start a plain task only when no workflow or child is ready."""
+    patch.setattr(ready_queue, "_take_turns", lambda leading, others, **_: merge(leading, others))
+
+
+def reset_priority_of_children(patch: Patcher) -> None:
+    """Give the children of a workflow the default priority."""
+    patch.setattr(journal_appends, "effective_priority", always(0))
 
 
 def never_promote(patch: Patcher) -> None:

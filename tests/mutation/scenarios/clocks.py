@@ -37,8 +37,8 @@ def leader_clock_is_ahead() -> None:
 
 
 def timers_are_due_together() -> None:
-    """Wake far more workflows than there are slots. A task that arrives meanwhile must not wait for all of them."""
+    """Wake far more workflows than there are slots. A workflow that arrives meanwhile must not wait for all of them."""
     params = WorkflowParams(actions=("sleep", "step"), run_s=0.5)
     workflows = [Operation(at=2.0, do="run_workflow", key=f"w{number}", params=params) for number in range(200)]
-    operations = (*workflows, Operation(at=3.0, do="submit", via="a", key="task"))
+    operations = (*workflows, Operation(at=3.0, do="run_workflow", key="late", params=params))
     play_or_raise(Scenario(name="a storm", seconds=6.0, conditions=Conditions(workflows=True), operations=operations))

@@ -309,3 +309,12 @@ def _call(cluster: ScenarioCluster, peer: str, command: Command) -> ReplyRecorde
     cluster.world.wake(peer)
     cluster.run_until(reply.answered, 10.0, "the request is answered")
     return reply
+
+
+def backlog_of_workflows_drains() -> None:
+    """Submit far more workflows than there are slots, and then a task and an urgent workflow."""
+    params = WorkflowParams(actions=("child", "child"), run_s=0.2)
+    workflows = [Operation(at=2.0, do="run_workflow", key=f"w{number}", params=params) for number in range(200)]
+    urgent = Operation(at=2.5, do="run_workflow", key="urgent", params=WorkflowParams(actions=("nested",), priority=5))
+    operations = (*workflows, urgent, Operation(at=2.5, do="submit", via="a", key="task"))
+    play_or_raise(Scenario(name="a backlog", seconds=6.0, conditions=Conditions(workflows=True), operations=operations))

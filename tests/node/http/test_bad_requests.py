@@ -108,7 +108,6 @@ BAD: list[BadRequest] = [
     _task("a priority as text", "priority", priority="1"),
     _task("a huge priority", "priority", priority=10**40),
     _task("a time without a zone", "not_before", not_before="2035-01-01T00:00:00"),
-    _task("a negative delay", "delay", delay=-1),
     _task("a delay out of range", "delay", delay=1e12),
     _task("a delay and a start time", "delay", delay=5, not_before="2035-01-01T00:00:00Z"),
     _task("a time that is a number", "not_before", not_before=1_700_000_000),

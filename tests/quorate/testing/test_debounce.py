@@ -67,7 +67,7 @@ def test_submission_while_the_handler_runs_is_not_lost(cluster: Cluster) -> None
     ("options", "field"),
     [
         ({"unique_key": None}, "unique_key"),
-        ({"debounce": 0}, "debounce"),
+        ({"debounce": 1e12}, "debounce"),
         ({"debounce": None, "debounce_max": 60}, "debounce_max"),
         ({"debounce_max": 4}, "debounce_max"),
         ({"delay": 1}, "delay"),

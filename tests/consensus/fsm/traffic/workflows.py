@@ -84,7 +84,10 @@ def _signal_with_start(machine: StateMachine, task: NewTask) -> Submit:
 def _append(
     rng: Random, machine: StateMachine, task: Task, status: WorkflowStatus, new_task: Callable[[], NewTask]
 ) -> AppendJournal:
-    tasks = [replace(new_task(), has_recorded_arguments=rng.random() < 0.5) for _ in range(rng.choice((0, 1, 2)))]
+    tasks = [
+        replace(new_task(), has_recorded_arguments=(is_typed := rng.random() < 0.5), inherits_priority=is_typed)
+        for _ in range(rng.choice((0, 1, 2)))
+    ]
     records: list[Record] = [Called(new.id, rng.choice(("task", "task", "detached")), new.handler) for new in tasks]
     calls = [entry.event for entry in machine.workflows.read(task.id).entries if isinstance(entry.event, Called)]
     known = [call for call in calls if call.call in machine.tasks or call.call in machine.tombstones]
