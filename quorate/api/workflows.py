@@ -70,8 +70,8 @@ class JournalEntryInfo(msgspec.Struct, omit_defaults=True):
         kind: What was called: a child `task`, a `detached` task, an inline `step`, a `timer` or a wait for a `signal`.
             `find` is the lookup of another workflow by its key, and `send` is a signal to one.
             In an `observed` entry, what the workflow saw: an `argument`, the `defaults` of its parameters, a `result`,
-            a `signal`, the `types` in such a value, values of `random` or `uuid`, or a `difference` in arguments that
-            an operator has accepted.
+            a `signal`, the `types` in such a value, values of `random` or `uuid`, a `difference` in arguments that
+            an operator has accepted, or the `message` of an error that the cluster has detected.
         name: Name of the handler, step, patch or signal, or the subject of an `observed` entry.
         is_workflow: Whether the handler of a child or detached task is a workflow.
         arguments: The call's JSON arguments. After 80 bytes, they are shortened and end with `...`.

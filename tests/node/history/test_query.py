@@ -16,6 +16,7 @@ from quorate.node.history.database import FILE_NAME, open_for_writing
 from quorate.node.history.reader import HistoryReader, build_list_query
 from quorate.node.history.store import row_matches
 from quorate.node.history.writer import HistoryBatch, HistoryWriter
+from quorate.scheduling.messages import coded
 from quorate.scheduling.model.options import TaskRuntime
 from quorate.scheduling.model.task import Lineage, State, Task, TaskError, TaskId, TaskOptions
 from tests.node.history.harness import NO_FLOOR
@@ -144,6 +145,15 @@ def test_id_filter_selects_exactly_those_tasks(tasks: list[Task], chosen: set[in
     ids = frozenset(task.id for task in tasks if task.seq in chosen)
     assert {task.id for task in tasks if TaskFilter(ids=ids).matches(task)} == ids
     assert not any(TaskFilter(ids=frozenset([TaskId("none")])).matches(task) for task in tasks)
+
+
+def test_search_finds_the_wording_of_a_coded_error(tmp_path: Path) -> None:
+    errors = [TaskError.detected("PeerLost", coded(code, peer="b")) for code in ("peer.lost", "peer.left")]
+    tasks = [msgspec.structs.replace(row(n, state=State.FAILED), error=error) for n, error in enumerate(errors, 1)]
+    file = tmp_path / FILE_NAME
+    with closing(HistoryWriter(open_for_writing(file))) as writer, closing(HistoryReader(file)) as reader:
+        writer.execute(HistoryBatch(list(tasks), [(1, len(tasks))], 0))
+        assert reader.query(TaskFilter(search="b was lost"), SeqRange(), 10, (0, 0)) == tasks[:1]
 
 
 @pytest.mark.parametrize("window", [SeqRange(), SeqRange(5, 500, "oldest")])
