@@ -88,6 +88,9 @@ TASK_FIELDS: Final[FieldDeclarations] = {
     "lineage": (Size.SMALL, Visibility.READER),
     "has_recorded_arguments": (Size.FIXED, Visibility.CALLER),
     "types_digest": (Size.SMALL, Visibility.READER),
+    "is_failure": (Size.FIXED, Visibility.READER),
+    "history_bytes": (Size.FIXED, Visibility.READER),
+    "archive": (Size.SMALL, Visibility.READER),
 }
 RUNTIME_FIELDS: Final[FieldDeclarations] = {
     "failing": (Size.FIXED, Visibility.READER),
@@ -121,7 +124,6 @@ RUNTIME_FIELDS: Final[FieldDeclarations] = {
     "dropped_signals": (Size.FIXED, Visibility.READER),
     "next_run": (Size.SMALL, Visibility.READER),
     "failed_while_awaited": (Size.FIXED, Visibility.READER),
-    "dependency_results": (Size.PAYLOAD, Visibility.READER),
     "is_woken_by_timer": (Size.FIXED, Visibility.READER),
     "inherits_priority": (Size.FIXED, Visibility.READER),
     "start_rank": (Size.FIXED, Visibility.READER),
@@ -131,6 +133,9 @@ RUNTIME_FIELDS: Final[FieldDeclarations] = {
     "rerun_of": (Size.SMALL, Visibility.READER),
     "failed_calls": (Size.SMALL, Visibility.READER),
     "was_resumed": (Size.FIXED, Visibility.READER),
+    "is_needed_for_retry": (Size.FIXED, Visibility.READER),
+    "journal_length": (Size.FIXED, Visibility.READER),
+    "progress": (Size.SMALL, Visibility.READER),
 }
 _PLACEHOLDERS: Final[dict[str, Any]] = {"args": b"null", "key": "", "digest": b"", "labels": None, "trace": ""}
 """The values of the hidden fields that have no default."""

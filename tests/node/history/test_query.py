@@ -153,7 +153,7 @@ def test_search_finds_the_wording_of_a_coded_error(tmp_path: Path) -> None:
     file = tmp_path / FILE_NAME
     with closing(HistoryWriter(open_for_writing(file))) as writer, closing(HistoryReader(file)) as reader:
         writer.execute(HistoryBatch(list(tasks), [(1, len(tasks))], 0))
-        assert reader.query(TaskFilter(search="b was lost"), SeqRange(), 10, (0, 0)) == tasks[:1]
+        assert reader.query(TaskFilter(search="b was lost"), SeqRange(), 10, NO_FLOOR) == tasks[:1]
 
 
 @pytest.mark.parametrize("window", [SeqRange(), SeqRange(5, 500, "oldest")])
