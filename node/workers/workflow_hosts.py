@@ -22,6 +22,7 @@ from quorate.node.system.clock import RunningClock
 from quorate.node.workers.body_threads import MAX_IDLE_THREADS, BodyThreads
 from quorate.node.workers.interruption import Interruption, find_threads, format_stack
 from quorate.node.workers.ipc import AttemptFinished, WorkflowReport
+from quorate.node.workers.turns import Turn, Wakeup
 from quorate.node.workers.workflows.body import Body
 from quorate.node.workers.workflows.run import create_execution
 from quorate.node.workers.workflows.step_runs import StepRun
@@ -159,14 +160,10 @@ class WorkflowHost:
         self._active = active
         self._was_cached = False
         self._interruption: Interruption | None = None
-        self._lock = threading.Lock()
-        self._is_woken = False
-        self._is_blocked = False
-        """Whether the function's thread waits for `_unblocked`, and no other thread has undertaken to release it."""
+        self._turn = Turn()
         self._unblocked = threading.Lock()
+        """Held except while the function's thread is being released from `block`."""
         self._unblocked.acquire()
-        self._has_turn = False
-        """Whether the execution has a thread, is queued for one, or has ended."""
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = math.inf
         self._busy_s = self._cpu_s = 0.0
@@ -209,17 +206,16 @@ class WorkflowHost:
     # --- Turns ---
 
     def notify(self) -> None:
-        with self._lock:
-            was_blocked, self._is_blocked = self._is_blocked, False
-            had_turn, self._has_turn = self._has_turn, True
-            self._is_woken = not was_blocked
-        if was_blocked:
-            self._unblocked.release()
-        elif not had_turn:
+        self._continue(self._turn.wake())
+
+    def _continue(self, wakeup: Wakeup) -> None:
+        if wakeup is Wakeup.QUEUE:
             self._hosts.threads.put(self._take_turn)
+        elif wakeup is Wakeup.UNBLOCK:
+            self._unblocked.release()
 
     def _take_turn(self) -> None:
-        self._is_woken = False
+        self._turn.begin()
         self._runner.note_thread(self._active)
         wait = self.execution.run()
         if wait is None:
@@ -230,16 +226,10 @@ class WorkflowHost:
         if wait.timeout_s is not None and (at := time.monotonic() + wait.timeout_s) < self._timer_at:
             self._timer_at = at  # An earlier timer is left alone, because a needless turn is harmless.
             self._runner.loop.call_soon(partial(self._set_timer, wait.timeout_s))
-        with self._lock:
-            self._has_turn = has_turn = self._is_woken
-        if has_turn:
-            self._hosts.threads.put(self._take_turn)
+        self._continue(self._turn.end())
 
     def block(self, timeout_s: float | None) -> None:
-        with self._lock:
-            was_woken, self._is_woken = self._is_woken, False
-            self._is_blocked = not was_woken
-        if was_woken:
+        if not self._turn.block():
             return
         self._hosts.threads.hand_over()
         self._hosts.blocked_threads.add(thread := threading.get_ident())
@@ -301,20 +291,16 @@ class WorkflowHost:
 
     def _report_step(self, step: StepRun, outcome: AttemptOutcome) -> None:
         """Report an outcome and, if possible, write it from this thread, which saves waking the function."""
-        with self._lock:
-            was_blocked, self._is_blocked = self._is_blocked, False
-            had_turn, self._has_turn = self._has_turn, True
+        has_turn = self._turn.borrow()
         step.report(outcome)
-        if had_turn and not was_blocked:
+        if not has_turn:
             return
-        self._is_woken = is_sent = False
+        self._turn.begin()
+        is_sent = False
         try:
             is_sent = self.execution.send_outcome()
         finally:
-            with self._lock:
-                self._is_blocked, self._has_turn, must_wake = was_blocked, had_turn, self._is_woken or not is_sent
-            if must_wake:
-                self.notify()
+            self._continue(self._turn.give_back(must_wake=not is_sent))
 
     # --- The end of an attempt ---
 
