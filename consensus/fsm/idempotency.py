@@ -30,7 +30,7 @@ def apply_once(store: Store, wrapper: IdempotentCommand, apply_command: Callable
     """Apply a command, or return the recorded result if its idempotency key was already used."""
     command = decode_command(wrapper.command)
     # What the proposing peer adds from its task history can differ between the retries of one request.
-    request = pack(RetryTask(command.task)) if isinstance(command, RetryTask) else wrapper.command
+    request = pack(RetryTask(command.task, rerun=command.rerun)) if isinstance(command, RetryTask) else wrapper.command
     digest = blake2b(request, digest_size=DIGEST_BYTES).digest()
     if (known := store.idempotency.records.get(wrapper.key)) is not None:
         if known.digest != digest:

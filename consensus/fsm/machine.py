@@ -40,9 +40,12 @@ from quorate.consensus.fsm.store import archive, capacity
 from quorate.consensus.fsm.store.retention import find_floor, is_purged, purged_spans
 from quorate.consensus.fsm.store.store import ApplyResult, Store
 from quorate.consensus.fsm.tasks import deadlocks, leases
+from quorate.consensus.fsm.tasks.actions import is_needed
 from quorate.consensus.fsm.tasks.eligibility import class_blocking_reason, count_by_blocking_reason
+from quorate.consensus.fsm.tasks.retries import plan_retry
 from quorate.consensus.fsm.tasks.schedules import ScheduleQueries, reset_next_occurrences
 from quorate.consensus.fsm.tasks.submit import start_next_runs
+from quorate.consensus.fsm.tasks.workflows import find_obstacle
 from quorate.consensus.protocol.commands import Command, Op, Refused
 from quorate.consensus.protocol.commands.entry import ClockAdjustments
 from quorate.consensus.protocol.commands.outcomes import rejection_of
@@ -97,6 +100,9 @@ class StateMachine:
         self.counts = partial(tasks.counts, store)
         self.select_newest = partial(tasks.select_newest, store)
         self.find_duplicate = partial(find_duplicate, store)
+        self.plan_retry = partial(plan_retry, store)
+        self.find_obstacle = partial(find_obstacle, store)
+        self.is_needed = partial(is_needed, store)
         self.is_purged = partial(is_purged, store)
         self.purged_spans = partial(purged_spans, store)
         self.find_recent = partial(archive.find_recent, store)

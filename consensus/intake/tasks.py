@@ -20,7 +20,6 @@ from quorate.consensus.protocol.commands import (
     Refused,
     Release,
     RestoreCheckpoint,
-    RetryTask,
     SendSignal,
     Submit,
     Withdraw,
@@ -33,7 +32,7 @@ from quorate.consensus.replica.lookup import (
     READ_FAILED,
     SubmissionLookup,
     look_up_current,
-    look_up_ended,
+    look_up_retry,
     reject_unknown_dependency,
 )
 from quorate.consensus.replica.proposer import Reply
@@ -143,8 +142,8 @@ class Intake(WaitList):
 
     # --- manual retries
 
-    def retry(self, task: TaskId, deadline: float, reply: Reply, key: str = "") -> None:
-        """Retry a failed task with a fresh retry budget. `key` is an optional idempotency key."""
+    def retry(self, task: TaskId, deadline: float, reply: Reply, key: str = "", *, rerun: bool = False) -> None:
+        """Retry a failed task with a fresh retry budget. `key` is an optional idempotency key. See `RetryTask`."""
         replica = self._replica
 
         def look_up() -> None:
@@ -160,11 +159,7 @@ class Intake(WaitList):
             if record.state is State.FAILED and replica.machine.needs_restore(record):
                 restore_archives(replica, [record], deadline, lambda problem: reply(problem, 0) if problem else start())
                 return
-            tombstone = replica.machine.tombstones.get(task)
-            known = task in replica.machine.tasks or (tombstone is not None and tombstone.packed)
-            data = b"" if known else pack(record)
-            found, _missing = look_up_ended(replica, record.after)  # `apply` reports missing tasks.
-            retry = RetryTask(task, data, replica.machine.index, found)
+            retry = look_up_retry(replica, record, rerun=rerun)
             command = IdempotentCommand(key, pack(retry)) if key else retry
             replica.propose(command, deadline, self._repeat_if_stale(deadline, start, reply))
 

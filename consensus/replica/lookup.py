@@ -10,13 +10,15 @@ from typing import NamedTuple
 
 import msgspec
 
-from quorate.consensus.protocol.commands import FinishedDependency, Refused
+from quorate.consensus.protocol.commands import FinishedDependency, Refused, Rejection, RetryTask
+from quorate.consensus.protocol.levels import pack
+from quorate.consensus.replica.archives import read_archive
 from quorate.consensus.replica.replica import Replica
 from quorate.conversion.blobs import find_blobs
 from quorate.conversion.plain import TAG
 from quorate.scheduling.model.addresses import Address
 from quorate.scheduling.model.shards import ShardMap
-from quorate.scheduling.model.task import NewTask, Task, TaskId
+from quorate.scheduling.model.task import NewTask, State, Task, TaskId, unique_key_of
 
 MAX_FOUND_BYTES = 512 * 1024
 """Above this total size, the results of finished dependencies are passed in blobs instead of in the command."""
@@ -164,6 +166,67 @@ def _move_to_blob(
         found[task] = msgspec.structs.replace(found[task], result=reference)
 
 
+def look_up_retry(replica: Replica, task: Task, *, rerun: bool) -> RetryTask:
+    """Return the command that retries a task, with all that the state machine needs from the history."""
+    machine, tombstone = replica.machine, replica.machine.tombstones.get(task.id)
+    is_known = task.id in machine.tasks or (tombstone is not None and tombstone.packed)
+    reruns: dict[TaskId, TaskId] = {}
+    for dependency in filter(None, map(replica.find, task.after)):
+        if (latest := find_latest_run(replica, dependency).id) != dependency.id:
+            reruns[dependency.id] = latest
+    found, _missing = look_up_ended(replica, [*task.after, *reruns.values()])  # `apply` reports missing tasks.
+    return RetryTask(
+        task.id,
+        b"" if is_known else pack(task),
+        machine.index,
+        found,
+        rerun,
+        has_child_obstacle(replica, task),
+        _find_newest_seq(replica, task),
+        reruns,
+    )
+
+
+def preview_retry(replica: Replica, task: Task, *, rerun: bool) -> Refused | bool:
+    """Return the rejection of a retry that is proposed now, or else whether it would run a workflow again."""
+    command = look_up_retry(replica, task, rerun=rerun)
+    if task.after and (archive := read_archive(replica, task)) is not None:  # A retry would restore it first.
+        command = msgspec.structs.replace(command, found=(*archive.dependencies, *command.found))
+    try:
+        return replica.machine.plan_retry(command).is_rerun
+    except Rejection as rejection:
+        return rejection.outcome
+
+
+def find_latest_run(replica: Replica, task: Task) -> Task:
+    """Follow the reruns of a workflow to the last one that is retained. Return any other task itself."""
+    while task.runtime is not None and task.runtime.rerun_as:
+        if (rerun := replica.find(TaskId(task.runtime.rerun_as))) is None:
+            break
+        task = rerun
+    return task
+
+
+def has_child_obstacle(replica: Replica, task: Task) -> bool:
+    """Return whether a workflow must repeat a child workflow that cannot be resumed, at any depth."""
+    for child in map(replica.find, () if task.runtime is None else task.runtime.repeated_workflows):
+        if child is None:
+            return True
+        is_repeated = child.state in (State.FAILED, State.CANCELLED)
+        if is_repeated and (replica.machine.find_obstacle(child) or has_child_obstacle(replica, child)):
+            return True
+    return False
+
+
+def _find_newest_seq(replica: Replica, task: Task) -> int:
+    """Return the `seq` of the newest ended task that has the unique key of a debounced task, or 0."""
+    key = unique_key_of(task) if task.options is not None and task.options.debounce_ms else None
+    last = None if key is None else replica.ports.history.find_unique_key(key)
+    if last is None:
+        return 0
+    return max(last.seq, 0 if last.runtime is None else last.runtime.successor_seq)
+
+
 def find_finished(replica: Replica, task: TaskId, new: NewTask | None) -> Task | None:
     """Return the finished task with this ID or, failing that, with the idempotency key of `new`."""
     if task in replica.machine.tasks:
@@ -182,7 +245,7 @@ def find_addressed(replica: Replica, address: Address) -> Task | None:
     # `find` hides a row that has expired.
     task = None if found is None else replica.find(found.id if isinstance(found, Task) else found)
     if task is not None or address.handler:
-        return task
+        return task and find_latest_run(replica, task)
     duplicate = machine.find_key_use(address.namespace, address.key)
     return None if duplicate is None else replica.find(duplicate.id)
 

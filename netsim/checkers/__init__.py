@@ -106,6 +106,7 @@ from quorate.netsim.checkers.submissions import (
     DelaysEnforced,
     NoDuplicates,
     RejectedNeverApplied,
+    RerunOnce,
     TaskDurability,
     UniqueWhilePending,
 )
@@ -167,6 +168,7 @@ _SCRIPT_CHECKERS: tuple[type[Checker], ...] = (
     DescendantsEnd,
     WorkflowsContinue,
     WorkflowsTakeTurns,
+    RerunOnce,
 )
 """The checkers for scripted workflows and their journals."""
 ALL_CHECKERS: tuple[type[Checker], ...] = (

@@ -7,11 +7,15 @@ Invariants:
 - A task is accepted once, and an idempotency key maps to one task, both in the log and in responses.
 - After each log entry, at most one unfinished task has a given unique key, apart from a debounced task that waits
   for one that has started, and the next run of a workflow that waits for the failure handler of the previous one.
+  A retried task does not count until it starts, and neither does a debounced task that is submitted behind it.
+- A failed workflow is run again from the start at most once, and every response names that run.
 - A submission never returns a task that had finished before the submission was first sent.
 - All responses to one idempotency key name the same task, even if that task belongs to another request.
 - A delayed task's start time is the time of the log entry that accepted it plus the delay, and it does not run earlier.
 - A debounced task waits for its debounce period or its limit, and starts with the arguments of its last submission.
 """
+
+from collections.abc import Iterable
 
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import Done, Refused
@@ -138,6 +142,8 @@ class UniqueWhilePending(LedgerChecker):
     _pending: dict[tuple[str, str, str], dict[TaskId, TaskEvent]] = {}
     _failing: set[TaskId] = set()
     """The tasks whose failure handler has been started."""
+    _queued: set[TaskId] = set()
+    """The tasks that may wait for their key, because of a retry."""
     _ended_at: dict[TaskId, int] = {}
 
     def read(self, entry: LedgerEntry) -> None:
@@ -146,6 +152,10 @@ class UniqueWhilePending(LedgerChecker):
             if options is None or not options.unique_key:
                 continue
             pending = self._pending.setdefault((event.namespace, event.handler, options.unique_key), {})
+            if pending and self._may_queue(event, pending):
+                self._queued.add(event.task)
+            elif event.kind == "running" or event.state in TERMINAL_STATES:
+                self._queued.discard(event.task)
             if event.kind == "failing":
                 self._failing.add(event.task)
             if event.state in TERMINAL_STATES:
@@ -156,7 +166,8 @@ class UniqueWhilePending(LedgerChecker):
                 pending[event.task] = event
                 self._ended_at.pop(event.task, None)
         for (_, _, key), pending in self._pending.items():
-            if len(pending) > 1 and not self._is_waiting_pair(*pending.values()):
+            holders = [event for task, event in pending.items() if task not in self._queued]
+            if len(holders) > 1 and not self._is_waiting_pair(*holders):
                 raise self.violation(
                     f"after log entry {entry.at}, tasks {', '.join(pending)} all have the unique key {key!r}"
                 )
@@ -169,11 +180,40 @@ class UniqueWhilePending(LedgerChecker):
             if self._ended_at.get(task, sent_at + 1) <= sent_at:
                 raise self.violation(f"the request {key!r} returned task {task}, which had already finished")
 
+    def _may_queue(self, event: TaskEvent, pending: Iterable[TaskId]) -> bool:
+        if event.kind != "submitted":
+            return event.kind == "retried"
+        is_debounced = event.record.options is not None and event.record.options.debounce_ms > 0
+        return bool(_original_of(event)) or (is_debounced and not self._queued.isdisjoint(pending))
+
     def _is_waiting_pair(self, first: TaskEvent, second: TaskEvent, *others: TaskEvent) -> bool:
         """Return whether the second task is debounced or follows a failure handler, and waits for the first."""
         is_debounced = second.record.options is not None and second.record.options.debounce_ms > 0
         may_follow = (is_debounced and first.attempt > 0) or first.task in self._failing
         return may_follow and second.state is State.BLOCKED and not others
+
+
+class RerunOnce(TaskEventChecker):
+    name = "rerun_once"
+
+    _reruns: dict[str, TaskId] = {}
+
+    def on_task_event(self, event: TaskEvent) -> None:
+        if event.kind == "retried" and event.task in self._reruns:
+            raise self.bad_entry(f"resumes workflow {event.task}, which was run again as {self._reruns[event.task]}")
+        if event.kind == "submitted" and (original := _original_of(event)):
+            if original in self._reruns:
+                raise self.bad_entry(f"runs workflow {original} again, although {self._reruns[original]} has done so")
+            self._reruns[original] = event.task
+
+    def end(self) -> None:
+        for original, run in self.record.reruns:
+            if self._reruns.get(original) != run:
+                raise self.violation(f"a response named {run} as the rerun of {original}, but the log does not")
+
+
+def _original_of(event: TaskEvent) -> str:
+    return "" if event.record.runtime is None else event.record.runtime.rerun_of
 
 
 class DebounceEnforced(LedgerChecker):

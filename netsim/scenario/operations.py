@@ -252,7 +252,7 @@ WorkflowAction = Literal[
     "step", "stage", "child", "spawn", "parallel", "nested", "sleep", "signal", "race", "restart", "fail", "hang",
     "long_sleep", "deadlock", "serve", "send",
 ]  # fmt: skip
-WorkflowStop = Literal["", "cancel", "force", "deadline", "total_timeout", "retry", "revive"]
+WorkflowStop = Literal["", "cancel", "force", "deadline", "total_timeout", "retry", "revive", "rerun"]
 
 
 class WorkflowParams(StrictSpec, frozen=True, tag="workflow"):
@@ -273,7 +273,8 @@ class WorkflowParams(StrictSpec, frozen=True, tag="workflow"):
         run_s: The duration of each step, child and sleep.
         signals: The number of signals that the client sends. It must cover the `signal` and `race` actions.
         stop: How the workflow is stopped `stop_s` after its submission. With `retry`, it is retried if it has failed.
-            With `revive`, it fails at its total timeout, and is then retried and cancelled.
+            With `revive`, it fails at its total timeout, and is then retried and cancelled. With `rerun`, several
+            requests without an idempotency key ask to run it again from the start.
         stop_at: The index of an action. If set, the time until a `cancel` or `force` counts from its start instead.
         change_s: The time after the submission at which incompatible code is deployed for two seconds.
         loses_worker: Whether each attempt is lost with its shared worker, unless it runs isolated.

@@ -171,7 +171,7 @@ ACTIONS: tuple[tuple[float, WorkflowAction], ...] = (
 ENDLESS_ACTIONS: tuple[WorkflowAction, ...] = ("hang", "hang", "long_sleep")
 STOPS: tuple[tuple[float, WorkflowStop], ...] = (
     (3, ""), (4, "cancel"), (1, "force"), (0.7, "deadline"), (0.7, "total_timeout"), (1.5, "retry"),
-    (1.5, "revive"),
+    (1.5, "revive"), (1, "rerun"),
 )  # fmt: skip
 MAX_PAUSE_S = 1.5
 """The maximum duration of a generated pause."""
@@ -337,6 +337,9 @@ def generate_workflow(rng: SeededEntropy, longest_s: float) -> WorkflowParams:
     stop = rng.weighted_choice(STOPS)
     if stop == "retry":
         actions.insert(rng.below(len(actions) + 1), "fail")
+    elif stop == "rerun":
+        # A script expects the signals in sequence, but a rerun receives only some. The step needs a compensation.
+        actions = [*[action for action in actions if action not in ("signal", "race")], "step", "fail"]
     elif rng.with_probability(0.6 if stop else 0.3):
         actions.append(rng.choice(ENDLESS_ACTIONS) if stop else "fail")
     is_slow = rng.with_probability(0.04)  # Its steps exceed the timeout of an attempt.
@@ -344,14 +347,14 @@ def generate_workflow(rng: SeededEntropy, longest_s: float) -> WorkflowParams:
     is_aimed = stop in ("cancel", "force") and rng.with_probability(0.8)
     stop_s = rng.rounded(0.0, rng.choice((0, 2, 6)) * run_s, 3) if is_aimed else rng.rounded(0.01, 10 * longest_s, 3)
     stop_at = rng.choice((rng.below(len(actions)), len(actions) - 1))
-    is_saga = rng.with_probability(0.2 if stop in ("retry", "revive") else 0.6)
+    is_saga = stop == "rerun" or rng.with_probability(0.2 if stop in ("retry", "revive") else 0.6)
     return WorkflowParams(
         actions=tuple(actions),
         is_async=rng.with_probability(0.5),
         is_saga=is_saga,
         needs_operator=is_saga and rng.with_probability(0.2),
         run_s=run_s,
-        signals=actions.count("signal") + actions.count("race") + rng.below(3),
+        signals=actions.count("signal") + actions.count("race") + (0 if stop == "rerun" else rng.below(3)),
         stop=stop,
         stop_s=stop_s,
         stop_at=stop_at if is_aimed else None,

@@ -20,6 +20,7 @@ from quorate.consensus.protocol.commands import (
     Refused,
     SendSignal,
 )
+from quorate.consensus.replica.lookup import find_latest_run
 from quorate.consensus.replica.proposer import Reply
 from quorate.netsim.scenario.operations import WorkflowParams
 from quorate.netsim.workload.base import Connection, SimClient
@@ -33,7 +34,9 @@ OPERATOR_POLL_S = 0.3
 SIGNAL_GAP_S = 0.4
 TIMEOUT_MS = 800
 """The timeout of an attempt. It is short, so that faults and series of steps often exceed it."""
-FINAL_REJECTIONS = ("already_ended", "not_found", "not_failed", "not_retryable")
+FINAL_REJECTIONS = ("already_ended", "not_found", "not_failed", "not_retryable", "already_rerun")
+RERUN_DELAYS_S = (0.0, 0.0, 2.0)
+"""The first two requests for a rerun are concurrent, usually through different peers."""
 UNFINISHED = "requests for workflows have not succeeded"
 
 Send = Callable[[Connection, Reply], None]
@@ -111,6 +114,13 @@ class WorkflowClient(SimClient):
             self._cancel()
         elif params.stop in ("retry", "revive"):
             self._request(params.stop_s, self._retry, self._on_retried)
+        elif params.stop == "rerun":
+            for delay_s in RERUN_DELAYS_S:
+                self._request(params.stop_s + delay_s, partial(self._retry, rerun=True), self._on_rerun)
+
+    def _on_rerun(self, done: Done) -> None:
+        if (run := TaskId(done.value[0])) != self._task:
+            self.record.reruns.append((self._task, run))
 
     def _on_retried(self, _done: Done) -> None:
         self._signal_after(0)  # The failed workflow may have rejected a signal, so the client sends all of them again.
@@ -124,18 +134,21 @@ class WorkflowClient(SimClient):
         """Act as the operator for the rest of the run, because a retry can revive the workflow."""
         self.world.after(OPERATOR_POLL_S, self._release_when_held)
         leader = self.world.leader()
-        task = None if leader is None else leader.machine.tasks.get(self._task)
+        task = None if leader is None else leader.find(self._task)
+        if leader is not None and task is not None:
+            task = find_latest_run(leader.replica, task)
         if task is None or (task.state, task.reason) != (State.HELD, "needs_intervention"):
             return
         if connection := self.connect():
-            connection.propose(MakeReady(self._task))
+            connection.propose(MakeReady(task.id))
 
-    def _retry(self, connection: Connection, reply: Reply) -> None:
+    def _retry(self, connection: Connection, reply: Reply, *, rerun: bool = False) -> None:
         found = connection.peer.find(self._task)
         if found is None or found.state not in TERMINAL_STATES:
             reply(Refused("no_quorum", "the client waits for the workflow to end"), 0)
         else:
-            connection.peer.retry(self._task, connection.deadline, reply, f"retry of {self.key}")
+            key = "" if rerun else f"retry of {self.key}"
+            connection.peer.retry(self._task, connection.deadline, reply, key, rerun=rerun)
 
     def _signal_after(self, previous: int) -> None:
         """Note that the signal `previous` was acknowledged, and send the next one or repeat an earlier one."""

@@ -92,6 +92,11 @@ class BulkAudit:
         self._counts.update(outcomes)
         self._record.details |= self._counts
 
+    def withdraw(self, count: int) -> None:
+        """Stop counting tasks of the current batch that were left unchanged for a later request."""
+        self._counts.update(count=-count, unknown=-count)
+        self._record.details |= self._counts
+
     def finish(self, stopped: str) -> None:
         self._record.details["stopped"] = stopped
 

@@ -22,12 +22,13 @@ from quorate.node.http.gateway import PeerGateway, WaiterPool
 from quorate.node.http.overload import AdmissionControl
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.response import ResponseBuilder
+from quorate.node.http.retry_advice import advise_retry
 from quorate.node.http.serialization import OMITTED
 from quorate.node.http.settings import HistoryList, HttpSettings, SummarizeFailures
 from quorate.node.http.task_info import render_task
 from quorate.node.task_logs.store import TelemetryExchange
 from quorate.scheduling.model.declaration import Declaration, Signature
-from quorate.scheduling.model.task import Retry, Task, TaskId
+from quorate.scheduling.model.task import Retry, State, Task, TaskId
 
 if TYPE_CHECKING:  # These packages also contain handlers, which receive the service.
     from quorate.node.http.monitoring.monitor import ClusterTimeline, Monitor
@@ -152,7 +153,13 @@ class HttpService:
 
     def render_task(self, request: HttpRequest, task: Task | None = None, *, has_args: bool = True) -> TaskInfo:
         """Render `task`, or the current state of the task in the request's path."""
-        info = render_task(task or self.require_task(request), self.peer.machine, request.caller)
+        task = task or self.require_task(request)
+        info = render_task(task, self.peer.machine, request.caller)
+        if task.state is State.FAILED:
+            obstacle, failed_workflow = advise_retry(self.peer.replica, task, request.caller)
+            info.failed_workflow = failed_workflow or OMITTED
+            if info.workflow:
+                info.workflow.obstacle = obstacle
         if not has_args:
             info.args = OMITTED
         return info

@@ -149,6 +149,8 @@ def render_workflow(task: Task, machine: StateMachine) -> WorkflowInfo | None:
             published=render_published(task),
             next_run=runtime.next_run or None,
             dropped_signals=runtime.dropped_signals,
+            rerun_as=runtime.rerun_as or None,
+            rerun_of=runtime.rerun_of or None,
         )
     return WorkflowInfo(
         None if task.state is State.READY else record.waiting_for,
@@ -162,6 +164,8 @@ def render_workflow(task: Task, machine: StateMachine) -> WorkflowInfo | None:
         next_run=runtime.next_run or None,
         dropped_signals=runtime.dropped_signals,
         is_waiting=machine.workflows.is_waiting(task),
+        rerun_as=runtime.rerun_as or None,
+        rerun_of=runtime.rerun_of or None,
     )
 
 

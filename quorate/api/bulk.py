@@ -32,6 +32,17 @@ MAX_TASKS: Final = 1_000_000
 MAX_IDS: Final = 10_000
 
 BulkAction = Literal["cancel", "retry", "ready", "priority", "purge"]
+REASON_DESCRIPTIONS: Final = {
+    "not_retryable": "cannot be resumed, and can only be run again from the start",
+    "already_rerun": "already run again",
+    "superseded_task": "debounced, and superseded by a newer task",
+    "children_running": "some calls are still being cancelled; repeat the action later",
+    "dependency_lost": "a dependency is no longer retained",
+    "unique_key_taken": "a task with the same unique key depends on it",
+    "namespace_closed": "the namespace is closed",
+    "needed": "an unfinished task depends on it",
+}
+"""What the CLI and the dashboard say about the usual reasons for which an action leaves a task."""
 
 
 class TaskFilterRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, kw_only=True):
@@ -99,13 +110,14 @@ class BulkRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_
         action: The action. `purge` deletes finished tasks from history.
         filter: Tasks to act on.
         all: Must be true if the filter is empty, to confirm that all tasks are meant.
-        dry_run: Whether to return only a count and a sample, without changing anything.
+        dry_run: Whether to return only the numbers that the action would give and a sample, without changing anything.
         limit: Maximum number of tasks to process.
         cursor: Cursor from an interrupted response. Processing resumes after that task.
         priority: New priority, for the `priority` action.
         reason: Cancellation reason, for the `cancel` action.
         accept: For the `ready` action, the step or task whose other arguments the diverged workflows accept. Tasks that
             are held for another reason are then left alone, and those that have no call of that name are rejected.
+        rerun: For the `retry` action, whether the workflows that cannot be resumed run again from the start.
     """
 
     action: BulkAction
@@ -117,6 +129,7 @@ class BulkRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_
     priority: Annotated[int, Meta(ge=-100, le=100)] | None = None
     reason: Annotated[str, Meta(max_length=200, description="at most 200 characters")] = ""
     accept: HandlerName | None = None
+    rerun: bool = False
 
 
 class BulkResultInfo(msgspec.Struct, omit_defaults=True, rename={"kind": "type"}):
@@ -129,6 +142,8 @@ class BulkResultInfo(msgspec.Struct, omit_defaults=True, rename={"kind": "type"}
         cursor: Cursor that resumes after this task.
         kind: Problem type if the action did not succeed. The JSON field is named `type`.
         detail: Explanation of the problem.
+        rerun: If a retry runs the workflow or one of its children again from the start, the ID of the task that now
+            runs.
     """
 
     id: str
@@ -137,6 +152,12 @@ class BulkResultInfo(msgspec.Struct, omit_defaults=True, rename={"kind": "type"}
     cursor: str
     kind: str = ""
     detail: str = ""
+    rerun: str = ""
+
+    @property
+    def reason(self) -> str:
+        """The last part of the problem type, such as `not_found`."""
+        return self.kind.rpartition(":")[2]
 
 
 class BulkSummaryInfo(msgspec.Struct):
@@ -148,7 +169,9 @@ class BulkSummaryInfo(msgspec.Struct):
         refused: Number of tasks for which it was rejected.
         unknown: Number of tasks whose outcome is unknown.
         cursor: Cursor for the remaining tasks. Null if all were processed.
-        stopped: Reason for stopping early, such as `limit`, `stopping` or `no_quorum`. Otherwise empty.
+        stopped: Reason for stopping early, such as `limit`, `quota` or `no_quorum`. Otherwise empty.
+        rerun: How many of `done` run again from the start. A retry has resumed the others.
+        reasons: The number of rejected tasks for each reason, such as `not_retryable`.
     """
 
     matched: int
@@ -157,6 +180,8 @@ class BulkSummaryInfo(msgspec.Struct):
     unknown: int
     cursor: str | None
     stopped: str
+    rerun: int = 0
+    reasons: dict[str, int] = {}
 
 
 class BulkTrailerInfo(msgspec.Struct):
@@ -192,12 +217,20 @@ class BulkPreviewInfo(msgspec.Struct):
         matched: Number of matching tasks, up to `limit`.
         more: Whether more than `limit` tasks match.
         sample: The first few matching tasks.
+        done: Number of matching tasks to which the action would be applied.
+        rerun: How many of `done` would run again from the start. A retry would resume the others.
+        refused: Number of matching tasks that the action would leave.
+        reasons: The number of those tasks for each reason, such as `not_retryable`.
     """
 
     action: str
     matched: int
     more: bool
     sample: list[TaskSummaryInfo]
+    done: int = 0
+    rerun: int = 0
+    refused: int = 0
+    reasons: dict[str, int] = {}
 
 
 APPLY: Final = post(

@@ -128,8 +128,8 @@ class BlockerInfo(msgspec.Struct, omit_defaults=True):
     """The reason why no peer can start a task at the moment. Only the fields relevant to `reason` are present.
 
     Attributes:
-        reason: `paused`, `quota`, `throttled`, `circuit_open`, `attempt_stopping`, `no_suitable_peer` or
-            `no_free_peer`.
+        reason: `paused`, `quota`, `throttled`, `circuit_open`, `attempt_stopping`, `unique_key`,
+            `no_suitable_peer` or `no_free_peer`.
         pauses: Pauses that apply to the task.
         running: Number of running attempts in the namespace.
         allowed: Concurrency limit of the quota or throttle.

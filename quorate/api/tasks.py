@@ -26,7 +26,6 @@ from quorate.api.types import (
     MAX_QUOTA,
     MAX_TIMEOUT_S,
     CancelReason,
-    EmptyRequest,
     ErrorName,
     FailureGroupName,
     HandlerName,
@@ -304,6 +303,17 @@ class ReadyRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit
     accept: HandlerName | None = None
 
 
+class TaskRetryRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """How to retry a failed task.
+
+    Attributes:
+        rerun: Whether a workflow that cannot be resumed runs again from the start, as a new task. If it already has,
+            the response is that task.
+    """
+
+    rerun: bool = False
+
+
 class TaskCancelRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """Options for cancelling a task.
 
@@ -513,6 +523,10 @@ class WorkflowInfo(msgspec.Struct):
         dropped_signals: How many of the unread signals were sent with start and have started no further run, because
             this run was started for them and read none.
         is_waiting: Whether the workflow is `scheduled` or `blocked` because it waits for a timer, a signal or a child.
+        obstacle: Why a retry cannot resume the failed workflow and needs `rerun`: `compensated`, `continued`,
+            `answered`, `interrupted`, `signal_withdrawn`, `journal_lost` or `child`. Otherwise null.
+        rerun_as: ID of the workflow that runs this failed one again from the start.
+        rerun_of: ID of the failed workflow that this one runs again.
     """
 
     waiting_for: str | None = None
@@ -526,6 +540,9 @@ class WorkflowInfo(msgspec.Struct):
     next_run: str | None = None
     dropped_signals: int = 0
     is_waiting: bool = False
+    obstacle: str | None = None
+    rerun_as: str | None = None
+    rerun_of: str | None = None
 
 
 class TaskInfo(msgspec.Struct):
@@ -585,6 +602,8 @@ class TaskInfo(msgspec.Struct):
             held instead of failed if its handler no longer accepts them.
         cause: The call that made a workflow fail. If that was a child workflow, this is the call that made it fail.
         warnings: Possible mistakes in the request that this object answers, such as a signal with an unknown name.
+        failed_workflow: For a failed call, the ID of the outermost workflow that has failed with it. Retry that
+            workflow instead of the call.
     """
 
     id: str
@@ -640,6 +659,7 @@ class TaskInfo(msgspec.Struct):
     has_recorded_arguments: bool = False
     cause: FailedCallInfo | None = None
     warnings: tuple[str, ...] = ()
+    failed_workflow: str | None = None
 
     @property
     def has_ended(self) -> bool:
@@ -990,7 +1010,14 @@ CANCEL: Final = TASK.action(
     TaskInfo,
     headers=KEY_HEADERS,
 )
-RETRY: Final = TASK.action("retry", "Retry a failed task", "operate", EmptyRequest, TaskInfo, headers=KEY_HEADERS)
+RETRY: Final = TASK.action(
+    "retry",
+    "Retry a failed task, and return the task that now runs",
+    "operate",
+    TaskRetryRequest,
+    TaskInfo,
+    headers=KEY_HEADERS,
+)
 CHECKPOINTS: Final = TASK.view("checkpoints", "List the checkpoints of a task", CheckpointListInfo)
 RESTORE: Final = TASK.action(
     "restore",

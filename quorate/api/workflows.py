@@ -103,7 +103,8 @@ class JournalEntryInfo(msgspec.Struct, omit_defaults=True):
         skip: Whether the operator who released the workflow skipped its failed compensation.
         accept: The step or task whose other arguments the operator accepted.
         repeated: The calls that a retry of the failed workflow makes again.
-        obstacle: Why the failed workflow cannot be retried.
+        obstacle: Why the failed workflow cannot be resumed. See `WorkflowInfo.obstacle`.
+        unfinished_signals: The numbers of the entries whose signals it had read, but which a rerun receives again.
         error_type: The type of the error with which the function ended, or "" after a cancellation.
         seed: The bytes that determine the IDs of the calls and the random values.
         limits: The journal's limits in entries and bytes when it started.
@@ -145,6 +146,7 @@ class JournalEntryInfo(msgspec.Struct, omit_defaults=True):
     accept: str = ""
     repeated: tuple[str, ...] = ()
     obstacle: str = ""
+    unfinished_signals: tuple[int, ...] = ()
     error_type: str = ""
     seed: bytes | None = None
     limits: tuple[int, int] | None = None

@@ -68,6 +68,12 @@ class AsyncHandle(HandleBase[R]):
         """Cancel the task. See `Handle.cancel`."""
         return await self._call(lambda core, task: core.cancel(task, reason, force))
 
+    async def retry(self, *, rerun: bool = False) -> "AsyncHandle[R]":
+        """Retry the failed task, and return the handle of the task that now runs. See `Handle.retry`."""
+        task = await self._await_id()
+        info = await self._call(lambda core, _: core.retry(task, rerun))
+        return self if info.id == task else AsyncHandle(self._core, info.id, "", self._converter)
+
     async def signal(
         self, signal: TypedSignal[V_contra] | str, value: V_contra | None = None, *, key: str = ""
     ) -> None:

@@ -275,6 +275,9 @@ class ClientCore:
             return False
         return True
 
+    async def retry(self, task: str, rerun: bool) -> TaskInfo:
+        return await self.transport.call(tasks_api.RETRY, task, body=tasks_api.TaskRetryRequest(rerun))
+
     async def wait(self, task: str, consistency: str | None = None) -> TaskInfo:
         """Wait indefinitely for one task to finish."""
         query = {"wait": format_seconds(LONG_POLL_S), "consistency": consistency}

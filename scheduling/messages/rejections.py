@@ -12,6 +12,7 @@ MESSAGES: Final[Mapping[str, str]] = {
     "already_ended.task": "task {task} has already ended with state {state}",
     "already_started": "task {task} was not cancelled because it has already started; its state is {state}",
     "already_held": "this owner already holds or waits for {name!r}; remove it from the request",
+    "already_rerun": "workflow {task} has already been run again as {rerun}",
     "already_settled": "conflict {conflict} is already resolved with outcome {outcome}",
     "already_voted": "{voter!r} has already voted {choice}",
     "arrival_superseded": (
@@ -22,6 +23,13 @@ MESSAGES: Final[Mapping[str, str]] = {
         "a large value of {size} bytes would exceed the cluster's limit of {limit} (`limits.blob_bytes`); purge "
         "finished tasks or raise the limit"
     ),
+    "children_running": (
+        "cannot run workflow {task} again before the calls that it has left behind have stopped; retry later"
+    ),
+    "dependency_lost": (
+        "cannot retry task {task} because its dependency {dependency} is no longer retained; submit a new task"
+    ),
+    "superseded_task": "cannot retry the debounced task {task} because a newer task has the same unique key",
     "cannot_upgrade": (
         "cannot upgrade the shared lock {name!r} to exclusive, because that could deadlock; release it first"
     ),
@@ -125,11 +133,9 @@ MESSAGES: Final[Mapping[str, str]] = {
         "passes"
     ),
     "not_paused": "{target} is not paused",
-    "not_retryable.dependency": (
-        "cannot retry task {task} because its dependency {dependency} is no longer retained; submit the task again"
+    "not_retryable": (
+        "cannot resume workflow {task} because {obstacle}; retry with the option `rerun` to run it again from the start"
     ),
-    "not_retryable.journal": "cannot retry workflow {task} because its journal is no longer retained; submit it again",
-    "not_retryable.obstacle": "cannot retry workflow {task}: {obstacle}",
     "not_sharded": ("this cluster has no shards"),
     "occupied": "double barrier {name!r} is in use: {count} parties have not left yet",
     "out_of_range": "incrementing {key!r} would give {value}, which JSON cannot represent exactly",
@@ -216,8 +222,8 @@ MESSAGES: Final[Mapping[str, str]] = {
     "too_many_votes": "the limit of {limit} votes is reached; retry later",
     "too_many_waiting": "{name!r} has reached the limit of {limit} waiters; retry later",
     "unique_key_taken": (
-        "cannot retry task {task} because the unfinished task {holder} has the same unique key; wait for that task or "
-        "cancel it"
+        "cannot retry task {task} because the unfinished task {holder} has the same unique key and depends on it; "
+        "cancel that task first"
     ),
     "unknown_blob": "the large value {blob} does not exist or has expired; upload it again",
     "unknown_checkpoint": "task {task} has no checkpoint {number} (available: [{available}])",
@@ -237,3 +243,13 @@ MESSAGES: Final[Mapping[str, str]] = {
     "wrong_shard.group": "another Raft group serves shard {shard!r}; see docs/operations/sharding.md",
     "wrong_shard.new": ("the new default shard {shard!r} has not yet reached all other shards; retry shortly"),
 }
+OBSTACLES: Final[Mapping[str, str]] = {
+    "compensated": "its compensations have run",
+    "continued": "it made further calls after the error",
+    "answered": "it answered an update after the error",
+    "interrupted": "it was ended during its cleanup",
+    "signal_withdrawn": "it had noticed a signal that was withdrawn when it ended",
+    "journal_lost": "its journal is no longer retained",
+    "child": "a child workflow that it must repeat cannot be resumed or is no longer retained",
+}
+"""Why a failed workflow cannot be resumed. The keys are the values of `Obstacle`, and `child`."""

@@ -32,6 +32,8 @@ CallKind = Literal["task", "detached", "step", "timer", "signal", "find", "send"
 ObservedKind = Literal["argument", "defaults", "result", "signal", "types", "random", "uuid", "difference", "message"]
 UpdateState = Literal["pending", "replied", "rejected", "unread", "unanswered", "expired"]
 Hold = Literal["", "diverged", "value_lost", "journal_full", "needs_intervention"]
+Obstacle = Literal["", "compensated", "continued", "answered", "interrupted", "signal_withdrawn", "journal_lost"]
+"""Why an ended workflow cannot be resumed, or "" if it can. See `messages.rejections.OBSTACLES`."""
 
 
 class _Event(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
@@ -192,12 +194,13 @@ class Raised(_Event, frozen=True, tag="raised"):
 
     repeated: tuple[TaskId, ...] = ()
     """The calls that a retry makes again."""
-    obstacle: Text = ""
-    """Why the workflow cannot be retried, or "" if it can."""
+    obstacle: Obstacle = ""
     error_type: Text = ""
     """The type of the error, or "" after a cancellation. An attempt that fails with another was interrupted."""
     failed_calls: FailedCalls = ()
     """The calls that led to the error, including those that child workflows have made."""
+    unfinished_signals: tuple[Count, ...] = ()
+    """The positions of the signals that the function has read but not finished with. A rerun receives them again."""
 
 
 class Retried(_Event, frozen=True, tag="retried"):

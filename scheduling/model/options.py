@@ -12,8 +12,9 @@ from typing import Annotated, Any, Literal
 import msgspec
 from msgspec.structs import astuple
 
+from quorate.scheduling.model.journal import Obstacle
 from quorate.scheduling.model.published import VersionedValue
-from quorate.scheduling.model.types import Count, FailedCalls, HlcTimestamp, Instant, Ms, Priority, TaskError
+from quorate.scheduling.model.types import Count, FailedCalls, HlcTimestamp, Instant, Ms, Priority, TaskError, TaskId
 
 Amount = Annotated[int, msgspec.Meta(ge=0, le=1 << 56)]
 """A resource amount in thousandths of a unit: `{"cpu": 1500}` is 1.5 CPUs. The unit of memory is the byte."""
@@ -273,6 +274,18 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False, forbid_unknown_f
     """The task that runs this failed workflow again from the start. The failure then counts as handled."""
     rerun_of: str = ""
     """The failed workflow that this task runs again from the start."""
+    obstacle: Obstacle = ""
+    """Why the ended workflow cannot be resumed. It is kept here because a preview does not read journals."""
+    repeated_workflows: tuple[TaskId, ...] = ()
+    """The child workflows that the ended workflow calls again if it is resumed."""
+    is_child_workflow: bool = False
+    """Whether the task is a workflow that another has called. Its ID identifies the call, so a rerun keeps it."""
+    reruns: Count = 0
+    """How often the child workflow was run again from the start."""
+    key_turn: Count = 0
+    """The task's position among those that wait for its unique key, or 0 if it does not wait."""
+    successor_seq: Count = 0
+    """The `seq` of a later task that was submitted with the unique key while this one was unfinished."""
 
     @property
     def published_bytes(self) -> int:

@@ -309,6 +309,11 @@ class Task(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True
         return "" if self.options is None else self.options.schedule
 
     @property
+    def key_turn(self) -> int:
+        """See `TaskRuntime.key_turn`."""
+        return 0 if self.runtime is None else self.runtime.key_turn
+
+    @property
     def can_expire(self) -> bool:
         return self.runtime is not None and self.runtime.expires_at_ms > 0
 

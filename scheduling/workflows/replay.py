@@ -47,6 +47,7 @@ from quorate.scheduling.model.types import MAX_FAILED_CALLS, MAX_MS, FailedCall,
 from quorate.scheduling.workflows.arguments import NO_ARGUMENTS, CallArguments, FingerprintIndex
 from quorate.scheduling.workflows.observations import Observations
 from quorate.scheduling.workflows.published import Publications
+from quorate.scheduling.workflows.signal_work import SignalWork
 
 
 class DivergenceError(Exception):
@@ -138,6 +139,7 @@ class Replay:
         self.signals: defaultdict[str, deque[tuple[int, bytes]]] = defaultdict(deque)
         """The position and value of each unread signal, by name."""
         self.signals_read: Counter[str] = Counter()
+        self.signal_work = SignalWork()
         self.arrivals: defaultdict[str, Trigger] = defaultdict(Trigger)
         """Fires with the next signal of each name."""
         self.update_names: set[str] = set()
@@ -484,6 +486,7 @@ class Replay:
         if call.has_fired or call.is_cancelled:
             return
         call.is_cancelled = True
+        self.signal_work.note_undo(call.id)
         self.observe(call)
         if call.record.kind == "step" and call.tries:
             self.steps[call.id] = call
@@ -563,12 +566,14 @@ class Replay:
         failed = [self.calls[TaskId(cause)] for cause in causes if cause in self.calls]
         moments = [call.observed_at for call in failed]
         first = min([moment or 0 for moment in moments], default=0)
+        running = [call.id for call in self.calls.values() if call.record.kind != "detached" and not call.has_fired]
+        raised = Raised(unfinished_signals=self.signal_work.list_unfinished({*running, *[call.id for call in failed]}))
         if any(call.record.compensates and call.number > first for call in made):
-            return Raised(obstacle="its compensations have run")
+            return replace(raised, obstacle="compensated")
         if any(moment is not None and moment < last for moment in (*moments, self._requests_at_cancellation)):
-            action = "answered an update" if last == self._requests_at_reply else "made further calls"
-            return Raised(obstacle=f"it {action} after the error")
-        return Raised(tuple([call.id for call in self.calls.values() if self._is_repeatable(call, last, causes)]))
+            return replace(raised, obstacle="answered" if last == self._requests_at_reply else "continued")
+        repeated = [call.id for call in self.calls.values() if self._is_repeatable(call, last, causes)]
+        return replace(raised, repeated=tuple(repeated))
 
     def list_failed_calls(self, calls: Iterable[TaskId]) -> FailedCalls:
         """Describe those of the given calls that have failed, each after the calls that made it fail."""

@@ -32,8 +32,8 @@ def test_operator_works_with_other_shards_while_one_is_frozen(page: Page, tmp_pa
         open_menu(page, "Workflows")
         expect(page.locator("#bulk tbody .badge")).to_have_text(["failed"])
         page.locator(f"#task-{failed}").get_by_role("link").click()
-        confirm(page, "Submit again")
-        expect(page.locator("#notice")).to_contain_text("This is the new run")
+        page.get_by_role("button", name="Retry").click()
+        expect(page.locator("#notice")).to_contain_text("The task will run again")
 
         open_menu(page, "Cluster")
         page.get_by_label("Shard", exact=True).select_option("north")

@@ -70,10 +70,10 @@ def test_operator_repeats_and_skips_a_failed_compensation(page: Page, cluster: S
     page.get_by_role("button", name="Repeat compensation").click()
     expect(page.locator("#calls tr", has_text="repeated")).to_contain_text("is closed")
     confirm(page, "Skip compensation")
-    expect(page.locator(".workflow-status")).to_contain_text("cannot be retried, because its compensations have run")
+    expect(page.locator(".workflow-status")).to_contain_text("cannot be resumed, because its compensations have run")
     expect(page.get_by_role("button", name="Retry")).to_have_count(0)
     failed_url = page.url
-    confirm(page, "Submit again")
+    confirm(page, "Run again")
     expect(page.locator(".workflow-status")).to_contain_text("Waiting for signal approval")
     assert page.url != failed_url
 

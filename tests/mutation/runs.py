@@ -55,6 +55,10 @@ REVIVED = one_workflow(
     "a workflow is retried after its total timeout, and then cancelled",
     WorkflowParams(actions=("long_sleep",), stop="revive", stop_s=0.2),
 )
+RERUN = one_workflow(
+    "several requests ask to run a compensated saga again",
+    WorkflowParams(actions=("step", "fail"), is_saga=True, stop="rerun", stop_s=0.2),
+)
 CANCELLED_SAGA = one_workflow(
     "a saga is cancelled while its children run",
     WorkflowParams(actions=("step", "spawn", "spawn", "hang"), is_saga=True, run_s=0.5, stop="cancel", stop_s=1.0),

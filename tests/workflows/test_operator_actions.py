@@ -98,7 +98,7 @@ def test_handle_of_a_child_can_be_passed_on_after_the_child_has_left_the_history
     assert (handle.result(), Outside.calls()) == ("A", ["a", "A"])
 
 
-def test_retry_does_not_start_a_purged_child_workflow_anew(cluster: Cluster, style: Style) -> None:
+def test_retry_starts_a_purged_child_workflow_anew_only_on_request(cluster: Cluster, style: Style) -> None:
     @quorate.workflow("t.child")
     def child() -> None:
         inline("charge")
@@ -112,8 +112,12 @@ def test_retry_does_not_start_a_purged_child_workflow_anew(cluster: Cluster, sty
     handle = style.deploy(lambda: child.submit().result(), flow_async).submit()
     assert handle.exception() is not None
     assert cluster.bulk.purge(handler="t.child").done == 1
-    assert "no longer retained" in str(retry(cluster, handle).exception())
+    with pytest.raises(quorate.ConflictError, match="no longer retained"):
+        retry(cluster, handle)
     assert Outside.calls() == ["charge", "ship"]
+    Outside.broken = set()
+    handle.retry(rerun=True).result()
+    assert Outside.calls() == ["charge", "ship"] * 2
 
 
 def test_retry_restarts_the_relative_deadline_of_a_call(cluster: Cluster, style: Style) -> None:

@@ -95,7 +95,7 @@ def cluster_blocking_reason(store: Store, router: ArgumentRouter, task: Task) ->
 
 
 def _ahead(store: Store, task: Task) -> int:
-    if store.awaits_stop(task):
+    if task.key_turn or store.awaits_stop(task):
         return 0
     if store.throttle_index.is_waiting(task):
         return store.throttle_index.ahead_of(task)

@@ -2,7 +2,7 @@
 
 import msgspec
 
-from quorate.scheduling.model.journal import Ended, Hold
+from quorate.scheduling.model.journal import Ended, Hold, Obstacle
 from quorate.scheduling.model.published import Moment
 from quorate.scheduling.model.types import Count, FencingToken, TaskError, TaskId
 
@@ -43,7 +43,7 @@ class WorkflowRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_f
     """The error with which the workflow fails after its cleanup, if its total timeout requested the cancellation."""
     is_cancellation_new: bool = False
     """Whether the cancellation was requested after the latest attempt had started."""
-    obstacle: str | None = None
+    obstacle: Obstacle | None = None
     """`Raised.obstacle` if the function has raised an exception, and otherwise None."""
     is_closed: bool = False
     """Whether the workflow has ended, or has failed and runs its failure handler."""
@@ -72,6 +72,8 @@ class WorkflowRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_f
     """`Suspend.awaited_children`, while the workflow is blocked."""
     has_started: bool = False
     """Whether an attempt has started since the submission or the latest retry."""
+    may_rerun: bool = False
+    """Whether the latest retry allows the child workflows that cannot be resumed to run again from the start."""
 
     @property
     def awaited_signals(self) -> tuple[str, ...]:

@@ -17,7 +17,16 @@ from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import encode
 from quorate.consensus.fsm.store.throttles import held_key_of
 from quorate.conversion.blobs import REFERENCE_MARKER
-from quorate.scheduling.model.journal import JournalEntry, JournalEvent, Observed, Signalled
+from quorate.scheduling.model.journal import (
+    Called,
+    Ended,
+    JournalEntry,
+    JournalEvent,
+    Observed,
+    Raised,
+    Retried,
+    Signalled,
+)
 from quorate.scheduling.model.task import Task, TaskId
 
 CHUNK_BYTES = 2_048
@@ -50,11 +59,13 @@ def mark_workflow(store: Store, task: Task) -> None:
     runtime = runtime_of(task)
     if runtime.workflow_role:
         return
-    parent = None
+    runtime.workflow_role = "top_level"
+    if task.lineage is None or (parent := find_open(store, task.lineage.parent)) is None:
+        return
+    runtime.is_child_workflow = task.id in parent.children
     # A list covers one namespace, and must show a workflow whose parent it cannot show.
-    if task.lineage is not None and task.lineage.parent_namespace == task.namespace:
-        parent = find_open(store, task.lineage.parent)
-    runtime.workflow_role = "child" if parent is not None and task.id in parent.children else "top_level"
+    if runtime.is_child_workflow and task.lineage.parent_namespace == task.namespace:
+        runtime.workflow_role = "child"
 
 
 def append(store: Store, record: WorkflowRecord, event: JournalEvent, at_ms: int | None = None) -> None:
@@ -173,7 +184,11 @@ def close(store: Store, task: Task, *, has_succeeded: bool) -> None:
     store.workflows.touch(task.id)
     uncache(store, record)
     if record.obstacle is None and record.cancellation is not None:
-        record.obstacle = "it was ended during its cleanup"
+        record.obstacle = "interrupted"
+    if not has_succeeded:
+        runtime = runtime_of(task)
+        runtime.obstacle = record.obstacle or ""
+        runtime.repeated_workflows = () if record.obstacle else _list_repeated_workflows(store, record)
     if record.children and not has_succeeded:
         _abandon(store, task, record.children, to_cancel=record.children)
     elif record.children:
@@ -185,6 +200,29 @@ def close(store: Store, task: Task, *, has_succeeded: bool) -> None:
     with store.workflows.edit(record):
         record.children, record.waiting_for, record.hold, record.awaited = [], None, "", ()
         record.is_closed = True
+
+
+def _list_repeated_workflows(store: Store, record: WorkflowRecord) -> tuple[TaskId, ...]:
+    """List the child workflows that a workflow which is ending would call again if it were resumed."""
+    entries = read(store, record, 0, record.size_bytes)
+    repeated: tuple[TaskId, ...] = ()
+    for entry in entries:
+        if isinstance(entry.event, Raised | Retried):
+            repeated = entry.event.repeated if isinstance(entry.event, Raised) else ()
+    calls = {*repeated, *record.children}
+    children = list_submitted_children(entries)
+    return tuple([call for call, handler in children.items() if call in calls and store.is_workflow(handler)])
+
+
+def list_submitted_children(entries: Sequence[JournalEntry]) -> dict[TaskId, str]:
+    """Return the handler of each call for which a child was created."""
+    # A call that was never submitted ends in the write that records it.
+    ends = {(entry.event.call, entry.at_ms) for entry in entries if isinstance(entry.event, Ended)}
+    return {
+        event.call: event.name
+        for entry in entries
+        if isinstance(event := entry.event, Called) and event.kind == "task" and (event.call, entry.at_ms) not in ends
+    }
 
 
 def expiry_after(store: Store, retention_ms: int) -> int:

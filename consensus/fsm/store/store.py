@@ -169,11 +169,13 @@ class Store(Tables):
 
     def __init__(self) -> None:  # noqa: PLR0915 - one statement for each index
         self.unique_keys: Groups[UniqueKey, int] = Groups()
-        """For each unique key, the `seq` of the unfinished tasks that have it.
+        """For each unique key, the `seq` of the unfinished tasks that have it and are not in `key_queues`.
 
         A key has two tasks while a debounced task waits for the previous one, while a handler's result replaces its own
         task, or if a result from a minority partition revives an ended task.
         """
+        self.key_queues: LargeGroups[UniqueKey, tuple[int, int]] = LargeGroups()
+        """For each unique key, the `key_turn` and `seq` of the tasks that wait until no other task has it."""
         self.dependents: dict[TaskId, array[int]] = {}
         """For each task, the sorted `seq` of the unfinished tasks that depend on it."""
         self.children: LargeGroups[TaskId, int] = LargeGroups()
@@ -402,6 +404,17 @@ class Store(Tables):
         counts = self.stopping_counts
         return bool(counts) and (task.id in counts or unique_key_of(task) in counts)
 
+    def pass_on_unique_key(self, key: UniqueKey) -> None:
+        """Give a unique key to the first task that waits for it, unless another task still has it."""
+        if key in self.unique_keys or key not in self.key_queues:
+            return
+        task = self.by_seq[self.key_queues[key][0][1]]
+        assert task.runtime is not None
+        with self.reorder(task):
+            self._index_unique_key(task, -1)
+            task.runtime.key_turn = 0
+            self._index_unique_key(task, 1)
+
     @contextmanager
     def reorder(self, task: Task) -> Iterator[None]:
         """Let the caller change what determines an unfinished task's position in the ready queue."""
@@ -479,8 +492,7 @@ class Store(Tables):
             self.throttle_index.adjust(task, change)
             self.throttle_index.adjust_holder(held_key_of(task), task.id, change)
             self.timers.adjust_limits(task, change)
-            if (unique_key := unique_key_of(task)) is not None:
-                self.unique_keys.adjust(unique_key, task.seq, change)
+            self._index_unique_key(task, change)
             if task.options.schedule:
                 self.schedule_index.live.adjust(task.options.schedule, task.seq, change)
                 self.schedule_index.adjust_run(task.options.schedule, task.id, self.schedules.records, change)
@@ -491,6 +503,14 @@ class Store(Tables):
             self.conflict_index.due.include(number, change < 0)
         if task.after:
             self._index_dependent(task, change)
+
+    def _index_unique_key(self, task: Task, change: int) -> None:
+        if (key := unique_key_of(task)) is None:
+            return
+        if task.key_turn:
+            self.key_queues.adjust(key, (task.key_turn, task.seq), change)
+        else:
+            self.unique_keys.adjust(key, task.seq, change)
 
     def _index_dependent(self, task: Task, change: int) -> None:
         for dependency in task.after:
@@ -544,7 +564,7 @@ class Store(Tables):
         _adjust_nested(self.held_by_root, root, task.id, task.reason if is_listed else None)
 
     def _index_ready(self, task: Task, change: int) -> None:
-        if self.awaits_stop(task):
+        if task.key_turn or self.awaits_stop(task):
             return
         if (throttle_key := queue_key_of(task)) is None:
             self.ready.adjust(task, change)

@@ -9,6 +9,7 @@ Invariants:
 """
 
 from collections import Counter
+from itertools import chain
 from typing import NamedTuple
 
 import msgspec
@@ -19,7 +20,7 @@ from quorate.consensus.fsm.store import journals, updates
 from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import Store
 from quorate.scheduling.model import ulid
-from quorate.scheduling.model.journal import JournalEntry, Observed, Signalled, SignalsWithdrawn
+from quorate.scheduling.model.journal import JournalEntry, Observed, Raised, Retried, Signalled, SignalsWithdrawn
 from quorate.scheduling.model.task import NewTask, Task, TaskId, unique_key_of
 
 _decode_start = msgspec.msgpack.Decoder(tuple[NewTask, bytes]).decode
@@ -60,10 +61,44 @@ def read_backlog(store: Store, record: WorkflowRecord) -> Backlog:
     return Backlog(entries, unread, inherited if unread else 0)
 
 
+def list_unfinished_signals(store: Store, task: TaskId) -> list[Signalled]:
+    """List the signals that the rerun of an ended workflow receives, oldest first.
+
+    These are the unread ones that were not passed on, and those that the function had not finished with. Updates are
+    omitted, because their callers have been told an outcome.
+    """
+    record = store.workflows.records.get(task)
+    if record is None or not record.signals:
+        return []
+    signals: dict[int, Signalled] = {}
+    unfinished: tuple[int, ...] | None = None
+    for position, entry in enumerate(journals.read(store, record, 0, record.size_bytes)):
+        match event := entry.event:
+            case Signalled():
+                signals[position] = event
+            case SignalsWithdrawn():
+                for withdrawn in event.positions:
+                    signals.pop(withdrawn, None)
+            case Raised():
+                unfinished = event.unfinished_signals
+            case Retried():
+                unfinished = None
+    unread = read_backlog(store, record).signals
+    if unfinished is None:
+        # The function was ended before it could report. It was working on the latest signal of each name.
+        latest = {signal.name: position for position, signal in signals.items() if position not in unread}
+        unfinished = tuple(latest.values())
+    positions = {*unread, *unfinished}
+    return [signal for position, signal in signals.items() if position in positions and not signal.update]
+
+
 def find_receiver(store: Store, task: Task | NewTask, ending: TaskId) -> TaskId | None:
     """Return the oldest workflow other than `ending` that has the unique key of `task` and can still read a signal."""
     key = unique_key_of(task)
-    for seq in () if key is None else store.unique_keys.get(key, ()):
+    if key is None:
+        return None
+    queued = (seq for _, seq in store.key_queues.get(key, ()))
+    for seq in chain(store.unique_keys.get(key, ()), queued):
         holder = store.by_seq[seq]
         if holder.id != ending and not (holder.runtime is not None and holder.runtime.failing):
             return holder.id
@@ -108,7 +143,7 @@ def _withdraw(store: Store, record: WorkflowRecord, backlog: Backlog, withdrawal
     # A race shows a signal to the code without reading it, and a replay without that signal would take another path.
     seen = {observed.name for observed in observations if observed.kind == "signal"}
     if not record.obstacle and not seen.isdisjoint(map(str, withdrawal.positions)):
-        record.obstacle = "it had noticed a signal that was withdrawn when it ended"
+        record.obstacle = "signal_withdrawn"
 
 
 def _open_next_run(store: Store, task: Task, record: WorkflowRecord, signals: list[Signalled]) -> WorkflowRecord:

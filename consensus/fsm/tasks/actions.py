@@ -16,11 +16,18 @@ from quorate.consensus.fsm.tasks.transitions import live_task, record_event
 from quorate.consensus.protocol.commands import Done, PurgedTask, PurgeTasks
 from quorate.consensus.protocol.commands.resources import SetPriority
 from quorate.scheduling.model.options import TaskOptions
+from quorate.scheduling.model.task import TaskId
 
 
 def purge(store: Store, command: PurgeTasks) -> Done:
     store.check_lookup(command.lookup_index)
     return Done([_purge_one(store, target) for target in command.tasks])
+
+
+def is_needed(store: Store, task: TaskId) -> bool:
+    """Return whether an unfinished task depends on an ended one, which therefore cannot be purged."""
+    tombstone = store.tombstones.records.get(task)
+    return tombstone is not None and (task in store.dependents or tombstone.notify_state is not NotifyState.COMPLETE)
 
 
 def _purge_one(store: Store, target: PurgedTask) -> str:
@@ -29,7 +36,7 @@ def _purge_one(store: Store, target: PurgedTask) -> str:
         return "not_ended"
     tombstone = store.tombstones.records.get(task)
     if tombstone is not None:
-        if task in store.dependents or tombstone.notify_state is not NotifyState.COMPLETE:
+        if is_needed(store, task):
             return "needed"
         if tombstone.end_seq != row.last_seq:
             return "changed"

@@ -174,7 +174,7 @@ def reset_for_retry(task: Task) -> None:
         runtime.is_cancelling, runtime.unread_signals = False, 0
         runtime.journal_length, runtime.progress = 0, None
         runtime.island_stamp = runtime.expires_at_ms = runtime.expires_at_age = 0
-        runtime.failed_calls = ()
+        runtime.failed_calls, runtime.key_turn = (), 0
 
 
 def _has_failure_handler(task: Task) -> bool:

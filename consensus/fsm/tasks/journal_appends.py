@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from quorate.consensus.fsm.records.coordination import attempt_lease
 from quorate.consensus.fsm.records.sort_keys import effective_priority
 from quorate.consensus.fsm.records.workflows import WorkflowRecord
-from quorate.consensus.fsm.store import journals
+from quorate.consensus.fsm.store import archive, journals
 from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import effects, submit, transitions, workflows
@@ -60,7 +60,7 @@ def append(store: Store, command: AppendJournal) -> Done:
         _check_children(store, record, children)
     _check_stopped(store, task, [call.call for call in calls.values() if call.round])
     repeated = _find_repeated(
-        store, command, [new.id for new in stage.tasks if new.id in calls and calls[new.id].round]
+        store, record, command, [new.id for new in stage.tasks if new.id in calls and calls[new.id].round]
     )
     _check_forgotten(store, record, [new for new in children if calls[new.id].round and new.id not in repeated])
     staged = effects.StagedEffects(store, attempt_lease(task), task.id, command.number)
@@ -68,6 +68,7 @@ def append(store: Store, command: AppendJournal) -> Done:
     if stage.tasks:
         is_only_child = len(children) == len(stage.tasks) == 1 and not record.children
         staged.tasks = _plan_tasks(store, stage, repeated, is_only_child)
+        staged.tasks.may_rerun = record.may_rerun
         command = replace(command, records=name_receivers(command.records, staged.tasks.aliases))
     if command.signal is not None:
         _send_signal(store, task, command.signal)  # This is both the last check and the first change.
@@ -132,7 +133,9 @@ def _check_stopped(store: Store, task: Task, repeated: list[TaskId]) -> None:
             raise Rejection("delayed.unfinished", task=call)
 
 
-def _find_repeated(store: Store, command: AppendJournal, calls: list[TaskId]) -> dict[TaskId, Task]:
+def _find_repeated(
+    store: Store, record: WorkflowRecord, command: AppendJournal, calls: list[TaskId]
+) -> dict[TaskId, Task]:
     """Return the ended tasks of the calls that a retried workflow makes again. Omit those that no longer exist."""
     found: dict[TaskId, Task] = {}
     for call in calls:
@@ -147,21 +150,22 @@ def _find_repeated(store: Store, command: AppendJournal, calls: list[TaskId]) ->
         if task.lineage is None or task.lineage.parent != command.task:
             raise Rejection("duplicate_id.task", field="id", task=call)
         if task.state is not State.SUCCEEDED:
-            workflows.check_retry(store, task)
+            archive.check_restored(store, task)
+            if (obstacle := workflows.find_obstacle(store, task)) and not record.may_rerun:
+                raise Rejection("not_retryable", task=call, obstacle=obstacle)
         found[call] = task
     return found
 
 
 def _check_forgotten(store: Store, record: WorkflowRecord, forgotten: list[NewTask]) -> None:
     """Reject the repetition of a child workflow that has left the history, which would run its steps again."""
-    if not (calls := {new.id for new in forgotten if store.is_workflow(new.handler)}):
+    calls = [new.id for new in forgotten if store.is_workflow(new.handler)]
+    if not calls or record.may_rerun:
         return
-    entries = journals.read(store, record, 0, record.size_bytes)
-    # A call that was never submitted ends in the write that records it.
-    ends = {(entry.event.call, entry.at_ms) for entry in entries if isinstance(entry.event, Ended)}
-    for entry in entries:
-        if isinstance(event := entry.event, Called) and event.call in calls and (event.call, entry.at_ms) not in ends:
-            raise Rejection("not_retryable.journal", task=event.call)
+    children = journals.list_submitted_children(journals.read(store, record, 0, record.size_bytes))
+    for call in calls:
+        if call in children:
+            raise Rejection("not_retryable", task=call, obstacle="journal_lost")
 
 
 def _plan_tasks(

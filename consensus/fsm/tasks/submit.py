@@ -1,10 +1,10 @@
-"""Admission of tasks from submissions, staged side effects and manual retries, including keys and debouncing.
+"""Admission of tasks from submissions and staged side effects, including keys and debouncing.
 
 Invariants:
 - A request is validated completely before any change, so it is either accepted whole or changes nothing.
-- No submission or manual retry adds a second unfinished task with the same unique key, except for a debounced task
-  and for a signal with start to a workflow in its failure handler. The new task then depends on the previous one, so
-  tasks that share a key run one at a time, in submission order.
+- No submission adds a second unfinished task with the same unique key, except for a debounced task and for a signal
+  with start to a workflow in its failure handler. The new task then depends on the previous one. A manual retry waits
+  in the key's queue instead, and later tasks join that queue. Tasks that share a key thus run one at a time.
 - The idempotency key takes precedence over the unique key, so a repeated request always returns the same task.
 - A debounced task is replaced only before its first attempt. Claims and submissions are ordered by the log, so a
   submission either changes what that attempt receives or creates a task of its own.
@@ -29,7 +29,7 @@ from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.journals import mark_workflow
 from quorate.consensus.fsm.store.ownership import check_owned
 from quorate.consensus.fsm.store.retention import delete_rows, footprint_of, is_purged
-from quorate.consensus.fsm.store.store import FAILED, HELD, Store
+from quorate.consensus.fsm.store.store import HELD, Store
 from quorate.consensus.fsm.store.unread_signals import find_receiver
 from quorate.consensus.fsm.tasks import transitions, workflows
 from quorate.consensus.fsm.tasks.deadlines import start_expiry, start_total_timeout
@@ -87,7 +87,11 @@ class SubmissionPlan(msgspec.Struct):
     is_only_child: bool = False
     """Whether a workflow without unfinished children submits one."""
     types_digest: bytes = b""
-    """For the next run of a workflow, the digest of the types for which its arguments were written."""
+    """For the next run or the rerun of a workflow, the digest of the types for which its arguments were written."""
+    may_rerun: bool = False
+    """Whether the workflows in `repeated` that cannot be resumed run again from the start."""
+    rerun_of: Task | None = None
+    """The failed workflow that the new task runs again."""
 
 
 def submit(store: Store, command: Submit) -> Done:
@@ -115,7 +119,7 @@ def plan_submission(
         check_owned(store, [task.namespace for task in tasks])
     _deduplicate(store, plan, tasks, lookup_index, ending)
     _resolve_dependencies(store, plan, found, lookup_index)
-    _check_limits(store, plan)
+    check_limits(store, plan)
     for task in plan.with_options:
         if task.options is not None and task.options.config:
             validate_config_reference(store, task.options.config)
@@ -210,6 +214,8 @@ def _first_with_unique_key(
 
 def _holder_of(store: Store, key: UniqueKey, ending: TaskId = NO_TASK) -> TaskId | None:
     """Return the latest unfinished task other than `ending` that has a unique key, or None."""
+    if key in store.key_queues:
+        return store.by_seq[store.key_queues[key][-1][1]].id
     holders = (store.by_seq[seq].id for seq in reversed(store.unique_keys.get(key, ())))
     return next((holder for holder in holders if holder != ending), None)
 
@@ -232,14 +238,14 @@ def _resolve_dependencies(
                 if dependency in plan.new:
                     forward = forward or dependency not in earlier
                 else:
-                    _resolve_dependency(store, plan, by_id.get(dependency), dependency, lookup_index)
+                    resolve_dependency(store, plan, by_id.get(dependency), dependency, lookup_index)
             plan.after[task.id] = after
         earlier.add(task.id)
     if forward and (cycle := find_cycle(plan.after)):
         raise Rejection("cycle", field="after", cycle=" -> ".join(cycle[:8]))
 
 
-def _resolve_dependency(
+def resolve_dependency(
     store: Store, plan: SubmissionPlan, found: FinishedDependency | None, task: TaskId, lookup_index: int
 ) -> None:
     """Check that a dependency is in the replicated state, or else that the proposer has `found` it in its history."""
@@ -250,7 +256,7 @@ def _resolve_dependency(
         plan.found[task] = found
 
 
-def _check_limits(store: Store, plan: SubmissionPlan) -> None:
+def check_limits(store: Store, plan: SubmissionPlan) -> None:
     bounds, count = store.bounds, len(store.tasks.records) + len(plan.new)
     if count > bounds.live_tasks and plan.new:
         raise Rejection("too_many_tasks", count=len(plan.new), limit=bounds.live_tasks)
@@ -284,7 +290,7 @@ def apply_submission(store: Store, plan: SubmissionPlan, lineage: Lineage | None
         record_duplicate(store, duplicate, plan.aliases[duplicate.id])
     repeated = {call: old for call, old in (plan.repeated or {}).items() if call in plan.new}
     for ended in repeated.values():
-        revive_task(store, ended)
+        revive_task(store, ended, may_rerun=plan.may_rerun)
     failing: list[tuple[Task, Tombstone]] = []
     waiting: list[Task] = []
     first = store.now.seq + 1
@@ -295,6 +301,7 @@ def apply_submission(store: Store, plan: SubmissionPlan, lineage: Lineage | None
         args = _redirect_results(plan, new) if plan.aliases else new.args
         task = _repeat_record(store, old, new, args, after) if old else _new_record(store, new, args, after, lineage)
         task.types_digest = plan.types_digest or task.types_digest
+        _link_to_earlier_tasks(store, task, plan.rerun_of)
         failed_dependency = _begin(store, task, new.held and not old, "retried" if old else "submitted")
         if failed_dependency is not None:
             failing.append((task, failed_dependency))
@@ -309,6 +316,22 @@ def apply_submission(store: Store, plan: SubmissionPlan, lineage: Lineage | None
     # Fail tasks last, because ending one can delete a tombstone that another new task needs.
     for task, failed_dependency in failing:
         _fail_immediately(store, task, failed_dependency)
+
+
+def _link_to_earlier_tasks(store: Store, task: Task, rerun_of: Task | None) -> None:
+    """Link a new task to the workflow that it runs again, and place it behind the tasks that have its unique key."""
+    if rerun_of is not None:
+        runtime_of(task).rerun_of = rerun_of.id
+    if (key := unique_key_of(task)) is None or (latest := _holder_of(store, key)) is None:
+        return
+    holder = store.tasks.records[latest]
+    if holder.options is not None and holder.options.debounce_ms:
+        store.tasks.touch(latest)
+        runtime_of(holder).successor_seq = task.seq
+    if rerun_of is not None:
+        runtime_of(task).key_turn = rerun_of.seq
+    elif key in store.key_queues:
+        runtime_of(task).key_turn = task.seq
 
 
 def _redirect_results(plan: SubmissionPlan, task: NewTask) -> bytes:
@@ -393,9 +416,10 @@ def _find_types_digest(store: Store, new: NewTask, lineage: Lineage | None) -> b
 
 def _repeat_record(store: Store, old: Task, new: NewTask, args: bytes, after: tuple[TaskId, ...]) -> Task:
     """Return the record of a call that a workflow makes again. A relative deadline counts from now."""
+    journal = store.workflows.records.get(old.id)
     return replace(
         old,
-        args=args,
+        args=old.args if journal is not None and journal.restarts else args,
         after=after,
         deadline_ms=_deadline_of(store, new),
         has_recorded_arguments=new.has_recorded_arguments,
@@ -435,6 +459,20 @@ def _begin(store: Store, task: Task, held: bool, kind: str) -> Tombstone | None:
     return failed_dependency
 
 
+def resume_task(store: Store, plan: SubmissionPlan, task: Task) -> None:
+    """Make an ended task unfinished again under its ID. `plan` has validated it and has its dependencies."""
+    namespaces.consume_tokens(store, plan.new.values())
+    for finished in plan.found.values():
+        restore_tombstone(store, finished)
+    revive_task(store, task, may_rerun=plan.may_rerun)
+    runtime_of(task).was_resumed = True
+    task.args, task.after = _redirect_results(plan, plan.new[task.id]), plan.after.get(task.id, ())
+    if unique_key_of(task) in store.unique_keys:
+        runtime_of(task).key_turn = task.seq
+    if (failed_dependency := _begin(store, task, False, "retried")) is not None:
+        _fail_immediately(store, task, failed_dependency)
+
+
 def _fail_immediately(store: Store, task: Task, failed_dependency: Tombstone) -> None:
     """Fail a new task because one of its dependencies has already failed or been cancelled.
 
@@ -444,35 +482,6 @@ def _fail_immediately(store: Store, task: Task, failed_dependency: Tombstone) ->
     store.tasks.touch(task.id)
     task.pending_dependencies -= 1
     fail_dependent(store, task, failed_dependency)
-
-
-def retry(store: Store, command: RetryTask) -> Done:
-    """Retry a failed task manually. It keeps its ID, sequence number and attempt count."""
-    if command.task in store.tasks.records:
-        raise Rejection("not_ended", task=command.task)
-    task = find_ended(store, command)
-    if task.state is not FAILED:
-        raise Rejection("not_failed", task=task.id, state=task.state)
-    check_owned(store, (task.namespace,))
-    _check_unique_key(store, task)
-    workflows.check_retry(store, task)
-    plan = SubmissionPlan(new={task.id: NewTask(task.id, task.handler, task.args, task.namespace)})
-    copy = archive.find_copy(store, task)
-    found = {finished.id: finished for finished in (*(copy.dependencies if copy else ()), *command.found)}
-    for dependency in task.after:
-        if not (dependency in found or dependency in store.tasks.records or dependency in store.tombstones.records):
-            store.check_lookup(command.lookup_index)
-            raise Rejection("not_retryable.dependency", task=task.id, dependency=dependency)
-        _resolve_dependency(store, plan, found.get(dependency), dependency, command.lookup_index)
-    _check_limits(store, plan)
-    namespaces.consume_tokens(store, plan.new.values())
-    for finished in plan.found.values():
-        restore_tombstone(store, finished)
-    revive_task(store, task)
-    runtime_of(task).was_resumed = True
-    if (failed_dependency := _begin(store, task, False, "retried")) is not None:
-        _fail_immediately(store, task, failed_dependency)
-    return Done([task.id])
 
 
 def find_ended(store: Store, command: RetryTask) -> Task:
@@ -492,12 +501,6 @@ def find_ended(store: Store, command: RetryTask) -> Task:
     return task
 
 
-def _check_unique_key(store: Store, task: Task) -> None:
-    """Reject a manual retry if another unfinished task has taken the unique key since the task ended."""
-    if (key := unique_key_of(task)) is not None and (holder := _holder_of(store, key)) is not None:
-        raise Rejection("unique_key_taken", task=task.id, holder=holder)
-
-
 def is_plausible(store: Store, task: Task) -> bool:
     """Return whether a task record in a command could have come from this cluster.
 
@@ -508,12 +511,12 @@ def is_plausible(store: Store, task: Task) -> bool:
     return is_past and store.seqs.get(task.seq) is None
 
 
-def revive_task(store: Store, task: Task) -> None:
+def revive_task(store: Store, task: Task, *, may_rerun: bool = False) -> None:
     """Clear an ended task's outcome so that it can run again, and delete the stored records of that outcome."""
     if task.id in store.tombstones.records:
         retract_notifications(store, store.tombstones.drop(task.id))
     archive.revive(store, task)
-    workflows.reopen(store, task)
+    workflows.reopen(store, task, may_rerun=may_rerun)
     # Delete the old outcome from the task history, so that a peer that misses the retry cannot report it.
     delete_rows(store, footprint_of(task))
     task.failures = task.peer_failures = task.pending_dependencies = 0

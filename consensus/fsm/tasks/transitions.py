@@ -404,6 +404,8 @@ def _end(store: Store, task: Task, state: State, detail: Detail) -> None:
         record_recovery(store, task)
     store.tasks.drop(task.id)
     store.detach(task)
+    if store.key_queues and (unique_key := unique_key_of(task)) is not None:
+        store.pass_on_unique_key(unique_key)
     dependencies = _keep_dependencies(store, task) if state is FAILED else []
     task.is_failure = retention.is_failure_row(task)
     archived_blobs = archive.save(store, task, dependencies)

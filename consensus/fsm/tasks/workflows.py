@@ -29,6 +29,7 @@ from quorate.scheduling.model.journal import (
     CancelRequested,
     FinalWrite,
     Hold,
+    Obstacle,
     Record,
     Released,
     Replied,
@@ -77,6 +78,7 @@ def start(store: Store, task: Task) -> WorkflowRecord:
         record.failed_dependencies = tuple([each for each in task.after if each not in ended or not ended[each].result])
         # The sequence number tells a task from an earlier one with the same ID.
         source = f"{task.id}/{task.seq}/{record.restarts}".encode()
+        source += f"/{runtime.reruns}".encode() if runtime.reruns else b""
         seed = blake2b(store.now.id_key + source, digest_size=16, person=b"workflow").digest()
         limits = (store.bounds.journal_entries, store.bounds.journal_bytes)
         journals.append(store, record, Started(seed, limits, store.now.level))
@@ -387,8 +389,8 @@ def request_cancellation(store: Store, task: Task, reason: str, error: TaskError
         return False
     if record.cancellation is not None:
         return True
-    if queue_key_of(task) is not None:
-        return False  # A retry that still waits for its throttle has done nothing since the workflow failed.
+    if task.key_turn or queue_key_of(task) is not None:
+        return False  # A retry that still waits for its key or throttle has done nothing since the workflow failed.
     store.tasks.touch(task.id)
     with store.timers.edit_limits(task) as runtime:
         runtime.is_cancelling, runtime.total_due = True, 0
@@ -420,29 +422,48 @@ def release(store: Store, task: Task, event: Released) -> None:
         record.hold, record.waiting_for = "", None
 
 
-def check_retry(store: Store, task: Task) -> None:
-    """Reject the retry of an ended workflow that cannot continue from its journal."""
-    archive.check_restored(store, task)
+def find_obstacle(store: Store, task: Task) -> Obstacle:
+    """Return why an ended workflow cannot continue from its journal, or "" if it can or has not started."""
     if task.runtime is None or not task.runtime.has_journal:
-        return
-    record = store.workflows.records.get(task.id)
-    if record is None:
-        raise Rejection("not_retryable.journal", task=task.id)
-    if record.obstacle:
-        raise Rejection("not_retryable.obstacle", task=task.id, obstacle=record.obstacle)
+        return ""
+    is_retained = task.id in store.workflows.records or archive.needs_restore(store, task)
+    return task.runtime.obstacle or ("" if is_retained else "journal_lost")
 
 
-def reopen(store: Store, task: Task) -> None:
-    """Let a task that is being retried continue from its journal, if it has one."""
+def reopen(store: Store, task: Task, *, may_rerun: bool = False) -> None:
+    """Let a task that is being retried continue from its journal, if it has one.
+
+    With `may_rerun`, a workflow that cannot be resumed begins a new journal instead, and so may its children.
+    """
     transitions.withhold_outcome(store, task.id, None)  # Its parent receives the outcome of the retry instead.
+    starts_over = may_rerun and find_obstacle(store, task)
     if task.runtime is not None:
         task.runtime.held_throttle, task.runtime.start_rank = None, 0
+        task.runtime.obstacle, task.runtime.repeated_workflows = "", ()
+    if starts_over:
+        _start_over(store, task)
+        return
     record = store.workflows.records.get(task.id)
     if record is None:
         return
     with store.workflows.edit(record):
         record.is_closed = record.timed_out = record.has_started = False
+        record.may_rerun = may_rerun
     # A run that has not started can have withdrawn signals too, and only this entry hides them from the code.
     if record.version or record.signals or record.cancellation is not None:
         journals.append(store, record, Retried())
     record.obstacle = record.cancellation = record.cancellation_error = None
+
+
+def _start_over(store: Store, task: Task) -> None:
+    """Give an ended child workflow a new journal, whose calls get new IDs."""
+    old = store.workflows.records.get(task.id) or WorkflowRecord(task.id)
+    signals = unread_signals.list_unfinished_signals(store, task.id)
+    runtime = runtime_of(task)
+    runtime.has_journal, runtime.version, runtime.reruns = False, "", runtime.reruns + 1
+    record = journals.open_journal(store, task)
+    record.depth, record.restarts = max(record.depth, old.depth), old.restarts
+    if runtime.published:
+        record.published_moments = dict.fromkeys(runtime.published, BEFORE_START)
+    for signal in signals:
+        journals.append(store, record, signal)

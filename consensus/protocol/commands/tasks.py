@@ -11,6 +11,7 @@ from quorate.scheduling.model.journal import FinalWrite, Text, WorkflowOutcome
 from quorate.scheduling.model.task import Count, Ms, NewTask, State, TaskError, TaskId
 from quorate.scheduling.policy.recovery import FailureType, RecoveryAction
 
+RERUN = "rerun"
 MAX_PURGE = 1_000
 """The maximum number of tasks per purge command, which keeps the work of applying one log entry small."""
 
@@ -200,11 +201,21 @@ class RetryTask(LogStruct, frozen=True, tag="retry"):
     """Manually retry a failed task with a fresh retry budget.
 
     The state machine keeps finished tasks only briefly. For an older task, `record` supplies the task from the history
-    database, encoded as msgpack. See `Submit` for `lookup_index` and `found`. The task's archive must have been
-    restored.
+    database, encoded as msgpack. See `Submit` for `lookup_index` and `found`. The proposer also looks up the fields
+    after `rerun`, and restores the task's archive first.
+
+    Result: the ID of the task that now runs, followed by `RERUN` if a workflow runs again from the start.
     """
 
     task: TaskId
     record: bytes = b""
     lookup_index: Count = 0
     found: tuple[FinishedDependency, ...] = ()
+    rerun: bool = False
+    """Whether a workflow that cannot be resumed may run again from the start. This includes its child workflows."""
+    has_child_obstacle: bool = False
+    """Whether a child workflow that the task must repeat cannot be resumed or has left the history."""
+    newest_seq: Count = 0
+    """For a debounced task, the highest `seq` of an ended task with its unique key."""
+    reruns: dict[TaskId, TaskId] = {}
+    """The latest rerun of each dependency that has one."""

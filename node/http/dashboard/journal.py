@@ -65,14 +65,12 @@ class Journal:
         end: The time up to which unfinished calls are drawn.
         scale: The position of each row's start and end in the chart, from 0 to 100.
         earlier: The value of `before` for the preceding page, or None if there is none.
-        obstacle: Why the failed workflow cannot be retried, or "" if it can.
     """
 
     rows: list[Row]
     end: datetime
     scale: dict[datetime, float]
     earlier: int | None
-    obstacle: str
 
 
 async def fetch_journal(request: PageRequest, task: TaskInfo, length: int) -> Journal:
@@ -82,10 +80,8 @@ async def fetch_journal(request: PageRequest, task: TaskInfo, length: int) -> Jo
     entries = await _read_entries(request.api, task.id, length, before)
     awaited = task.workflow.awaited_signals if task.workflow else ()
     found = [row for row in _resolve_waits(_list_rows(entries, end), awaited) if row.entry.number < before]
-    rows, obstacle = found[-ROWS:], next((entry.obstacle for entry in reversed(entries) if entry.event == "raised"), "")
-    if task.attempt and task.has_ended and not length:
-        obstacle = "its journal has been removed"
-    return Journal(rows, end, _scale_times(rows, end), rows[0].entry.number if len(found) > ROWS else None, obstacle)
+    rows = found[-ROWS:]
+    return Journal(rows, end, _scale_times(rows, end), rows[0].entry.number if len(found) > ROWS else None)
 
 
 async def _read_entries(api: ApiClient, task_id: str, length: int, before: int) -> list[_Entry]:

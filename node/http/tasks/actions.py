@@ -13,6 +13,7 @@ from quorate.api.tasks import (
     ReadyRequest,
     TaskCancelRequest,
     TaskInfo,
+    TaskRetryRequest,
 )
 from quorate.consensus.fsm.tasks.checkpoint_retention import list_candidates
 from quorate.consensus.protocol.commands import Cancel, Command, MakeReady, RestoreCheckpoint
@@ -21,6 +22,7 @@ from quorate.node.admission.errors import ProblemError, invalid_field
 from quorate.node.admission.tasks import to_epoch_ms
 from quorate.node.http.addresses import resolve_address
 from quorate.node.http.request import HttpRequest, make_idempotent, scoped_idempotency_key
+from quorate.node.http.retry_advice import advise_retry
 from quorate.node.http.route import route
 from quorate.node.http.serialization import format_hlc, render_value
 from quorate.node.http.service import HttpService
@@ -102,11 +104,24 @@ async def cancel(service: HttpService, request: HttpRequest, body: TaskCancelReq
 
 
 @route(api.RETRY)
-async def retry(service: HttpService, request: HttpRequest) -> TaskInfo:
+async def retry(service: HttpService, request: HttpRequest, body: TaskRetryRequest) -> TaskInfo:
     await authorize_task(service, request)
-    start = partial(service.peer.retry, request.task_id, key=scoped_idempotency_key(request))
-    await service.gateway.await_done(start, request.timeout_s())
-    return service.render_task(request)
+    task, key = request.task_id, scoped_idempotency_key(request)
+    failed = service.peer.find(task)
+    workflow = failed and advise_retry(service.peer.replica, failed, request.caller).failed_workflow
+    try:
+        start = partial(service.peer.retry, task, key=key, rerun=body.rerun)
+        (run, *_), _index = await service.gateway.await_done(start, request.timeout_s())
+    except ProblemError as problem:
+        if not (body.rerun and problem.kind == "already_rerun"):
+            raise
+        original = service.require_task(request)
+        if original.runtime is None or service.peer.find(TaskId(run := original.runtime.rerun_as)) is None:
+            raise
+    info = service.render_task(request, service.require_task(request, TaskId(run)))
+    if workflow:
+        info.warnings = (f"this call alone does not continue its failed workflow; retry the workflow {workflow}",)
+    return info
 
 
 @route(api.CHECKPOINTS)

@@ -5,6 +5,8 @@ Invariants:
 - Tasks are processed in batches, each after its own linearizable read, so a large request does not block others.
 - Only tasks that existed at the start are included, so the operation terminates.
 - A workflow is cancelled before its children, and the failed calls of a workflow are retried only through it.
+- A preview selects the same tasks as the action, and applies the same checks to them.
+- A retry waits for capacity. If none becomes free in time, it stops with a cursor before the first task that it left.
 - Every line has a cursor. An interrupted request can resume on any peer without skipping or repeating a task.
 """
 
@@ -12,7 +14,7 @@ import asyncio
 import re
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, Literal
 
@@ -40,7 +42,9 @@ from quorate.consensus.protocol.commands import (
     SetPriority,
     Unknown,
 )
-from quorate.node.admission.errors import ProblemError, invalid_field, problem_from_outcome
+from quorate.consensus.protocol.commands.tasks import RERUN
+from quorate.consensus.replica.lookup import find_latest_run, preview_retry
+from quorate.node.admission.errors import ProblemError, invalid_field, no_quorum, problem_from_outcome
 from quorate.node.http.audit import BulkAudit
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import prepare_read, route
@@ -49,7 +53,7 @@ from quorate.node.http.service import HttpService
 from quorate.node.http.tasks.actions import check_accepted_name
 from quorate.node.http.tasks.search import build_filter, find_ended_tasks, find_live_tasks, matches_filter
 from quorate.scheduling.model.lifecycle import DIVERGED, WAITING, is_held
-from quorate.scheduling.model.task import TERMINAL_STATES, State, Task
+from quorate.scheduling.model.task import TERMINAL_STATES, State, Task, TaskId, UniqueKey, unique_key_of
 
 MAX_LOOKUPS: Final = 3
 """Maximum tries to purge a batch.
@@ -71,6 +75,9 @@ BATCH_SIZE: Final = 200
 WORK_PER_TASK: Final = 4
 """Each task needs a proposal of its own, which costs more than a task in a submission."""
 SAMPLE_SIZE: Final = 10
+REPEAT_PAUSE_S: Final = 0.25
+"""The pause before a retry that was rejected for now, or whose outcome is unknown, is proposed again."""
+_ALREADY_RETRIED: Final = ("not_ended", "not_failed", "already_rerun")
 
 
 class BulkScope(msgspec.Struct, frozen=True):
@@ -143,6 +150,8 @@ def _validate_request(body: BulkRequest, action: BulkScope) -> None:
         raise invalid_field("reason", "the field `reason` is allowed only for the action `cancel`")
     if body.accept and body.action != "ready":
         raise invalid_field("accept", "the field `accept` is allowed only for the action `ready`")
+    if body.rerun and body.action != "retry":
+        raise invalid_field("rerun", "the field `rerun` is allowed only for the action `retry`")
     state = State.BLOCKED if body.filter.state == WAITING else body.filter.state
     if state is not None and state not in action.states:
         states = ", ".join(sorted(action.states))
@@ -165,20 +174,48 @@ class _BulkAction:
     timeout_s: float
     audit: BulkAudit
     obstacle: str = ""
-    """The problem that kept a workflow from being cancelled before its children, if any."""
+    """The problem that stops the action, such as one that kept a workflow from being cancelled before its children."""
+    retried_early: set[TaskId] = field(default_factory=set)
+    """The tasks that a retry has processed before their turn."""
+    reruns: dict[TaskId, str] = field(default_factory=dict)
+    """For each workflow of the current batch that runs again from the start, the task that now runs."""
 
     @property
     def _cursor(self) -> str:
         return f"{self.body.action}.{self.window.above}.{self.window.below}"
 
     async def preview(self) -> BulkPreviewInfo:
-        limit, matched, sample = self.body.limit, 0, list[TaskSummaryInfo]()
-        while matched <= limit and (found := await self._fetch_page(min(1_000, limit + 1 - matched))):
-            matched += len(found)
-            sample += [self._summarize(task) for task in found[: SAMPLE_SIZE - len(sample)]]
+        info, reasons = BulkPreviewInfo(self.body.action, 0, False, []), Counter[str]()
+        while found := await self._fetch_page(min(BATCH_SIZE, self.body.limit - info.matched) or 1):
+            if info.matched == self.body.limit:
+                info.more = True
+                break
+            info.matched += len(found)
+            info.sample += [self._summarize(task) for task in found[: SAMPLE_SIZE - len(info.sample)]]
+            reasons.update(filter(None, [await self._predict(task) for task in found]))
             self.window = self.window.after(found[-1].seq)
             await self.service.admission.background.yield_to_others()
-        return BulkPreviewInfo(self.body.action, min(matched, limit), matched > limit, sample)
+        info.rerun = reasons.pop(RERUN, 0)
+        info.done, info.refused, info.reasons = info.matched - reasons.total(), reasons.total(), dict(reasons)
+        return info
+
+    async def _predict(self, task: Task) -> str:
+        """Return the reason for which the action would be rejected for a task, `RERUN`, or else ""."""
+        peer, body = self.service.peer, self.body
+        if body.action == "retry":
+            verdict = self._preview_retry(task)
+            return verdict.reason if isinstance(verdict, Refused) else RERUN if verdict else ""
+        if body.action == "purge" and peer.machine.is_needed(task.id):
+            return "needed"
+        if body.accept:
+            try:
+                await check_accepted_name(self.service, task.id, body.accept)
+            except ProblemError as problem:
+                return problem.kind
+        return ""
+
+    def _preview_retry(self, task: Task) -> Refused | bool:
+        return preview_retry(self.service.peer.replica, task, rerun=self.body.rerun)
 
     def _summarize(self, task: Task) -> TaskSummaryInfo:
         is_waiting = self.service.peer.machine.workflows.is_waiting(task)
@@ -188,19 +225,24 @@ class _BulkAction:
         stream = await request.start_response(response)
         self.audit.start(request.principal)
         counts, stopped = Counter(done=0, refused=0, unknown=0), ""
+        reruns, reasons = 0, Counter[str]()
         while not stopped:
             try:
                 lines = await self._run_batch(min(BATCH_SIZE, self.body.limit - counts.total()))
             except ProblemError as problem:
                 lines, stopped = [], problem.kind
             if not lines:
+                stopped = stopped or self.obstacle
                 break
             self.audit.finish_batch([line.outcome for line in lines])
             await stream.write(b"".join(encode(line) + b"\n" for line in lines))
             counts.update(line.outcome for line in lines)
+            reruns += sum([bool(line.rerun) for line in lines])
+            reasons.update(line.reason for line in lines if line.outcome == "refused")
             stopped = self._stop_reason(lines, counts.total())
         self.audit.finish(stopped)
         info = BulkSummaryInfo(counts.total(), **counts, cursor=self._cursor if stopped else None, stopped=stopped)
+        info.rerun, info.reasons = reruns, dict(reasons)
         await stream.write(encode(BulkTrailerInfo(info)) + b"\n")
         await stream.write_eof()
         return response
@@ -213,7 +255,7 @@ class _BulkAction:
         if self.obstacle:
             return self.obstacle
         if all(line.status in (503, 504) for line in lines):
-            return lines[-1].kind.rpartition(":")[2]  # The next batch would fail in the same way.
+            return lines[-1].reason  # The next batch would fail in the same way.
         return ""
 
     async def _fetch_page(self, limit: int) -> list[Task]:
@@ -230,8 +272,11 @@ class _BulkAction:
             return not is_held(task) or (self.body.accept is not None and task.reason != DIVERGED)
         if task.runtime is None:
             return False
-        if self.body.action == "retry" and self.filter.ids is None and self.filter.parent is None:
-            return task.runtime.failed_while_awaited  # The workflow may have compensated the call, or made another one.
+        if self.body.action == "retry":
+            if task.id in self.retried_early or (task.runtime.rerun_as and self.filter.ids is None):
+                return True
+            # The workflow may have compensated a failed call, or made another one.
+            return task.runtime.failed_while_awaited and self.filter.ids is None and self.filter.parent is None
         return self.body.action == "cancel" and task.runtime.is_cancelling
 
     async def _find_matches(self, limit: int) -> list[Task]:
@@ -252,6 +297,8 @@ class _BulkAction:
         index = await self.service.gateway.read_index(self.timeout_s)
         if not (tasks := await self._fetch_page(limit)):
             return []
+        if self.body.action == "retry":
+            return await self._retry_batch(tasks, limit)
         early = self._find_early_cancellations(tasks, limit) if self.body.action == "cancel" else []
         tasks = early or tasks
         async with self.service.admission.admit_work(len(tasks) * WORK_PER_TASK, self.timeout_s / 2):
@@ -264,11 +311,95 @@ class _BulkAction:
                 self.window = self.window.after(task.seq)
             elif problem is not None and problem.kind not in ("already_ended", "not_found"):
                 self.obstacle = problem.kind
-            if problem is None:
-                lines.append(BulkResultInfo(task.id, 200, "done", self._cursor))
-            else:
-                lines.append(copy_fields(BulkResultInfo, problem.to_info(), id=task.id, cursor=self._cursor))
+            lines.append(self._describe_result(task, problem))
         return lines
+
+    def _describe_result(self, task: Task, problem: ActionResult) -> BulkResultInfo:
+        if problem is None:
+            return BulkResultInfo(task.id, 200, "done", self._cursor, rerun=self.reruns.pop(task.id, ""))
+        return copy_fields(BulkResultInfo, problem.to_info(), id=task.id, cursor=self._cursor, rerun="")
+
+    async def _retry_batch(self, tasks: Sequence[Task], limit: int) -> list[BulkResultInfo]:
+        early = self._find_early_retries(tasks)[:limit]
+        self.audit.start_batch(len(early or tasks))
+        results = await self._retry_patiently(early or tasks)
+        lines = []
+        for task in early or tasks:
+            problem = results[task.id]
+            if problem is not None and problem.status == 429:
+                self.obstacle = self.obstacle or problem.kind
+            if not self.obstacle and early:
+                self.retried_early.add(task.id)
+            elif not self.obstacle:
+                self.window = self.window.after(task.seq)
+            # The cursor stays before the first task that found no capacity, so the later rejections will recur.
+            if not (self.obstacle and problem is not None and problem.to_info().outcome == "refused"):
+                lines.append(self._describe_result(task, problem))
+        self.audit.withdraw(len(results) - len(lines))
+        return lines
+
+    def _find_early_retries(self, batch: Sequence[Task]) -> list[Task]:
+        """Return the matching reruns on which tasks of a batch depend. They are newer, but must be retried first."""
+        peer, ids, found = self.service.peer, self.filter.ids, dict[TaskId, Task]()
+        for dependency in filter(None, map(peer.find, {name: None for task in batch for name in task.after})):
+            run = find_latest_run(peer.replica, dependency)
+            is_rerun = run.runtime is not None and run.runtime.rerun_of
+            is_ahead = run.state is State.FAILED and self.window.above < run.seq < self.window.below
+            is_selected = (ids is None or run.id in ids) and not self._is_skipped(run)
+            if is_rerun and is_ahead and is_selected and matches_filter(self.service, self.filter, run):
+                found[run.id] = run
+        return list(found.values())
+
+    async def _retry_patiently(self, tasks: Sequence[Task]) -> dict[TaskId, ActionResult]:
+        """Retry tasks, and repeat the proposals that may succeed later for as long as some do."""
+        service, results = self.service, dict[TaskId, ActionResult]()
+        deadline = service.gateway.loop.time() + self.timeout_s
+        while tasks:
+            wave = _select_independent(tasks)
+            results |= await self._retry_wave(wave, results)
+            left = [task for task in tasks if task.id not in results or _is_transient(results[task.id])]
+            if len(left) < len(tasks):
+                deadline = service.gateway.loop.time() + self.timeout_s
+            elif service.gateway.loop.time() >= deadline or service.waiters.is_stopping:
+                problem = results[wave[0].id]
+                assert problem is not None
+                unsent = problem if problem.status != 504 else no_quorum()
+                return {task.id: unsent for task in left} | results
+            else:
+                await asyncio.sleep(REPEAT_PAUSE_S)
+            tasks = left
+        return results
+
+    async def _retry_wave(
+        self, tasks: Sequence[Task], earlier: Mapping[TaskId, ActionResult]
+    ) -> dict[TaskId, ActionResult]:
+        try:
+            async with self.service.admission.admit_work(len(tasks) * WORK_PER_TASK, self.timeout_s / 2):
+                problems = await asyncio.gather(*[self._retry(task, earlier.get(task.id)) for task in tasks])
+        except ProblemError as overload:
+            problems = [earlier.get(task.id) or overload for task in tasks]
+        return {task.id: problem for task, problem in zip(tasks, problems, strict=True)}
+
+    async def _retry(self, task: Task, earlier: ActionResult) -> ActionResult:
+        """Retry one task. `earlier` is the problem of this request's previous proposal for it, if any."""
+        peer = self.service.peer
+        # A rejection that is already certain needs no proposal, and no journal is restored for it.
+        if earlier is None and isinstance(verdict := self._preview_retry(peer.find(task.id) or task), Refused):
+            return problem_from_outcome(verdict)
+        try:
+            start = partial(peer.retry, task.id, rerun=self.body.rerun)
+            (run, *kind), _index = await self.service.gateway.await_done(start, self.timeout_s)
+        except ProblemError as problem:
+            if earlier is None or earlier.status != 504:
+                return problem
+            if problem.kind not in _ALREADY_RETRIED:
+                return earlier if _is_transient(problem) else problem
+            current = peer.find(task.id) or task  # The proposal whose outcome was unknown has taken effect.
+            run = "" if current.runtime is None else current.runtime.rerun_as
+            kind = [RERUN] if run else []
+        if RERUN in kind:
+            self.reruns[task.id] = run
+        return None
 
     def _find_early_cancellations(self, batch: Sequence[Task], limit: int) -> list[Task]:
         """Return the matching tasks to cancel ahead of a batch, in order. They no longer match when their turn comes.
@@ -298,7 +429,6 @@ class _BulkAction:
     async def _change(self, task: Task) -> ActionResult:
         peer, body = self.service.peer, self.body
         start = {
-            "retry": partial(peer.retry, task.id),
             "cancel": partial(peer.propose, Cancel(task.id, body.reason)),
             "ready": partial(peer.propose, MakeReady(task.id, None, accept=body.accept or "")),
             "priority": partial(peer.propose, SetPriority(task.id, body.priority or 0)),
@@ -324,6 +454,21 @@ class _BulkAction:
             tasks = [self.service.peer.find(task.id) or task for task in tasks]
         outcome = Refused(STALE_LOOKUP, "the task history changed repeatedly during the purge; retry the request")
         return [problem_from_outcome(outcome)] * len(tasks)
+
+
+def _is_transient(problem: ActionResult) -> bool:
+    return problem is not None and problem.retry_after_s > 0
+
+
+def _select_independent(tasks: Sequence[Task]) -> list[Task]:
+    """Return the tasks that need not wait for the retry of an earlier one, which is a dependency or has their key."""
+    earlier, selected = set[TaskId | UniqueKey](), []
+    for task in tasks:
+        key = unique_key_of(task)
+        if key not in earlier and earlier.isdisjoint(task.after):
+            selected.append(task)
+        earlier.update((task.id, key or task.id))
+    return selected
 
 
 def _purge_problem(task: Task, reason: str) -> ActionResult:

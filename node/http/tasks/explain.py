@@ -27,9 +27,11 @@ from quorate.consensus.fsm import StateMachine, TaskExplanation
 from quorate.consensus.fsm.records.workflows import WorkflowRecord
 from quorate.consensus.fsm.store.versions import versions_of
 from quorate.consensus.replica.cluster_time import ClusterNow
+from quorate.node.http.retry_advice import RetryAdvice
 from quorate.node.http.serialization import copy_fields, format_hlc, format_optional_time, format_time
 from quorate.node.http.task_info import current_reason, has_ended, read_timeline, render_pause, render_recovery
 from quorate.node.security.authorization import Caller
+from quorate.scheduling.messages.rejections import OBSTACLES
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.lifecycle import RETRIED_HOLDS, VALUE_LOST, describe_hold
 from quorate.scheduling.model.options import TaskRuntime
@@ -47,10 +49,12 @@ _AT_DEADLINE: Final = {
 }
 
 
-def explain_task(task: Task, machine: StateMachine, now: ClusterNow, caller: Caller) -> ExplanationInfo:
+def explain_task(
+    task: Task, machine: StateMachine, now: ClusterNow, caller: Caller, advice: RetryAdvice
+) -> ExplanationInfo:
     info = ExplanationInfo(task.id, task.state, current_reason(task, machine), "")
     info.plan = next(reversed(render_recovery(task)), None)
-    sentences = _Explainer(task, task.runtime or TaskRuntime(), machine, now, caller, info).explain()
+    sentences = _Explainer(task, task.runtime or TaskRuntime(), machine, now, caller, advice, info).explain()
     info.explanation = " ".join(f"{sentence[0].upper()}{sentence[1:]}." for sentence in sentences)
     return info
 
@@ -64,12 +68,13 @@ class _Explainer:
     machine: StateMachine
     now: ClusterNow
     caller: Caller
+    advice: RetryAdvice
     info: ExplanationInfo
 
     def explain(self) -> Iterator[str]:
         task, workflow = self.task, self.machine.workflows.get(self.task.id)
         if has_ended(task):
-            yield from self._ended(workflow)
+            yield from self._ended()
             yield from self._held_descendants()
             return
         if task.failures or self.runtime.snoozes:
@@ -243,7 +248,7 @@ class _Explainer:
         """A workflow begins an attempt after each wait, so the number would suggest failures that never occurred."""
         return "the workflow" if self.runtime.has_journal else f"attempt {self.task.attempt}"
 
-    def _ended(self, workflow: WorkflowRecord | None) -> Iterator[str]:
+    def _ended(self) -> Iterator[str]:
         task, runtime, at = self.task, self.runtime, format_hlc(self.task.ended_stamp)
         if task.state is State.SUCCEEDED:
             yield f"{self._attempt_name} succeeded{_optional(' on peer ', task.peer)} at {at}"
@@ -260,9 +265,13 @@ class _Explainer:
                 yield f"{handler} failed as well{_error_suffix(runtime.handling_error)}"
             elif runtime.handled is not None:
                 yield f"{handler} succeeded"
-        obstacle = "its journal is no longer retained" if task.archive is None else workflow and workflow.obstacle
-        if runtime.has_journal and obstacle:
-            yield f"it cannot be retried, because {obstacle}"
+        if runtime.rerun_as:
+            yield f"it was run again from the start as {runtime.rerun_as}"
+        elif self.advice.failed_workflow:
+            yield f"retry its workflow with POST /v1/tasks/{self.advice.failed_workflow}/retry"
+        elif self.advice.obstacle:
+            yield f"it cannot be resumed, because {OBSTACLES[self.advice.obstacle]}"
+            yield f'run it again from the start with POST /v1/tasks/{task.id}/retry and {{"rerun": true}}'
         else:
             yield f"retry it with POST /v1/tasks/{task.id}/retry"
 
@@ -323,6 +332,8 @@ class _Explainer:
         match blocker.reason:
             case "attempt_stopping":
                 yield "an earlier attempt of this task, or of one with the same unique key, has not stopped yet"
+            case "unique_key":
+                yield "the task waits until the tasks ahead of it with the same unique key have ended"
             case "paused":
                 blocker.pauses = [render_pause(pause) for pause in found.pauses]
                 yield from [_describe_pause(pause) for pause in blocker.pauses] or ["the task is blocked by a pause"]

@@ -11,6 +11,7 @@ from quorate.api.explain import ExplanationInfo, PlacementInfo, RecommendedPeerI
 from quorate.api.tasks import TaskInfo, TaskQuery, TimelineInfo
 from quorate.consensus.execution.placement import RecommendedPeer, explain_placement
 from quorate.node.http.request import HttpRequest
+from quorate.node.http.retry_advice import advise_retry
 from quorate.node.http.route import prepare_read, route
 from quorate.node.http.serialization import encode, format_time
 from quorate.node.http.service import HttpService
@@ -93,7 +94,9 @@ async def get_timeline(service: HttpService, request: HttpRequest) -> TimelineIn
 @route(explain_api.WHY)
 async def get_why(service: HttpService, request: HttpRequest) -> ExplanationInfo:
     now = service.peer.replica.cluster_time.now()
-    return explain_task(service.require_task(request), service.peer.machine, now, request.caller)
+    task = service.require_task(request)
+    advice = advise_retry(service.peer.replica, task, request.caller)
+    return explain_task(task, service.peer.machine, now, request.caller, advice)
 
 
 @route(explain_api.PLACEMENT)

@@ -64,12 +64,14 @@ from quorate.scheduling.model.types import TaskError, TaskId
 from quorate.scheduling.workflows.arguments import CallArguments
 from quorate.scheduling.workflows.published import ObsoleteNamesError
 from quorate.scheduling.workflows.replay import Call, DivergenceError, Trigger, describe_call
+from quorate.scheduling.workflows.signal_work import SignalRead
 
 if TYPE_CHECKING:
     from quorate.workflows import Signal
 
 POLLS_MAX = 100_000
 """How often a body may poll one thing without waiting in between."""
+_LATEST_SIGNAL = contextvars.ContextVar[SignalRead | None]("quorate_latest_signal", default=None)
 
 
 class _HandleInBody(HasOutput[Any]):
@@ -90,7 +92,7 @@ class _HandleInBody(HasOutput[Any]):
             "to wait for an answer, let it send a signal"
         )
 
-    info = read = update = state = future = property(_reject_request)
+    info = read = update = retry = state = future = property(_reject_request)
 
     def signal(self, signal: "Signal[Any] | str", value: Any = None, *, key: str = "") -> Any:
         return self._workflow.send_signal(self._recipient, signal, value, key)
@@ -521,6 +523,7 @@ class Body:
             call = self.replay.request(kind, name, arguments, line, compensates=compensates)
         except msgspec.DecodeError as error:  # The fingerprint of a recorded call has another format.
             self.execution.unwind(describe_runtime_error(error))
+        self.replay.signal_work.note_call(call.id, _LATEST_SIGNAL.get())
         if kind == "detached":
             return call
         for calls in () if compensates else SAGAS.get():
@@ -655,6 +658,7 @@ class Body:
     def _find_signal(self, signal: "Signal[Any]") -> list[Any]:
         """Return a list with the next value of a signal, or an empty one. Skip the values that do not convert."""
         self.check_active()
+        self.replay.signal_work.note_look(signal.name)
         if signal._is_update:
             self.replay.update_names.add(signal.name)
         if signal not in self.handler.declared_signals:
@@ -670,13 +674,18 @@ class Body:
             while not (found := self._find_signal(signal)):
                 with listening(arrival := self.replay.wait_for_signal(signal.name, find_source_line()), lambda: None):
                     wait(arrival)
-        return signal._receive(self, self.replay.take_signal(signal.name), found[0])
+        return self._read_signal(signal, found[0])
 
     async def await_signal(self, signal: "Signal[Any]") -> Any:
         self.check_awaited()
         while not (found := self._find_signal(signal)):
             await self.until(self.replay.wait_for_signal(signal.name, find_source_line()))
-        return signal._receive(self, self.replay.take_signal(signal.name), found[0])
+        return self._read_signal(signal, found[0])
+
+    def _read_signal(self, signal: "Signal[Any]", value: Any) -> Any:
+        position = self.replay.take_signal(signal.name)
+        _LATEST_SIGNAL.set(self.replay.signal_work.note_read(signal.name, position, self.branch))
+        return signal._receive(self, position, value)
 
     def reply(self, position: int, converter: Converter, value: Any) -> None:
         """Reply to the update at a position of the journal."""
@@ -779,6 +788,7 @@ class Body:
         for call in (calls := [each for each in started if isinstance(each, Call)]):
             self.replay.cancel(call)
             self.replay.observe(call)  # A retry must not repeat it after its compensation.
+            self.replay.signal_work.note_undo(call.id)
         yield from calls
         interventions = self.execution.report.interventions
         for start in reversed(starts):

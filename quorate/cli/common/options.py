@@ -25,6 +25,7 @@ class Seconds(click.FloatRange):
 EXISTING_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 CLUSTER_FILE = click.argument("file", envvar="QUORATE_FILE", type=EXISTING_FILE)
 NAMESPACE = click.option("--namespace", default="default", help="Namespace to use.")
+RERUN = click.option("--rerun", is_flag=True, help="Run a workflow that cannot be resumed again from the start.")
 REASON = click.option("--reason", default="", help="Explanation to record with the change.")
 LIMIT = click.option("--limit", type=click.IntRange(1, 1_000_000), default=100, help="Maximum number of results.")
 KEY = click.option("--key", help="Idempotency key. Repeating the command with the same key creates no duplicate.")

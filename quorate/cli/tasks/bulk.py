@@ -1,14 +1,15 @@
 """The `quorate task bulk` commands, which act on all tasks that match a filter."""
 
+from collections.abc import Mapping
 from typing import Any
 
 import click
 
-from quorate.api.bulk import BulkAction
+from quorate.api.bulk import REASON_DESCRIPTIONS, BulkAction, BulkPreviewInfo
 from quorate.cli.common.connection import CliConnection, ClientGroup
 from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
-from quorate.cli.common.options import FILTERS, REASON, with_options
+from quorate.cli.common.options import FILTERS, REASON, RERUN, with_options
 from quorate.cli.common.output import to_dict, warn
 from quorate.client.protocol.bulk import DEFAULT_LIMIT, BulkReport
 from quorate.scheduling.model.lifecycle import WAITING
@@ -19,7 +20,7 @@ _SELECTION = (
     click.option("--all", "everything", is_flag=True, help="Select all tasks. Required if there is no other filter."),
     click.option("--limit", type=click.IntRange(1, 1_000_000), default=DEFAULT_LIMIT, help="Maximum number of tasks."),
     click.option("--cursor", help="Continue from the cursor that an earlier run printed."),
-    click.option("--dry-run", is_flag=True, help="Only print the number of matching tasks and a few examples."),
+    click.option("--dry-run", is_flag=True, help="Only print what the action would do, and a few examples."),
     click.option("--yes", type=click.IntRange(0), metavar="COUNT", help="Confirm a change of up to COUNT tasks."),
 )
 SAMPLE_COLUMNS = ("id", "state", "handler", "namespace", "queue")
@@ -42,20 +43,39 @@ def _execute(
     renamed = {"state_reason": "reason", "everything": "all"}
     selection: Any = {renamed.get(name, name): value for name, value in options.items() if value}
     actions, output = connection.client().bulk, connection.output
-    matches = actions.preview(action, **selection)
+    matches = actions.preview(action, **keywords, **selection)
     if not dry_run:
+        if yes is None and matches.matched:
+            _print_preview(matches, err=True)
         _confirm(action, matches.matched, yes)
         apply = actions.set_priority if action == "priority" else getattr(actions, action)
-        _print_report(connection, apply(*arguments, **keywords, **selection))
+        report = apply(*arguments, **keywords, **selection)
+        _print_report(connection, action, report, is_limit_chosen=selection["limit"] != DEFAULT_LIMIT)
     elif output.is_json:
         output.document(matches)
     else:
-        click.echo(f"{matches.matched}{' and more' if matches.more else ''} tasks match")
+        _print_preview(matches)
         if matches.sample:
             rows = [to_dict(task) | {"state": WAITING if task.is_waiting else task.state} for task in matches.sample]
             output.rows(SAMPLE_COLUMNS, rows)
         if len(matches.sample) < matches.matched:
             warn(f"Only the first {len(matches.sample)} tasks are listed.")
+
+
+def _print_preview(preview: BulkPreviewInfo, *, err: bool = False) -> None:
+    lines = [f"{preview.matched}{' and more' if preview.more else ''} tasks match"]
+    if preview.action == "retry" and preview.matched:
+        lines.append(f"  {preview.done - preview.rerun} would be resumed, and {preview.rerun} run again from the start")
+    lines += _list_reasons(preview.reasons, "would be left")
+    click.echo("\n".join(lines), err=err)
+
+
+def _list_reasons(reasons: Mapping[str, int], verb: str) -> list[str]:
+    lines = []
+    for reason, count in sorted(reasons.items()):
+        description = f": {REASON_DESCRIPTIONS[reason]}" if reason in REASON_DESCRIPTIONS else ""
+        lines.append(f"  {count} {verb} ({reason}){description}{' with --rerun' if reason == 'not_retryable' else ''}")
+    return lines
 
 
 def _confirm(action: BulkAction, count: int, yes: int | None) -> None:
@@ -67,11 +87,15 @@ def _confirm(action: BulkAction, count: int, yes: int | None) -> None:
         raise CommandError(message, "Nothing was changed.")
 
 
-def _print_report(connection: CliConnection, report: BulkReport) -> None:
+def _print_report(connection: CliConnection, action: BulkAction, report: BulkReport, *, is_limit_chosen: bool) -> None:
     if connection.output.is_json:
         connection.output.document(report)
     else:
         click.echo(f"{report.matched} matched: {report.done} done, {report.refused} rejected, {report.unknown} unknown")
+        if action == "retry" and report.done:
+            click.echo(f"  {report.done - report.rerun} resumed, {report.rerun} run again from the start")
+        for text in _list_reasons(report.reasons, "left"):
+            click.echo(text)
         for line in report.problems:
             click.echo(f"{line.id}  {line.outcome}  {line.detail}")
         if len(report.problems) < report.refused + report.unknown:
@@ -84,6 +108,9 @@ def _print_report(connection: CliConnection, report: BulkReport) -> None:
     if report.refused:
         message = f"The change was rejected for {report.refused} tasks."
         raise CommandError(message, "Those tasks are unchanged.", ExitCode.CONFLICT)
+    if report.stopped and not (report.stopped == "limit" and is_limit_chosen):
+        message = f"The action stopped early ({report.stopped}), so some tasks may be left."
+        raise CommandError(message, "It is safe to repeat the command.", ExitCode.CONFLICT)
 
 
 @bulk.command(epilog=examples("task bulk cancel --queue imports --dry-run"))
@@ -94,11 +121,18 @@ def cancel(connection: CliConnection, reason: str, **options: Any) -> None:
     _execute(connection, "cancel", options, reason)
 
 
-@bulk.command(epilog=examples("task bulk retry --error GatewayDown --yes 500"))
+@bulk.command(
+    epilog=examples("task bulk retry --error GatewayDown --yes 500", "task bulk retry --error GatewayDown --rerun")
+)
+@RERUN
 @with_options(_SELECTION)
-def retry(connection: CliConnection, **options: Any) -> None:
-    """Retry matching failed tasks, oldest first."""
-    _execute(connection, "retry", options)
+def retry(connection: CliConnection, rerun: bool, **options: Any) -> None:
+    """Retry matching failed tasks, oldest first.
+
+    A workflow continues from the call that failed. With --rerun, those that have compensated or cleaned up run again
+    from the start instead, each at most once.
+    """
+    _execute(connection, "retry", options, rerun=rerun)
 
 
 @bulk.command(epilog=examples("task bulk ready --queue imports"))
@@ -107,7 +141,7 @@ def retry(connection: CliConnection, **options: Any) -> None:
 def ready(connection: CliConnection, accept: str | None, **options: Any) -> None:
     """Allow matching held tasks to run."""
     if accept and not options["state_reason"]:
-        options |= {"state_reason": "diverged", "everything": False}  # The count must cover the same tasks.
+        options |= {"state_reason": "diverged", "everything": False}  # `--accept` alone is then a sufficient filter.
     _execute(connection, "ready", options, accept=accept)
 
 

@@ -12,7 +12,7 @@ from quorate.api.tasks import TaskInfo
 from quorate.cli.common.connection import CliConnection, ClientCommand, ClientGroup
 from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
-from quorate.cli.common.options import CONSISTENCY, FILTERS, KEY, LIMIT, REASON, with_options
+from quorate.cli.common.options import CONSISTENCY, FILTERS, KEY, LIMIT, REASON, RERUN, with_options
 from quorate.cli.common.output import format_field, format_result, format_value, limit_results, to_dict, warn
 from quorate.cli.tasks.bulk import bulk
 from quorate.cli.tasks.failures import failures
@@ -316,12 +316,14 @@ def ready(connection: CliConnection, task_id: str, not_before: str | None, skip:
 
 @task.command(epilog=examples("task retry 01JD2X5Q8ZK4M7N9P3R6T1V0WB"))
 @click.argument("task_id", metavar="ID", type=trust_selector)
-def retry(connection: CliConnection, task_id: str) -> None:
+@RERUN
+def retry(connection: CliConnection, task_id: str, rerun: bool) -> None:
     """Retry a failed task, and reset its retry count.
 
-    A workflow continues from the call that failed.
+    A workflow continues from the call that failed. One that has compensated or cleaned up needs --rerun, which starts
+    a new task. Repeating the command prints the same new task.
     """
-    _print_task(connection, connection.client().retry(task_id))
+    _print_task(connection, connection.client().retry(task_id, rerun=rerun))
 
 
 @task.command(epilog=examples("task why 01JD2X5Q8ZK4M7N9P3R6T1V0WB"))

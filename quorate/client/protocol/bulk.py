@@ -42,6 +42,8 @@ class BulkReport(msgspec.Struct, frozen=True):
         problems: The first 100 results that did not succeed.
         cursor: Position from which to continue, if the action stopped early.
         stopped: Reason for stopping early, such as "limit". Otherwise empty.
+        rerun: How many of `done` run again from the start. A retry has resumed the others.
+        reasons: The number of rejected tasks for each reason, such as "not_retryable".
     """
 
     matched: int
@@ -51,6 +53,8 @@ class BulkReport(msgspec.Struct, frozen=True):
     problems: tuple[BulkResultInfo, ...] = ()
     cursor: str | None = None
     stopped: str = ""
+    rerun: int = 0
+    reasons: dict[str, int] = {}
 
 
 def build_bulk_request(action: BulkAction, filters: Mapping[str, Any], **arguments: Any) -> dict[str, Any]:

@@ -45,17 +45,22 @@ class AsyncBulk(AsyncResource):
     another peer after the last reported task.
     """
 
-    async def preview(self, action: BulkAction, /, **filters: Unpack[BulkFilters]) -> BulkPreviewInfo:
-        """Count the tasks that an action would affect, without changing them.
+    async def preview(
+        self, action: BulkAction, /, *, rerun: bool = False, accept: str | None = None, **filters: Unpack[BulkFilters]
+    ) -> BulkPreviewInfo:
+        """Return the numbers that an action would give, without changing anything.
 
         Args:
             action: "cancel", "retry", "ready", "priority" or "purge".
+            rerun: As for `retry`.
+            accept: As for `ready`.
             **filters: See `BulkFilters`.
 
         Returns:
-            The number of matching tasks, and a sample of them.
+            The number of tasks that would be changed or left, the reasons for the latter, and a sample.
         """
-        body = build_bulk_request(action, filters, dry_run=True, priority=0 if action == "priority" else None)
+        priority = 0 if action == "priority" else None
+        body = build_bulk_request(action, filters, dry_run=True, priority=priority, rerun=rerun, accept=accept)
         # Like a large transfer, a count may take as long as the peer keeps answering other requests.
         response = await self._transport.send(_build_request(_PREVIEW, body)._replace(transfer_bytes=HISTORY_BYTES))
         return _PREVIEW.decode_as(response.body, BulkPreviewInfo)
@@ -72,18 +77,19 @@ class AsyncBulk(AsyncResource):
         """
         return await self._apply(build_bulk_request("cancel", filters, reason=message))
 
-    async def retry(self, **filters: Unpack[BulkFilters]) -> BulkReport:
+    async def retry(self, *, rerun: bool = False, **filters: Unpack[BulkFilters]) -> BulkReport:
         """Retry the matching failed tasks, oldest first.
 
         A task that failed while its workflow waited for it is skipped, unless `ids` or `parent` selects it.
 
         Args:
+            rerun: Run the workflows that cannot be resumed again from the start. The others are still resumed.
             **filters: See `BulkFilters`.
 
         Returns:
             The number of tasks with each outcome.
         """
-        return await self._apply(build_bulk_request("retry", filters))
+        return await self._apply(build_bulk_request("retry", filters, rerun=rerun))
 
     async def ready(self, *, accept: str | None = None, **filters: Unpack[BulkFilters]) -> BulkReport:
         """Allow the matching held tasks to run, as `client.ready` does for one task.
@@ -128,15 +134,19 @@ class AsyncBulk(AsyncResource):
         counts, problems = Counter[str](), list[BulkResultInfo]()
         limit, cursor, progress_at = int(body["limit"]), body.get("cursor"), self._backend.now()
         stopped, is_finished = "", False
+        reruns, reasons = 0, Counter[str]()
 
         def on_lines(lines: list[bytes]) -> None:
-            nonlocal cursor, progress_at, stopped, is_finished
+            nonlocal cursor, progress_at, stopped, is_finished, reruns
             for line in filter(None, map(decode_bulk_line, lines)):
                 cursor = line.cursor
                 if isinstance(line, BulkSummaryInfo):
                     stopped, is_finished = line.stopped, cursor is None or line.stopped == "limit"
                     continue
                 counts[line.outcome] += 1
+                reruns += bool(line.rerun)
+                if line.outcome == "refused":
+                    reasons[line.reason] += 1
                 progress_at = self._backend.now()
                 if line.outcome != "done" and len(problems) < MAX_PROBLEMS:
                     problems.append(line)
@@ -151,7 +161,7 @@ class AsyncBulk(AsyncResource):
         else:
             stopped = "limit"
         outcomes = counts["done"], counts["refused"], counts.total() - counts["done"] - counts["refused"]
-        return BulkReport(counts.total(), *outcomes, tuple(problems), cursor, stopped)
+        return BulkReport(counts.total(), *outcomes, tuple(problems), cursor, stopped, reruns, dict(reasons))
 
 
 def _build_request(endpoint: Endpoint[Any], body: Mapping[str, Any]) -> ClientRequest:
@@ -404,20 +414,23 @@ class AsyncTaskMethods(AsyncResource):
         """
         return await self._transport.call(tasks_api.CANCEL, task, body=TaskCancelRequest(reason, force=force))
 
-    async def retry(self, task: str) -> TaskInfo:
+    async def retry(self, task: str, *, rerun: bool = False) -> TaskInfo:
         """Run a failed task again, with a fresh retry budget. A workflow continues from the call that failed.
 
         Args:
             task: Task ID.
+            rerun: Run a workflow that cannot be resumed, for example because it has compensated, again from the start
+                as a new task. Repeating the request returns the same new task.
 
         Returns:
-            The updated task.
+            The task that now runs, which is a new one after a rerun.
 
         Raises:
             NotFoundError: The task does not exist or has expired from history.
-            ConflictError: The task has not failed, or it is a workflow that has compensated or lost its journal.
+            ConflictError: The task has not failed, a newer debounced task has superseded it, or it is a workflow that
+                needs `rerun`.
         """
-        return await self._transport.call(tasks_api.RETRY, task)
+        return await self._transport.call(tasks_api.RETRY, task, body=tasks_api.TaskRetryRequest(rerun))
 
     def events(self, after: str = "", **filters: Unpack[StreamFilters]) -> AsyncGenerator[Event, None]:
         """Stream cluster events. If a peer fails, the stream resumes on another without repeating events.

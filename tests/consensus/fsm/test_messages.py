@@ -23,7 +23,6 @@ READERS = ("queries", "codec.py", "snapshot.py")
 PROSE = re.compile(r"[A-Za-z] | [A-Za-z]")
 OPERATOR = "not in"
 """The only identifier with a space. Users write it in placement constraints."""
-OBSTACLES = {"it was ended during its cleanup", "it had noticed a signal that was withdrawn when it ended"}
 
 
 @cache
@@ -79,7 +78,7 @@ def find_prose() -> list[str]:
         nodes = list(walk_values(tree))
         for node in nodes:
             if isinstance(node, ast.Constant) and isinstance(node.value, str) and PROSE.search(node.value):
-                found += [] if node.value in (OPERATOR, *OBSTACLES) else [f"{path}:{node.lineno}: {node.value!r}"]
+                found += [] if node.value == OPERATOR else [f"{path}:{node.lineno}: {node.value!r}"]
         for name in {node.id for node in nodes if isinstance(node, ast.Name)}:
             if (definition := find_definition(path, name)) is not None and definition not in visited:
                 visited.add(definition)

@@ -567,6 +567,11 @@ _ALL = (
     ),
     Mutant(submissions.ignore_unique_key_on_manual_retry, "", (), (("deploys", 1),)),
     Mutant(
+        submissions.leave_original_of_rerun_unmarked,
+        seeds=(("workflows", 0),),
+        checkers=[("rerun_once", runs.RERUN)],
+    ),
+    Mutant(
         submissions.skip_record_of_duplicate,
         "",
         (),

@@ -363,10 +363,10 @@ def keep_cancellation_on_retry(patch: Patcher) -> None:
     """Remember the cancellation of a workflow that is retried, so that the next one is ignored."""
     reopen = workflows.reopen
 
-    def mutated(store: Store, task: Task) -> None:
+    def mutated(store: Store, task: Task, *, may_rerun: bool) -> None:
         record = store.workflows.records.get(task.id)
         cancellation = None if record is None else record.cancellation
-        reopen(store, task)
+        reopen(store, task, may_rerun=may_rerun)
         if record is not None:
             record.cancellation = cancellation
 

@@ -382,8 +382,8 @@ class FakePeer:
         self.blobs.register(command)
         self._reply_later(command, deadline, reply)
 
-    def retry(self, task: TaskId, deadline: float, reply: Reply, key: str = "") -> None:
-        retry_command = RetryTask(task, b"", self.machine.index)
+    def retry(self, task: TaskId, deadline: float, reply: Reply, key: str = "", *, rerun: bool = False) -> None:
+        retry_command = RetryTask(task, b"", self.machine.index, rerun=rerun)
         self.propose(
             IdempotentCommand(key, msgspec.msgpack.encode(retry_command)) if key else retry_command, deadline, reply
         )

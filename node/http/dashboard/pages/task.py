@@ -16,6 +16,7 @@ from quorate.node.admission.errors import ProblemError, invalid_field
 from quorate.node.http.dashboard.journal import fetch_journal
 from quorate.node.http.dashboard.page import PageRequest, Redirect, View, action, page
 from quorate.node.http.dashboard.pages.tasks import TaskPage, fetch_page
+from quorate.scheduling.messages.rejections import OBSTACLES
 
 ACTIONS: Final = {
     "retry": (tasks.RETRY, None, "The task will run again."),
@@ -24,11 +25,6 @@ ACTIONS: Final = {
     "cancel": (tasks.CANCEL, None, "The task was cancelled."),
     "force": (tasks.CANCEL, {"force": True}, "The workflow was cancelled without its cleanup."),
 }
-RESUBMITTED_FIELDS: Final = frozenset(
-    {"handler", "args", "namespace", "queue", "priority", "labels", "unique_key", "after", "on_dependency_failure"}
-    | {"timeout", "total_timeout", "on_failure", "requires", "where", "prefer", "strategy", "throttle"}
-)
-"""What a new workflow takes from a failed one. Its idempotency key, start time and deadline belong to the old run."""
 LOG_LINES: Final = 100
 PEER_TIMEOUT: Final = "0.5"
 """Seconds that the page waits for the peer that ran an attempt."""
@@ -86,8 +82,8 @@ async def show_task(request: PageRequest) -> View:
             "may_act": request.may(tasks.RETRY),
             "journal": task.workflow and await fetch_journal(request, task, task.workflow.journal_length),
             "may_signal": request.may(workflows.SIGNAL),
-            "may_submit": request.may(tasks.SUBMIT),
-            "form_key": secrets.token_urlsafe(12),  # A double click must not signal or submit twice.
+            "obstacle": OBSTACLES.get(task.workflow.obstacle or "", "") if task.workflow else "",
+            "form_key": secrets.token_urlsafe(12),  # A double click must not signal twice.
         },
     )
 
@@ -131,9 +127,9 @@ async def _fetch_log(request: PageRequest, task: TaskInfo, attempts: Sequence[At
 
 @action("change-task")
 async def change_task(request: PageRequest) -> Redirect:
-    name = request.choose("action", [*ACTIONS, "signal", "resubmit"])
-    if name == "resubmit":
-        return await _submit_again(request)
+    name = request.choose("action", [*ACTIONS, "signal", "rerun"])
+    if name == "rerun":
+        return await _rerun(request)
     if name == "signal":
         return await _send_signal(request)
     endpoint, body, notice = ACTIONS[name]
@@ -156,16 +152,11 @@ async def _send_signal(request: PageRequest) -> Redirect:
     return Redirect(request.back, f"The signal {name} was sent.")
 
 
-async def _submit_again(request: PageRequest) -> Redirect:
-    # The values are not parsed, so that numbers keep their digits.
-    failed = await request.api.get_as(tasks.GET, dict[str, msgspec.Raw], request.require("id"))
-    body = {name: value for name, value in failed.items() if name in RESUBMITTED_FIELDS}
-    key = "auto-" + request.require("key")
-    task = await request.api.send(tasks.SUBMIT, body={**body, "key": key})
-    if task.key != key:
-        notice = "Nothing was submitted, because this unfinished workflow has the same unique key."
-        return Redirect(request.url("task", id=task.id), notice, failed=True)
-    return Redirect(request.url("task", id=task.id), "The workflow was submitted again. This is the new run.")
+async def _rerun(request: PageRequest) -> Redirect:
+    task = await request.api.send(tasks.RETRY, request.require("id"), {"rerun": True})
+    if task.id == request.require("id"):
+        return Redirect(request.back, "The workflow will run again.")
+    return Redirect(request.url("task", id=task.id), "The workflow was run again from the start. This is the new run.")
 
 
 def list_attempts(events: Sequence[TimelineEventInfo]) -> list[Attempt]:

@@ -1,6 +1,7 @@
 """The lists of tasks and workflows, and the actions on several tasks at once."""
 
 import re
+from collections import Counter
 from collections.abc import Mapping
 from datetime import datetime, timedelta
 from typing import Any, Final, NamedTuple
@@ -8,7 +9,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from quorate.api import bulk, cluster, tasks
-from quorate.api.bulk import BulkPreviewInfo, BulkSummaryInfo, BulkTrailerInfo
+from quorate.api.bulk import REASON_DESCRIPTIONS, BulkPreviewInfo, BulkSummaryInfo, BulkTrailerInfo
 from quorate.api.parameters import FilteredPageQuery
 from quorate.api.shards import MergedListInfo
 from quorate.api.tasks import ErrorInfo, TaskCountsInfo, WorkflowInfo
@@ -22,8 +23,8 @@ from quorate.node.http.tasks.search import parse_labels
 from quorate.scheduling.model.task import State
 
 PAGE_SIZE: Final = 25
-MAX_BULK_TASKS: Final = 10_000
-"""The most tasks that one confirmation covers, so that the browser does not wait for long."""
+MAX_BULK_TASKS: Final = 100_000
+"""The most tasks that one confirmation covers. This is the default `limit` of a bulk action."""
 FILTERS: Final = tuple(
     name
     for name in tasks.TaskListQuery.__struct_fields__
@@ -85,7 +86,12 @@ class BulkAction(NamedTuple):
 
 
 ACTIONS: Final = {
-    "retry": BulkAction("Retry", "Retried", "They run again with the same arguments.", frozenset({"failed"})),
+    "retry": BulkAction(
+        "Retry",
+        "Retried",
+        "Tasks run again with the same arguments. Workflows continue from the call that failed.",
+        frozenset({"failed"}),
+    ),
     "ready": BulkAction("Ready", "Readied", "They leave the held state and can start.", frozenset({"held"})),
     "cancel": BulkAction(
         "Cancel",
@@ -146,16 +152,17 @@ async def confirm_bulk_action(request: PageRequest) -> View | Redirect:
             preview.more = True
             break
         body = _bulk_body(request, name, shard, ids, as_of)
-        body |= {"dry_run": True, "limit": MAX_BULK_TASKS - preview.matched}
+        body |= {"dry_run": True, "limit": MAX_BULK_TASKS - preview.matched, "rerun": name == "retry"}
         part = bulk.APPLY.decode_as(await request.api.for_shard(shard).call(bulk.APPLY, body=body), BulkPreviewInfo)
-        sample = [*preview.sample, *part.sample][:PAGE_SIZE]
-        preview = BulkPreviewInfo(name, preview.matched + part.matched, preview.more or part.more, sample)
+        _add_counts(preview, part)
+        preview.sample = [*preview.sample, *part.sample][:PAGE_SIZE]
+        preview.more |= part.more
         counts[shard] = part.matched
     if not preview.matched and not skipped:
         states = ", ".join(sorted(ACTIONS[name].states))
         return Redirect(request.back, f"No task to {name}. This action applies to: {states}.", failed=True)
     context = {"page": "tasks", "name": name, "action": ACTIONS[name], "preview": preview, "ids": ids, "as_of": as_of}
-    context |= {"counts": counts, "skipped": skipped}
+    context |= {"counts": counts, "skipped": skipped, "left": _describe_reasons(preview.reasons)}
     return View("confirm_tasks.html", {**context, "filters": request.filters(FILTERS), "here": request.back})
 
 
@@ -168,6 +175,7 @@ async def apply_bulk_action(request: PageRequest) -> Redirect:
         if not (count.isascii() and count.isdigit() and len(count) < 10):
             raise invalid_field("count", f"got {count[:20]!r}, expected the number of tasks")
         body = _bulk_body(request, name, shard, ids, as_of) | {"limit": min(int(count), MAX_BULK_TASKS)}
+        body["rerun"] = "rerun" in request.form
         try:
             last_line = await request.api.for_shard(shard).call(bulk.APPLY, body=body)
         except ProblemError as problem:
@@ -176,19 +184,33 @@ async def apply_bulk_action(request: PageRequest) -> Redirect:
             summary.stopped = f"shard {shard}: {problem.detail}"
             continue
         part = bulk.APPLY.decode_as(last_line, BulkTrailerInfo).summary
-        summary.done += part.done
-        summary.refused += part.refused
+        _add_counts(summary, part)
         summary.unknown += part.unknown
         if part.stopped not in ("", "limit"):
             summary.stopped = part.stopped
     notice = f"{ACTIONS[name].past_tense} {format_count(summary.done, 'task')}."
-    if summary.refused:
-        notice += f" The cluster rejected the action for {summary.refused:,}."
+    if summary.rerun:
+        notice += f" {summary.done - summary.rerun:,} resumed, and {summary.rerun:,} run again from the start."
+    for count_left, reason in _describe_reasons(summary.reasons):
+        notice += f" Left {count_left:,} ({reason})."
     if summary.unknown:
         notice += f" The outcome is unknown for {summary.unknown:,}; it is safe to repeat the action."
     if summary.stopped:
-        notice += f" The action stopped early ({summary.stopped})."
+        notice += f" The action stopped early ({summary.stopped}); repeat it for the rest."
     return Redirect(request.back, notice, failed=bool(summary.refused or summary.unknown or summary.stopped))
+
+
+def _add_counts(total: BulkPreviewInfo | BulkSummaryInfo, part: BulkPreviewInfo | BulkSummaryInfo) -> None:
+    total.matched += part.matched
+    total.done += part.done
+    total.rerun += part.rerun
+    total.refused += part.refused
+    total.reasons = dict(Counter(total.reasons) + Counter(part.reasons))
+
+
+def _describe_reasons(reasons: Mapping[str, int]) -> list[tuple[int, str]]:
+    """List how many tasks an action leaves for each reason, the most frequent first."""
+    return [(count, REASON_DESCRIPTIONS.get(reason, reason)) for reason, count in Counter(reasons).most_common()]
 
 
 async def _find_shards(request: PageRequest, ids: list[str]) -> tuple[list[str], list[str]]:

@@ -98,7 +98,7 @@ def test_retry_with_older_arguments_cannot_follow_the_next_task(log: LogHarness)
     assert (log.state(1), log.state(2)) == ("ready", "blocked")
     log.claim(1)
     log.fail(1)
-    log.rejected(RetryTask(id_of(1)), "unique_key_taken")
+    log.rejected(RetryTask(id_of(1)), "superseded_task")
 
 
 def test_task_whose_claim_was_withdrawn_is_replaced(log: LogHarness) -> None:

@@ -4,6 +4,7 @@ from typing import Any
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 
 from quorate.consensus.fsm.idempotency import RETENTION_MS
 from quorate.consensus.fsm.tasks.tombstones import TOMBSTONE_MS
@@ -106,15 +107,24 @@ def test_duplicate_does_not_count_towards_limits(log: LogHarness) -> None:
     assert log.submit(unique(2)) == [id_of(1)]
 
 
-def test_manual_retry_takes_the_key_unless_another_task_has_it(log: LogHarness) -> None:
+def test_manual_retry_takes_the_key_after_its_holder(log: LogHarness) -> None:
     log.submit(unique(1))
     log.claim(1)
     log.fail(1)
     log.submit(unique(2))
-    log.rejected(RetryTask(id_of(1)), "unique_key_taken")
-    log.run(2)
     log.done(RetryTask(id_of(1)))
+    assert log.machine.blocking_reason(log.task(1)) == "unique_key"
+    log.run(2)
     assert log.submit(unique(3)) == [id_of(1)]
+    log.run(1)
+
+
+def test_manual_retry_does_not_wait_for_a_holder_that_would_wait_for_it(log: LogHarness) -> None:
+    log.submit(unique(1), new(2))
+    log.claim(1)
+    log.fail(1)
+    log.submit(replace(unique(3), after=(id_of(1), id_of(2)), run_after_failure=True))
+    log.rejected(RetryTask(id_of(1)), "unique_key_taken")
 
 
 def test_handler_can_resubmit_its_own_key_but_not_that_of_another_task(log: LogHarness) -> None:

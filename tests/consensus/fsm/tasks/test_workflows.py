@@ -594,7 +594,7 @@ def test_retry_is_rejected_after_compensations_and_after_an_interrupted_cleanup(
     log.cancel(2)
     log.done(Cancel(id_of(2), force=True))
     log.rejected(log.calling(1, new(2, handler="flow"), again=True), "not_retryable")
-    log.raise_error(obstacle="its compensations have run")
+    log.raise_error(obstacle="compensated")
     assert "its compensations have run" in log.rejected(RetryTask(ONE), "not_retryable").detail
 
 

@@ -13,7 +13,16 @@ from quorate.consensus.protocol.commands import (
     StageTasks,
 )
 from quorate.scheduling.model.declaration import Declaration
-from quorate.scheduling.model.journal import Called, Hold, JournalEvent, Raised, Record, Suspend, WorkflowStatus
+from quorate.scheduling.model.journal import (
+    Called,
+    Hold,
+    JournalEvent,
+    Obstacle,
+    Raised,
+    Record,
+    Suspend,
+    WorkflowStatus,
+)
 from quorate.scheduling.model.task import NewTask, Task, TaskError
 from tests.consensus.fsm.harness import LogHarness, id_of, new
 
@@ -61,7 +70,7 @@ class WorkflowHarness(LogHarness):
     def suspend(self, number: int = 1, wake_at_ms: int | None = None, hold: Hold = "", is_cached: bool = False) -> None:
         self.end(number, Suspend(self.status(number), wake_at_ms, "something", hold, is_cached))
 
-    def raise_error(self, number: int = 1, obstacle: str = "", kind: str = "Broken") -> None:
+    def raise_error(self, number: int = 1, obstacle: Obstacle = "", kind: str = "Broken") -> None:
         self.done(self.writing(number, Raised(obstacle=obstacle, error_type=kind)))
         self.end(number, SetError(TaskError(kind, "it broke"), 0))
 

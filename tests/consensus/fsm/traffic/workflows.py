@@ -30,6 +30,7 @@ from quorate.scheduling.model.journal import (
     Ended,
     Hold,
     Observed,
+    Obstacle,
     Raised,
     Record,
     Replied,
@@ -41,6 +42,8 @@ from quorate.scheduling.model.journal import (
 )
 from quorate.scheduling.model.published import Publication
 from quorate.scheduling.model.task import NewTask, StartSignal, State, Task, TaskError, TaskId, TaskOptions
+
+OBSTACLES: tuple[Obstacle, ...] = ("", "compensated")
 
 
 def workflow_command(rng: Random, machine: StateMachine, new_task: Callable[[], NewTask]) -> Command:
@@ -71,7 +74,14 @@ def workflow_command(rng: Random, machine: StateMachine, new_task: Callable[[], 
         signal = replace(signal, update_key=f"update-{machine.index % 7}")
     cancel = Cancel(target, "enough", force=rng.random() < 0.3)
     return rng.choice(
-        (signal, signal, cancel, MakeReady(target, skip=True, accept="step"), RetryTask(target), RetryTask(target))
+        (
+            signal,
+            signal,
+            cancel,
+            MakeReady(target, skip=True, accept="step"),
+            RetryTask(target),
+            RetryTask(target, rerun=True),
+        )
     )
 
 
@@ -102,7 +112,7 @@ def _append(
         Observed("result", call, b"2"),
         CallCancelled(call),
         CallCancelled(call),
-        Raised(obstacle=rng.choice(("", "x"))),
+        Raised(obstacle=rng.choice(OBSTACLES), unfinished_signals=(rng.randrange(4),)),
     )
     records += rng.sample(others, rng.randrange(2))
     for position, entry in enumerate(machine.workflows.read(task.id).entries):

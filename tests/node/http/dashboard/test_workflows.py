@@ -8,11 +8,9 @@ from typing import Any
 
 import pytest
 
-from quorate.api.tasks import TaskInfo, TaskRequest
 from quorate.consensus.protocol.commands import AppendJournal, Finish
 from quorate.node.http.dashboard.api_client import ApiClient
 from quorate.node.http.dashboard.journal import ROWS
-from quorate.node.http.dashboard.pages.task import RESUBMITTED_FIELDS
 from quorate.node.http.settings import HttpSettings
 from quorate.node.security.authorization import Permissions
 from quorate.node.security.tokens import hash_token
@@ -22,6 +20,8 @@ from quorate.scheduling.model.journal import (
     Ended,
     Hold,
     Observed,
+    Obstacle,
+    Raised,
     Record,
     Replied,
     SignalSkipped,
@@ -198,26 +198,39 @@ async def test_action_on_all_matching_workflows_leaves_other_tasks_alone(site: S
         assert "Cancel 1 task?" in (await visitor.post(unescape(action), [("action", "cancel:matching")])).text
 
 
-def test_every_task_option_is_either_resubmitted_or_deliberately_omitted() -> None:
-    of_the_old_request = {"key", "ref", "signal", "update", "held", "traceparent", "allow_unknown_handler", "config"}
-    of_the_old_timing = {"not_before", "delay", "deadline", "at_deadline", "expires", "debounce", "debounce_max"}
-    not_for_workflows = {"retry", "partition"}
-    omitted = of_the_old_request | of_the_old_timing | not_for_workflows
-    assert set(TaskRequest.__struct_encode_fields__) - omitted == RESUBMITTED_FIELDS
-    assert RESUBMITTED_FIELDS.issubset(TaskInfo.__struct_encode_fields__)
+def fail_workflow(site: Site, obstacle: Obstacle) -> str:
+    task = site.peer.put(handler=FLOW)
+    site.peer._apply(AppendJournal(task, site.peer.start(task), 1, WorkflowStatus(1), (Raised(obstacle=obstacle),)))
+    site.peer.fail_running(task, "Fail")
+    return task
 
 
-async def test_failed_workflow_is_submitted_again_once_with_its_arguments_and_options(site: Site) -> None:
-    options = {"args": {"order": 1}, "priority": 7, "labels": {"team": "red"}, "unique_key": "o-1"}
-    old = (await site.post("/v1/tasks", {"handler": FLOW, "key": "first", **options}))[1]["id"]
-    site.peer.fail(old)
-    visitor = Visitor(site)
+async def test_compensated_workflow_runs_again_once_and_links_to_its_new_run(site: Site) -> None:
+    old, visitor = fail_workflow(site, "compensated"), Visitor(site)
     page = await visitor.get(f"task?id={old}")
+    assert "cannot be resumed, because its compensations have run" in page.text
     for _ in range(2):
-        assert "This is the new run" in (await visitor.press(page, "Submit again")).text
+        assert "This is the new run" in (await visitor.press(page, "Run again")).text
     new, failed = (await site.get("/v1/tasks"))[1]["tasks"]
-    assert [new[name] for name in options] == [failed[name] for name in options]
-    assert "same unique key" in (await visitor.press(await visitor.get(f"task?id={old}"), "Submit again")).text
+    assert (new["workflow"]["rerun_of"], failed["workflow"]["rerun_as"]) == (old, new["id"])
+    page = await visitor.get(f"task?id={old}")
+    assert ("This failure is handled" in page.text, ">Run again<" in page.html) == (True, False)
+
+
+@pytest.mark.parametrize(
+    ("choice", "notice"),
+    [([], "Retried 2 tasks. Left 1 (cannot be resumed"), ([("rerun", "true")], "2 resumed, and 1 run again")],
+)
+async def test_confirmation_of_a_retry_offers_to_run_workflows_again(
+    site: Site, choice: list[tuple[str, str]], notice: str
+) -> None:
+    for obstacle in ("", "compensated", ""):
+        fail_workflow(site, obstacle)
+    visitor = Visitor(site)
+    page = await visitor.post("confirm-tasks?state=failed", [("action", "retry:matching")])
+    assert "Resume 2 and leave 1 Resume 2 and run 1 again" in page.text
+    fields = [("action", "retry"), ("count", "3"), ("as_of", "2100-01-01T00:00:00Z"), *choice]
+    assert notice in (await visitor.post("change-tasks?state=failed", fields)).text
 
 
 async def test_timeline_shows_how_each_update_was_answered(site: Site) -> None:

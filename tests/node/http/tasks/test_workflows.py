@@ -270,7 +270,7 @@ EVENTS: list[journal.JournalEvent] = [
     journal.Observed("signal", "3", is_verifiable=False),
     journal.Observed("argument", "note", b"null"),
     journal.Observed("result", CALL, b'{"id":1}', namespace="billing"),
-    journal.Raised((CALL,), "it has compensated"),
+    journal.Raised((CALL,), "compensated", unfinished_signals=(3,)),
     journal.Retried(),
 ]
 
@@ -300,14 +300,14 @@ async def test_explanation_of_a_wait_mentions_unread_signals(site: Site) -> None
     assert f"has not read 1 of its signals; see `quorate task show {task}`" in await explain(site, task)
 
 
-@pytest.mark.parametrize("obstacle", ["", "its compensations have run"])
-async def test_explanation_of_a_failure_suggests_only_a_possible_retry(site: Site, obstacle: str) -> None:
+@pytest.mark.parametrize("obstacle", ["", "compensated"])
+async def test_explanation_of_a_failure_suggests_only_a_possible_retry(site: Site, obstacle: journal.Obstacle) -> None:
     task = site.peer.put(handler=FLOW)
     raised = journal.Raised(obstacle=obstacle)
     site.peer._apply(AppendJournal(task, site.peer.start(task), 1, WorkflowStatus(1), (raised,)))
     site.peer.fail_running(task, "Fail")
     explanation = await explain(site, task)
-    assert obstacle in explanation
+    assert ("its compensations have run" in explanation) == bool(obstacle)
     assert ("Retry it with" in explanation) == ((await site.post(f"/v1/tasks/{task}/retry", {}))[0] == 200)
 
 

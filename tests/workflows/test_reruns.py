@@ -1,0 +1,375 @@
+"""A retry resumes the workflows that can be resumed, and with `rerun` runs the others again from the start."""
+
+import asyncio
+import contextlib
+from collections import Counter
+from datetime import timedelta
+from typing import Any
+
+import pytest
+
+import quorate
+from quorate.testing import Cluster
+
+pytestmark = pytest.mark.sampled
+
+HOUR = timedelta(hours=1)
+ITEM = quorate.Signal("item", int)
+CHECKOUT = quorate.Signal("checkout", int)
+
+
+class Shop:
+    """Declares the handlers of a shop whose carrier is down, except for the orders in `shippable`."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self.is_up = False
+        self.shippable: set[int] = set()
+        self.charges: Counter[int] = Counter()
+        self.shipped: list[int] = []
+        self.call_ids: list[str] = []
+
+        @quorate.task("shop.charge")
+        def charge(order: int, count: int) -> None:
+            self.call_ids.append(quorate.current().task)
+            self.charges[order] += count
+
+        @quorate.task("shop.ship")
+        def ship(order: int) -> int:
+            if not self.is_up and order not in self.shippable:
+                raise ConnectionError
+            self.shipped.append(order)
+            return order
+
+        def sell(order: int) -> int:
+            with quorate.saga() as undo:
+                undo(charge, order, -1)
+                charge(order, 1)
+                return ship(order)
+
+        @quorate.workflow("shop.saga")
+        def saga(order: int) -> int:
+            return sell(order)
+
+        @quorate.workflow("shop.plain")
+        def plain(order: int) -> int:
+            charge(order, 1)
+            return ship(order)
+
+        self.charge, self.ship, self.sell, self.saga, self.plain = charge, ship, sell, saga, plain
+        cluster.register(charge, ship, saga, plain)
+
+    def repair(self) -> tuple[int, int, dict[str, int]]:
+        """End the outage and retry everything. Check the preview, and return the resumed, rerun and left tasks."""
+        self.cluster.run(HOUR)
+        self.is_up = True
+        preview = self.cluster.bulk.preview("retry", all=True, rerun=True)
+        report = self.cluster.bulk.retry(all=True, rerun=True)
+        assert (preview.done, preview.rerun, preview.reasons) == (report.done, report.rerun, report.reasons)
+        self.cluster.run(HOUR)
+        return report.done - report.rerun, report.rerun, report.reasons
+
+
+@pytest.fixture
+def shop(cluster: Cluster) -> Shop:
+    return Shop(cluster)
+
+
+def links_of(handle: quorate.Handle[Any]) -> tuple[str | None, str | None]:
+    workflow = handle.info().workflow
+    assert workflow is not None
+    return workflow.rerun_of, workflow.rerun_as
+
+
+def test_one_bulk_action_resumes_some_workflows_and_runs_the_others_again(cluster: Cluster, shop: Shop) -> None:
+    for order in range(6):
+        (shop.plain if order % 3 else shop.saga).submit(order)
+    cluster.run(HOUR)
+    preview = cluster.bulk.preview("retry", error="ConnectionError")
+    assert (preview.matched, preview.done, preview.rerun, preview.reasons) == (6, 4, 0, {"not_retryable": 2})
+
+    assert shop.repair() == (4, 2, {})
+    assert shop.repair() == (0, 0, {})
+    assert sorted(shop.shipped) == list(range(6))
+    assert shop.charges == dict.fromkeys(range(6), 1)
+    assert len(set(shop.call_ids)) == len(shop.call_ids)
+
+
+def test_repeated_rerun_returns_the_same_run_through_any_peer_at_any_time(cluster: Cluster, shop: Shop) -> None:
+    failed = shop.saga.submit(1)
+    failed.exception()
+    with pytest.raises(quorate.ConflictError, match=r"its compensations have run.*`rerun`"):
+        failed.retry()
+    shop.is_up = True
+    run = failed.retry(rerun=True)
+    assert run.result() == 1
+    assert (links_of(failed), links_of(run)) == ((None, run.id), (failed.id, None))
+    for peer in cluster.peers:
+        assert cluster.via(peer).retry(failed.id, rerun=True).id == run.id
+        cluster.run(HOUR)
+
+    cluster.run(timedelta(days=10))  # The successful run leaves the history before the failure.
+    with pytest.raises(quorate.ConflictError, match=f"already been run again as {run.id}"):
+        failed.retry(rerun=True)
+    assert cluster.bulk.retry(ids=[failed.id], rerun=True).reasons == {"already_rerun": 1}
+    assert shop.shipped == [1]
+
+
+def test_rerun_keeps_the_options_but_not_the_key_or_a_past_deadline(cluster: Cluster, shop: Shop) -> None:
+    options: dict[str, Any] = {"key": "order-1", "labels": {"shop": "a"}, "priority": 7, "queue": "orders"}
+    submit = shop.saga.options(**options, deadline=cluster.wall_time + HOUR / 2, at_deadline="cancel").submit
+    failed = submit(1)
+    shop.repair()
+    run = shop.saga.find(key="order-1").info()
+    assert (run.id, run.state, run.key, run.deadline) == (links_of(failed)[1], "succeeded", None, None)
+    assert (run.labels, run.priority, run.queue) == ({"shop": "a"}, 7, "orders")
+    assert submit(1).id == failed.id
+
+
+def test_dependents_follow_a_rerun_that_has_failed_again(cluster: Cluster, shop: Shop) -> None:
+    @quorate.task("shop.double")
+    def double(number: int) -> int:
+        return 2 * number
+
+    cluster.register(double)
+    last = double.submit(double.submit(shop.saga.submit(5)))
+    cluster.run(HOUR)
+    assert cluster.bulk.retry(all=True, rerun=True).done == 3
+    assert last.exception() is not None
+    assert shop.repair() == (2, 1, {})
+    assert (last.result(), shop.charges[5]) == (20, 1)
+
+
+def test_parent_is_resumed_and_its_compensated_descendant_runs_again(cluster: Cluster, shop: Shop) -> None:
+    @quorate.workflow("shop.parent")
+    def parent(depth: int) -> int:
+        shop.charge(100 + depth, 1)
+        return parent(depth - 1) if depth else shop.saga(1)
+
+    cluster.register(parent)
+    failed = parent.submit(1)
+    failed.exception()
+    assert cluster.bulk.preview("retry", all=True).reasons == {"not_retryable": 1}
+    with pytest.raises(quorate.ConflictError, match="a child workflow"):
+        failed.retry()
+    assert failed.retry(rerun=True).exception() is not None
+
+    assert shop.repair() == (0, 1, {})
+    assert (failed.result(), shop.charges) == (1, {101: 1, 100: 1, 1: 1})
+    assert len(set(shop.call_ids)) == len(shop.call_ids)
+
+
+def test_child_that_was_run_again_alone_is_not_repeated_by_its_parent(cluster: Cluster, shop: Shop) -> None:
+    @quorate.workflow("shop.parent")
+    def parent() -> int:
+        return shop.saga(1)
+
+    cluster.register(parent)
+    failed = parent.submit()
+    failed.exception()
+    (child,) = cluster.tasks(handler="shop.saga")
+    (call,) = cluster.tasks(handler="shop.ship")
+    assert child.failed_workflow == call.failed_workflow == failed.id
+    shop.is_up = True
+    (warning,) = cluster.retry(child.id, rerun=True).warnings
+    assert f"retry the workflow {failed.id}" in warning
+    assert shop.repair() == (1, 0, {})
+    assert (failed.result(), shop.shipped) == (1, [1])
+
+
+def test_rerun_waits_until_the_abandoned_children_have_cleaned_up(cluster: Cluster, shop: Shop) -> None:
+    @quorate.workflow("shop.hold")
+    def hold() -> None:
+        try:
+            quorate.sleep(10 * HOUR)
+        finally:
+            quorate.sleep(HOUR / 2)
+
+    @quorate.workflow("shop.parent")
+    def parent() -> None:
+        hold.submit()
+        shop.sell(1)
+
+    cluster.register(hold, parent)
+    parent.submit().exception()
+    assert cluster.bulk.preview("retry", all=True, rerun=True).reasons == {"children_running": 1}
+    assert cluster.bulk.retry(all=True, rerun=True).reasons == {"children_running": 1}
+    assert shop.repair() == (0, 1, {})
+
+
+def test_retries_with_one_unique_key_run_in_order_behind_its_holder(cluster: Cluster, shop: Shop) -> None:
+    @quorate.workflow("shop.account")
+    def account(order: int) -> None:
+        if order == 9:
+            CHECKOUT.get()
+        (shop.sell if order % 2 else shop.ship)(order)
+
+    cluster.register(account)
+    handles = []
+    for order in range(4):
+        handles.append(account.options(unique_key="ada").submit(order))
+        handles[-1].exception()
+    holder = account.options(unique_key="ada").submit(9)
+    assert shop.repair() == (2, 2, {})
+    assert (shop.shipped, handles[0].info().reason) == ([], "unique_key")
+    assert account.find(unique_key="ada").id == holder.id
+
+    handles[2].cancel()
+    holder.signal(CHECKOUT, 0)
+    cluster.run(HOUR)
+    assert shop.shipped == [9, 0, 1, 3]
+
+
+@pytest.mark.parametrize("newer", ["succeeded", "failed", "cancelled", "waiting", "expired"])
+def test_debounced_task_is_not_retried_after_a_newer_one(cluster: Cluster, shop: Shop, newer: str) -> None:
+    shop.ship.options(unique_key="tea", debounce=1).submit(1).exception()
+    shop.shippable = set() if newer == "failed" else {2}
+    second = shop.ship.options(unique_key="tea", debounce=1.5 * HOUR if newer == "waiting" else 60).submit(2)
+    if newer == "cancelled":
+        second.cancel()
+    cluster.run(timedelta(days=10 if newer == "expired" else 0))
+    assert shop.repair() == (int(newer == "failed"), 0, {"superseded_task": 1})
+    assert shop.shipped == ([] if newer == "cancelled" else [2])
+
+
+def test_latest_debounced_task_can_be_retried_for_as_long_as_it_is_retained(cluster: Cluster, shop: Shop) -> None:
+    shop.ship.options(unique_key="tea", debounce=1).submit(1).exception()
+    cluster.run(timedelta(days=20))
+    assert shop.repair() == (1, 0, {})
+
+
+def test_bulk_retry_waits_for_the_quota_of_its_namespace(cluster: Cluster, shop: Shop) -> None:
+    for order in range(12):
+        shop.saga.submit(order)
+    cluster.run(HOUR)
+    cluster.namespaces.set("default", live=3)
+    assert shop.repair() == (0, 12, {})
+    assert sorted(shop.shipped) == list(range(12))
+
+
+def test_bulk_retry_without_capacity_stops_before_the_first_task_that_it_leaves(cluster: Cluster, shop: Shop) -> None:
+    for order in range(5):
+        shop.ship.submit(order).exception()
+    shop.is_up = True
+    cluster.namespaces.set("default", live=2)
+    cluster.pause("cluster")
+    report = cluster.bulk.retry(all=True)
+    assert (report.done, report.refused, report.stopped) == (2, 0, "quota")
+    cluster.resume("cluster")
+    assert report.cursor is not None
+    assert cluster.bulk.retry(all=True, cursor=report.cursor).done == 3
+
+
+# --- signals
+
+
+def test_rerun_of_a_cart_receives_all_its_signals(cluster: Cluster, shop: Shop) -> None:
+    @quorate.workflow("shop.cart")
+    def cart() -> None:
+        total = 0
+        while next(quorate.as_completed([ITEM, CHECKOUT])) is ITEM:
+            total = 10 * total + ITEM.get()
+        shop.sell(10 * total + CHECKOUT.get())
+
+    cluster.register(cart)
+    handle = cart.options(unique_key="ada").signal_with_start(ITEM, 1)
+    handle.signal(ITEM, 2)
+    handle.signal(CHECKOUT, 3)
+    assert shop.repair() == (0, 1, {})
+    assert shop.shipped == [123]
+
+
+def test_rerun_receives_the_signals_whose_work_was_compensated(cluster: Cluster, shop: Shop) -> None:
+    @quorate.workflow("shop.cart")
+    def cart() -> None:
+        with quorate.saga() as undo:
+            while item := ITEM.get():
+                undo(shop.charge, item, -1)
+                shop.charge(item, 1)
+            shop.ship(0)
+
+    cluster.register(cart)
+    handle = cart.submit()
+    for item in (1, 2, 0):
+        handle.signal(ITEM, item)
+    assert shop.repair() == (0, 1, {})
+    assert (shop.charges, shop.shipped) == ({1: 1, 2: 1}, [0])
+
+
+@pytest.mark.parametrize("with_start", [True, False])
+def test_entity_repeats_no_message_that_it_had_completed(cluster: Cluster, shop: Shop, with_start: bool) -> None:
+    @quorate.workflow("shop.entity")
+    def entity() -> None:
+        with contextlib.suppress(TimeoutError):
+            while True:
+                shop.sell(ITEM.get(timeout=60))
+
+    cluster.register(entity)
+    shop.shippable = {0, 1}
+    cluster.pause("cluster")
+    handle = entity.options(unique_key="ada").submit()
+    for order in range(5):
+        if with_start:
+            entity.options(unique_key="ada").signal_with_start(ITEM, order)
+        else:
+            handle.signal(ITEM, order)
+    cluster.resume("cluster")
+    assert shop.repair() == (0, 3 if with_start else 1, {})
+    assert (shop.shipped, shop.charges) == (list(range(5)), dict.fromkeys(range(5), 1))
+
+
+def test_rerun_receives_its_settings_again_but_not_an_earlier_approval(cluster: Cluster, shop: Shop) -> None:
+    offset = quorate.Signal("offset", int)
+
+    @quorate.workflow("shop.entity")
+    def entity() -> None:
+        base = offset.get()
+        while order := ITEM.get():
+            shop.sell(base + order)
+            shop.ship(CHECKOUT.get())
+
+    cluster.register(entity)
+    shop.shippable = {101, 7}
+    handle = entity.submit()
+    for signal, value in ((offset, 100), (ITEM, 1), (CHECKOUT, 7), (ITEM, 2)):
+        handle.signal(signal, value)
+    assert shop.repair() == (0, 1, {})
+    assert shop.shipped == [101, 7, 102]
+
+
+def test_entity_with_parallel_messages_repeats_only_the_one_that_failed(cluster: Cluster, shop: Shop) -> None:
+    async def sell(order: int) -> None:
+        async with quorate.saga() as undo:
+            undo(shop.charge, order, -1)
+            await shop.charge.submit(order, 1)
+            await asyncio.sleep(60 if order == 2 else 1)
+            await shop.ship.submit(order)
+
+    @quorate.workflow("shop.entity")
+    async def entity() -> None:
+        async with asyncio.TaskGroup() as group:
+            while True:
+                group.create_task(sell(await ITEM))
+
+    cluster.register(entity)
+    shop.shippable = {1, 3}
+    handle = entity.submit()
+    for order in (1, 2, 3):
+        handle.signal(ITEM, order)
+    assert shop.repair() == (0, 1, {})
+    assert (sorted(shop.shipped), shop.charges) == ([1, 2, 3], {1: 1, 2: 1, 3: 1})
+
+
+def test_rerun_does_not_apply_an_answered_update_again(cluster: Cluster, shop: Shop) -> None:
+    deposit = quorate.Update("deposit", int, int)
+
+    @quorate.workflow("shop.entity")
+    def entity() -> None:
+        request = deposit.get()
+        request.reply(request.value)
+        shop.sell(request.value)
+
+    cluster.register(entity)
+    assert entity.submit().update(deposit, 5) == 5
+    assert shop.repair() == (0, 1, {})
+    assert shop.shipped == []
