@@ -123,6 +123,7 @@ nav:
       - operations/leadership.md
       - operations/clocks.md
       - operations/snapshots.md
+      - operations/erasure.md
       - operations/restarts.md
       - operations/stalled-tasks.md
       - operations/overload.md

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from quorate.consensus.admin.backup import BackupService
 from quorate.consensus.admin.clones import CloneGuard
+from quorate.consensus.admin.erasure import Eraser
 from quorate.consensus.admin.membership import MembershipManager
 from quorate.consensus.admin.supersession import SupersessionDetector
 from quorate.consensus.admin.undecodable import UndecodableFilter
@@ -117,6 +118,7 @@ class Peer:
         self.upgrades = UpgradeManager(replica, self.proctor)
         self.membership = MembershipManager(replica, self.upgrades)
         self.backups = BackupService(replica)
+        self.eraser = Eraser(replica)
         self.clones = CloneGuard(replica)
         self.supersession = SupersessionDetector(replica, self._stop_work)
         self.outbox = Outbox(replica, self.intake)
@@ -137,6 +139,7 @@ class Peer:
                 self.attempts,
                 self.intake,
                 self.outbox,
+                self.eraser,
                 self.handler_rpc,
                 replica.backfill,
                 replica.blobs.scrubber,
@@ -452,7 +455,7 @@ class Peer:
         replica.digests.on_applied(machine, applied)
         if not replica.divergence.verify(applied):
             return
-        if machine.level != level:
+        if machine.level != level or machine.erasure_index == index:
             replica.ticker.request_tick()
         if applied.ended or applied.archived:
             self.ports.failpoints.hit("apply.history")

@@ -42,6 +42,7 @@ from quorate.node.disk.backend import StorageFactory
 from quorate.node.disk.blobs import BlobDirectory, ThreadedBlobs
 from quorate.node.disk.directory import DirectoryDisk
 from quorate.node.driver import EventLoopDriver
+from quorate.node.erasure import FileEraser
 from quorate.node.handlers.registry import Definition, HandlerRegistry, HandlerSources, find_reference
 from quorate.node.history import SqliteHistory
 from quorate.node.history.database import FILE_NAME as HISTORY_FILE
@@ -246,6 +247,9 @@ class Node:
         task_logs = TaskLogStore(self.pool.settings.task_log_directory, self.config.limits)
         self._services.callback(task_logs.close)
         task_logs.open(partial(is_obsolete, self.peer))
+        file_eraser = FileEraser(self.peer, self.history, task_logs, self.blobs.files)
+        self._services.callback(file_eraser.close)
+        self.peer.eraser.erase_other_files = file_eraser.start
         self._telemetry = TelemetryExchange(self.peer, task_logs, self.pool.find_progress)
         self.peer.on_telemetry = self._telemetry.on_message
         self.pool.log_size_listener = task_logs.record_size

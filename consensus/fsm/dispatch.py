@@ -81,6 +81,17 @@ def raise_level(store: Store, command: RaiseLevel) -> Done:
     return Done([str(store.now.level)])
 
 
+def start_erasure(store: Store, _command: commands.StartErasure) -> None:
+    store.now.erasure_index, store.now.erased_disks = store.now.index, {}
+    blobs.hasten_uploads(store)
+
+
+def report_erasure(store: Store, command: commands.ReportErasure) -> None:
+    if command.index and command.index == store.now.erasure_index:
+        disks = store.now.erased_disks | {command.peer: command.disk}
+        store.now.erased_disks = {peer: disk for peer, disk in sorted(disks.items()) if peer in command.members}
+
+
 DONE = Done()
 ROUTINE = frozenset({Submit, Claim, Finish, AppendJournal, ChangeValue, Acquire, Release, IdempotentCommand})
 """The frequent commands, which a follower may apply late. All others, such as a purge, reach every peer at once."""
@@ -178,5 +189,7 @@ APPLY: dict[type, Callable[[Store, Any], Done | None]] = {
     commands.RecordOwners: shards.record_owners,
     commands.SetLimits: set_limits,
     commands.RaiseLevel: raise_level,
+    commands.StartErasure: start_erasure,
+    commands.ReportErasure: report_erasure,
     commands.IdempotentCommand: lambda store, wrapper: apply_once(store, wrapper, _apply),
 }

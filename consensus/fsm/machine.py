@@ -181,6 +181,7 @@ class StateMachine:
         self.last_seq, self.end_seq, self.lookup_floor = now.seq, now.end_seq, now.lookup_floor
         self.id_key, self.limits = now.id_key, store.bounds
         self.builds, self.peer_builds = now.builds, now.peer_builds
+        self.erasure_index, self.erased_disks = now.erasure_index, now.erased_disks
         self.ready_count, self.was_routine = store.ready.count, store.is_routine
         self.woken_count = store.ready.woken_count
         self.live_bytes, self.tombstone_bytes = store.live_bytes, store.tombstone_bytes

@@ -85,6 +85,8 @@ class Compaction(RaftComponent):
         """The applied index and the number of WAL bytes at which the next snapshot is due."""
         self._held: list[int] = []
         """Snapshots that a backup is reading."""
+        self._rotation = (0, 0)
+        """The latest argument of `erase`, and the last log index at the time when it began a new segment."""
 
     def on_open(self, header: SnapshotHeader | None, size: int, backlog_bytes: int) -> None:
         """Record the snapshot found at startup and the size of the log after it."""
@@ -226,13 +228,33 @@ class Compaction(RaftComponent):
             self._gate.write([Remove(snapshot_name(index))])
         catching_up = [index for index in sending if self._is_worth_replaying(index)]
         floor = self._compaction_floor(min([self.newest[0], self._state.applied_index, *catching_up]))
-        if floor <= self._log.base_index:
-            return
+        if floor > self._log.base_index:
+            self._trim(floor)
+
+    def _trim(self, floor: int) -> None:
         self._failpoints.hit("compaction.trim")
         self._state.forks.keep_anchors(floor)
         self._log.compact_to(floor)
         if removals := self._log.wal.drop_to(floor):
             self._gate.write(removals)
+
+    def erase(self, index: int) -> bool:
+        """Take the next step toward deleting every segment and snapshot with data from before an applied index.
+
+        Call this repeatedly until it returns True. The deletions are then queued, but may not be durable yet.
+        """
+        if self._rotation[0] != index or self._rotation[1] > self._state.last_index:  # The log may have been truncated.
+            self._log.wal.rotate()
+            self._rotation = (index, self._state.last_index)
+        boundary = self._rotation[1]
+        if min(self.newest[0], self._state.applied_index) < boundary:
+            if self.in_progress is None and self._state.applied_index >= boundary:
+                self.request_snapshot()
+            return False
+        if any(older < index for older in self._superseded):
+            return False  # A follower or a backup may be reading it.
+        self._trim(max(boundary, self._log.base_index))
+        return True
 
     def _is_worth_replaying(self, index: int) -> bool:
         """Return whether to retain the log after a snapshot for the follower that is receiving that snapshot.

@@ -145,6 +145,13 @@ class SnapshotReceiver(RaftComponent):
         reply = SnapshotReply(self._state.term, index, received, self._voters.voter, message.epoch, message.probe)
         self._gate.send(sender, reply)
 
+    def discard_before(self, index: int) -> bool:
+        """Delete an interrupted transfer of a snapshot from before an applied index. Return whether none is left."""
+        if self.incoming is None or self.incoming.key[0] >= index:
+            return True
+        self._abort()
+        return self.incoming is None
+
     def _abort(self) -> None:
         if self.incoming is not None and self.incoming.header is None:
             self._gate.write([Remove(self.incoming.name)])

@@ -149,6 +149,11 @@ class WriteAheadLog:
         self.written_bytes += size
         self.pending = True
 
+    def rotate(self) -> None:
+        """Begin a new segment, so that all earlier records can be deleted once a snapshot covers them."""
+        self._begin_segment(0)
+        self.pending = True
+
     def _begin_segment(self, first_record_bytes: int) -> None:
         self._close_buffer()
         number = self._next_number
@@ -212,9 +217,8 @@ class WriteAheadLog:
 
     def drop_to(self, index: int) -> list[DiskOp]:
         """Return operations that delete the segments with no entries after `index`."""
-        obsolete = 0
-        while obsolete + 1 < len(self.segments) and self.segments[obsolete + 1].last_index <= index:
-            obsolete += 1
+        # After a truncation, a segment can begin at a lower index than the one before it.
+        obsolete = max([at for at, segment in enumerate(self.segments) if segment.last_index <= index], default=0)
         if obsolete:
             self._hit("wal.trim")
         dropped, self.segments = self.segments[:obsolete], self.segments[obsolete:]

@@ -98,7 +98,7 @@ from quorate.netsim.checkers.requests import (
     ReadsSeeAcknowledged,
 )
 from quorate.netsim.checkers.results import AtomicEffects, LineageRecorded, OneResult
-from quorate.netsim.checkers.retention import PermanentPurge, RetentionBounded
+from quorate.netsim.checkers.retention import ErasureCompletes, PermanentPurge, RetentionBounded
 from quorate.netsim.checkers.schedules import DeclaredSchedules, OccurrenceOnce, RunsDoNotOverlap
 from quorate.netsim.checkers.streams import EveryEventOnce, WaitersWoken, WaitResults
 from quorate.netsim.checkers.submissions import (
@@ -231,6 +231,7 @@ ALL_CHECKERS: tuple[type[Checker], ...] = (
     CheckpointResumes,
     KvLinearizable,
     PermanentPurge,
+    ErasureCompletes,
     FencedWrites,
     AtomicAcquire,
     OneElected,

@@ -2,6 +2,8 @@
 
 from quorate.consensus.fsm.tasks.tombstones import MIN_TOMBSTONE_MS, TOMBSTONE_MS
 from quorate.consensus.protocol.commands import Done
+from quorate.consensus.storage.snapshot import snapshot_index
+from quorate.consensus.storage.wal import segment_number
 from quorate.netsim.checkers.core.checker import Checker, LedgerChecker
 from quorate.netsim.checkers.core.invariant import CheckTrigger
 from quorate.netsim.checkers.core.ledger import LedgerEntry
@@ -96,3 +98,33 @@ class PermanentPurge(LedgerChecker):
                 purge = self.record.purged.get(TaskId(str(task)))
                 if purge is not None and state and invoked_at[entry.process] >= purge.history_length:
                     raise self.violation(f"a read returned the purged task {task} in state {state}")
+
+
+class ErasureCompletes(Checker):
+    """Checks that every peer carries out the latest erasure.
+
+    Invariants:
+    - A peer that has reported an erasure has no log segment or snapshot from before it.
+    - Once all faults have ended, every member has reported it.
+    """
+
+    name = "erasure_completes"
+    trigger = CheckTrigger.PERIODIC
+
+    def step(self, host: SimHost) -> None:
+        peer = host.live_peer
+        if peer.machine.erased_disks.get(host.id) != peer.raft.disk_id:
+            return
+        index, oldest = peer.machine.erasure_index, peer.raft.log.wal.segments[0]
+        for name in host.disk.names():
+            segment, snapshot = segment_number(name), snapshot_index(name)
+            is_old_segment = segment is not None and oldest.last_index < index
+            if is_old_segment or (snapshot is not None and snapshot < index):
+                raise self.violation(f"peer {host.id} still has {name} after the erasure of log entry {index}")
+
+    def outstanding(self) -> str:
+        for host in self.world.live():
+            machine, members = host.live_peer.machine, host.live_peer.raft.config.members
+            if machine.erasure_index and host.id in members and host.id not in machine.erased_disks:
+                return f"peer {host.id} has not reported the erasure of log entry {machine.erasure_index}"
+        return ""

@@ -22,8 +22,10 @@ from quorate.consensus.protocol.commands import (
     SetPriority,
     SetRollout,
     SetSchedule,
+    StartErasure,
     TriggerSchedule,
 )
+from quorate.consensus.replica.proposer import ignore
 from quorate.netsim.checkers.core.client_record import (
     ClientHistoryEntry,
     HistoryValue,
@@ -55,6 +57,7 @@ from quorate.scheduling.model.task import NewTask, TaskId
 
 SCHEDULE_NAMESPACE = "calendar"
 KV_NAMESPACE = "default"
+ERASURE_TIMEOUT_S = 5.0
 OPERATIONS = (
     "set_schedule", "delete_schedule", "pause_schedule", "resume_schedule", "trigger", "set_namespace", "pause",
     "resume", "prioritize", "purge", "roll_out", "promote", "roll_back",
@@ -71,7 +74,7 @@ class ControlClient(SingleRequestClient):
             connection.propose(command)
 
     def _purge(self, connection: Connection, task: TaskId | None) -> None:
-        """Permanently delete a finished task, then resubmit it with its idempotency key."""
+        """Permanently delete a finished task, then resubmit it with its idempotency key and erase the old one."""
         peer, record = connection.peer, self.record
         if task is None or (found := peer.find(task)) is None or not found.end_seq or not peer.replica.history_complete:
             return
@@ -82,6 +85,7 @@ class ControlClient(SingleRequestClient):
             if isinstance(outcome, Done) and outcome.value == [""]:
                 record.purged[task] = ObservedPurge(index, len(record.requests), len(record.history))
                 TaskClient(self.shared, self.shared.submitted[self.key], self.world.stream(f"anew {self.key}")).start()
+                peer.propose(StartErasure(), peer.now() + ERASURE_TIMEOUT_S, ignore)
 
         connection.propose(PurgeTasks((purge_target(found),), peer.machine.index), on_response)
 

@@ -56,13 +56,17 @@ class BlobDirectory:
 
     def clear_inbox(self, age_s: float, running: Iterable[str] = ()) -> None:
         """Delete the old files in the inbox, except for those that the attempts of the `running` tasks have written."""
+        for name, found_age_s in self.list_unclaimed(running).items():
+            if not age_s or found_age_s > age_s:
+                self.discard(name)
+
+    def list_unclaimed(self, running: Iterable[str]) -> dict[str, float]:
+        """Return the age of each file in the inbox, except for those of the attempts of the `running` tasks."""
         kept = set[str]()
         for task in running:
             with contextlib.suppress(FileNotFoundError):
                 kept.update([task + WRITTEN_SUFFIX, *(self._inbox / (task + WRITTEN_SUFFIX)).read_text().split()])
-        for name, found_age_s in self._scan_inbox():
-            if name not in kept and (not age_s or found_age_s > age_s):
-                self.discard(name)
+        return {name: age_s for name, age_s in self._scan_inbox() if name not in kept}
 
     def list_inbox(self) -> list[BlobId]:
         return [name for name, age_s in self._scan_inbox() if age_s < ABANDONED_S and re.fullmatch(BLOB_PATTERN, name)]

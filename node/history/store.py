@@ -19,10 +19,12 @@ Invariants:
 import asyncio
 import contextlib
 import queue
+import sqlite3
 import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import Future
 from contextlib import closing, contextmanager
 from functools import partial
 from itertools import islice
@@ -118,7 +120,9 @@ class SqliteHistory:
         """Set once the whole database has been checked or rebuilt."""
         self._closing = threading.Event()
         self._opened_at = time.monotonic()
-        self._work: queue.SimpleQueue[HistoryBatch | CorruptHistoryError | None] = queue.SimpleQueue()
+        self._work: queue.SimpleQueue[HistoryBatch | CorruptHistoryError | Callable[[], None] | None] = (
+            queue.SimpleQueue()
+        )
         self._scratch = directory / f"{FILE_NAME}.rebuilt"
         self._remove_scratch_files()
         with translate_errors(self._path):
@@ -322,6 +326,46 @@ class SqliteHistory:
         self._floor, self._is_prune_due, self._are_ages_unchecked = floor, True, True
         self._schedule_write(PRUNE_PAUSE_S)
 
+    async def erase(self, floor: RetentionFloor) -> None:
+        """Remove every trace of the purged and expired rows from the files. Other writes wait in the meantime.
+
+        This needs free disk space of twice the size of the database. Raises OSError or sqlite3.Error if it fails.
+        """
+        last_purge = self._pending_purges[-1] if self._pending_purges else None
+        await self._repeat_in_writer(lambda: last_purge not in list(self._pending_purges))
+        await self._repeat_in_writer(partial(self._prune_once, floor))
+        await self._repeat_in_writer(self._rewrite)
+        await self._repeat_in_writer(self._writer.empty_wal)
+
+    def _prune_once(self, floor: RetentionFloor) -> bool:
+        batch = HistoryBatch([], [], 0, prune=floor, checks_ages=True, is_idle=True)
+        self._writer.execute(batch)
+        return batch.is_pruned
+
+    def _rewrite(self) -> bool:
+        try:
+            self._writer.rewrite(self._scratch)
+        finally:
+            self._remove_scratch_files()
+        return True
+
+    async def _repeat_in_writer(self, job: Callable[[], bool]) -> None:
+        """Run a job in the writer thread until it returns True. An error is raised here, and is not fatal."""
+
+        def run(future: Future[bool]) -> None:
+            if future.set_running_or_notify_cancel():
+                try:
+                    future.set_result(job())
+                except (OSError, sqlite3.Error) as error:
+                    future.set_exception(error)
+
+        while True:
+            future: Future[bool] = Future()
+            self._work.put(partial(run, future))
+            if await asyncio.wrap_future(future):
+                return
+            await asyncio.sleep(PRUNE_PAUSE_S)
+
     def disk_bytes(self) -> int:
         """Return the size of the database files."""
         return disk_bytes(self._path)
@@ -434,6 +478,8 @@ class SqliteHistory:
                 while (work := self._work.get()) is not None:
                     if isinstance(work, HistoryBatch):
                         self._write(work)
+                    elif callable(work):
+                        work()
                     elif work is self._damage:
                         self._repair(work)
         except HistoryError as error:

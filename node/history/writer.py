@@ -10,16 +10,19 @@ Invariants:
 - Every statement names its columns, because a newer release may have added others.
 """
 
+import os
 import sqlite3
 from collections.abc import Mapping, Sequence
 from contextlib import closing
 from itertools import product
+from pathlib import Path
 
 import msgspec
 
 from quorate.consensus.protocol.levels import pack
 from quorate.node.history.buffer import Spans
 from quorate.node.history.database import BUSY_TIMEOUT_S, checksum_of
+from quorate.node.system.private_files import open_private
 from quorate.scheduling.model.failures import failure_group_of, was_retried
 from quorate.scheduling.model.history import ArchivedRecord, HistoryRow, RetentionFloor, ShareId
 from quorate.scheduling.model.task import Task
@@ -155,6 +158,22 @@ class HistoryWriter:
         self._floors = {}
         self.spans = Spans(self._connection.execute(_SPANS))
         self._truncate_wal()
+
+    def rewrite(self, scratch: Path) -> None:
+        """Rebuild the database through a new file, which leaves deleted rows in no page. Raises sqlite3.Error.
+
+        SQLite's `secure_delete` would not do, because it misses the copies of rows that it has moved between pages. A
+        plain `VACUUM` would keep its copy in memory or outside the data directory.
+        """
+        os.close(open_private(scratch, os.O_WRONLY))
+        self._connection.execute("VACUUM INTO ?", (str(scratch),))
+        with closing(sqlite3.connect(scratch)) as copy:
+            self.replace_contents(copy)
+
+    def empty_wal(self) -> bool:
+        """Move SQLite's write-ahead log into the database. Return False if a reader prevents that."""
+        self._truncate_wal()
+        return not self._has_deleted
 
     def close(self) -> None:
         self._connection.close()

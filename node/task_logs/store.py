@@ -15,7 +15,7 @@ import itertools
 import os
 import time
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final, TypeVar
@@ -127,7 +127,23 @@ class TaskLogStore:
                 for log in filter(is_obsolete, batch):
                     self._thread.submit(self._delete, log)
 
+    async def erase(self, is_obsolete: Callable[[LogId], Awaitable[bool]]) -> None:
+        """Delete all obsolete logs now, including those that the index lacks. Raises OSError."""
+        for position, log in enumerate(await self._loop.run_in_executor(self._thread, self._list_logs)):
+            if await is_obsolete(log):
+                await self._loop.run_in_executor(self._thread, self._erase, log)
+            elif not position % SWEEP_BATCH:
+                await asyncio.sleep(0)
+
     # --- The store's thread ---
+
+    def _list_logs(self) -> set[LogId]:
+        return set(filter(None, [parse_file_name(path.name) for path in Path(self._directory).glob("*")]))
+
+    def _erase(self, log: LogId) -> None:
+        self._total_bytes -= self._sizes.pop(log, 0)
+        for segment in SEGMENTS:
+            Path(log.path(self._directory, segment)).unlink(missing_ok=True)
 
     def _read(self, request: TaskLogRequest) -> LogPage | None:
         log = LogId(request.task, request.seq, request.attempt)
@@ -240,13 +256,19 @@ class TelemetryExchange:
         return True
 
 
+def can_judge_logs(peer: Peer) -> bool:
+    """Return whether this peer's state is current enough for `is_obsolete`."""
+    return peer.raft.leader is not None and not peer.raft.unapplied and peer.replica.history_complete
+
+
 def is_obsolete(peer: Peer, log: LogId) -> bool:
     """Return whether a log's task was purged or has left the history. If this peer cannot tell, return False."""
-    is_current = peer.raft.leader is not None and not peer.raft.unapplied and peer.replica.history_complete
-    if not is_current or log.seq == OFFLINE or log.seq > peer.machine.last_seq:
+    if not can_judge_logs(peer) or log.seq > peer.machine.last_seq:
         return False
+    if log.seq == OFFLINE and (log.task in peer.outbox.tasks or log.task in peer.island.offline_log.results):
+        return False  # The cluster may not know the task yet.
     task = peer.find(log.task)
     if task is None and (row := peer.ports.history.find(log.task)) is not None:
         # A clock correction may bring back a task that has expired but cannot be deleted yet.
         task = row if peer.machine.deletion_floor(peer.replica.cluster_time.age()).retains(row) else None
-    return task is None or task.seq != log.seq
+    return task is None or log.seq not in (task.seq, OFFLINE)

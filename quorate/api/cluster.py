@@ -27,6 +27,7 @@ PEER_ID_PATTERN = r"^[a-z0-9][a-z0-9-]{0,30}" + PATTERN_END
 PORT = "([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5])"
 ADDRESS = f"^((\\[[0-9a-fA-F:.]+\\]|[A-Za-z0-9._-]+):{PORT})?{PATTERN_END}"
 DRAIN_S = 60.0
+ERASURE_WAIT_S = 600.0
 
 
 class MemberRequest(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
@@ -304,6 +305,18 @@ class FeatureLevelInfo(msgspec.Struct):
     level: int
 
 
+class ErasureInfo(msgspec.Struct):
+    """The progress of the latest erasure. Both lists are empty if there has been none.
+
+    Attributes:
+        erased: The peers that have removed the purged values from their data directories.
+        pending: The peers that have not finished. A peer that is offline does its part when it returns.
+    """
+
+    erased: list[str]
+    pending: list[str]
+
+
 class HealthCheckQuery(Query, kw_only=True):
     """The options of a health check.
 
@@ -375,6 +388,16 @@ RAISE_LEVEL: Final = post(
     FeatureLevelInfo,
     retry=IDEMPOTENT,
 )
+ERASE: Final = post(
+    "/v1/cluster/erasure",
+    "erase",
+    "Start removing the values of purged and expired tasks from the data directory of every peer",
+    "admin",
+    None,
+    ErasureInfo,
+    retry=IDEMPOTENT,
+)
+ERASURE: Final = read("/v1/cluster/erasure", "erasure", "Report which peers have completed the erasure", ErasureInfo)
 DRAIN: Final = PEER.action(
     "drain",
     "Drain a peer: move its tasks and leadership to other peers, and give it no new tasks",

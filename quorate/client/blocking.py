@@ -121,6 +121,8 @@ class Operations(BlockingWrapper[AsyncOperations]):
     reset_breaker = blocking(AsyncOperations.reset_breaker)
     transfer_leadership = blocking(AsyncOperations.transfer_leadership)
     raise_level = blocking(AsyncOperations.raise_level)
+    erase = blocking(AsyncOperations.erase)
+    erasure = blocking(AsyncOperations.erasure)
     drain = blocking(AsyncOperations.drain)
     backup = blocking(AsyncOperations.backup)
     create_join_token = blocking(AsyncOperations.create_join_token)

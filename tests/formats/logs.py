@@ -97,6 +97,7 @@ def _script_rare_commands() -> LogHarness:
     log = _NewCluster()
     _script_shards(log)
     _script_join_tokens(log)
+    _script_erasure(log)
     _script_blobs(log)
     _script_workflows(log)
     return log
@@ -118,6 +119,11 @@ def _script_join_tokens(log: LogHarness) -> None:
     log.done(commands.Join("redeemed", digest, b"j" * 32, "d"))
     log.done(commands.CreateJoinToken("revoked", digest, 1, 60_000, "nonvoter"))
     log.done(commands.RevokeJoinToken("revoked"))
+
+
+def _script_erasure(log: LogHarness) -> None:
+    log.done(commands.StartErasure())
+    log.done(commands.ReportErasure("a", "disk-a", log.machine.erasure_index, ("a", "b")))
 
 
 def _script_blobs(log: LogHarness) -> None:

@@ -65,6 +65,10 @@ class StateCounters(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fi
     """The recent builds of Quorate, in the order in which the cluster first ran them."""
     peer_builds: dict[str, str] = {}
     """The build with which each peer last opened its session."""
+    erasure_index: Count = 0
+    """The log index of the latest `StartErasure`, or 0."""
+    erased_disks: dict[str, str] = {}
+    """The peers that have completed that erasure, each with the ID of its disk."""
 
 
 class PeerSession(msgspec.Struct, array_like=True, forbid_unknown_fields=True):

@@ -26,6 +26,8 @@ from quorate.scheduling.model.task import NewTask, all_arguments
 
 UPLOAD_MS = 600_000
 """How long an upload waits for a command that refers to it."""
+ERASURE_UPLOAD_MS = 15_000
+"""How much longer it waits once an erasure has begun. An unused upload can be a second copy of a purged value."""
 _PARTS: dict[type, Callable[[Any], Iterable[object]]] = {
     NewTask: lambda task: [all_arguments(task), task.signal and task.signal.value],
     Checkpoint: lambda checkpoint: [checkpoint.state],
@@ -105,6 +107,14 @@ def use_uploads(store: Store, blobs: Iterable[BlobId]) -> None:
     for record in map(store.blobs.records.__getitem__, blobs):
         if record.uploads:
             _count_upload(store, record, -1)
+
+
+def hasten_uploads(store: Store) -> None:
+    """Let the existing uploads expire soon. A command that comes too late is rejected, and its sender uploads again."""
+    deadline = store.now.elapsed + ERASURE_UPLOAD_MS
+    for record in [record for record in store.blobs.records.values() if record.until_elapsed > deadline]:
+        with store.blobs.edit(record):
+            record.until_elapsed = deadline
 
 
 def _count_upload(store: Store, record: BlobRecord, change: int) -> None:

@@ -25,11 +25,13 @@ from quorate.consensus.protocol.commands.cluster import (
     PeerDescriptor,
     RaiseLevel,
     RecordOwners,
+    ReportErasure,
     RevokeJoinToken,
     SetLimits,
     ShardGroup,
     ShardIdentity,
     Slots,
+    StartErasure,
     TransferNamespace,
     UpdateSession,
 )
@@ -116,7 +118,7 @@ Command = (
     | ExpireDeclarations | AppendJournal | SendSignal | AddBlobs | ReportBlobs
     | PurgeTasks | ChangeValue | SaveCheckpoint | RejectCheckpoint | RestoreCheckpoint
     | PutConfig | DeleteConfig
-    | ResetBreaker
+    | ResetBreaker | StartErasure | ReportErasure
     | SetNamespace | Pause | Resume | SetPriority
     | OpenClientSession | CloseClientSession
     | Acquire | Release | Withdraw | Proclaim | ForceRelease | RenewClientSessions

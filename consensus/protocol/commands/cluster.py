@@ -7,7 +7,7 @@ from typing import Annotated, Literal
 
 import msgspec
 
-from quorate.consensus.protocol.bounds import Build, Identifier, PeerName
+from quorate.consensus.protocol.bounds import MAX_MEMBERS, Build, Identifier, PeerName
 from quorate.consensus.protocol.commands.coordination import Text
 from quorate.consensus.protocol.commands.entry import LogStruct, SessionCommand
 from quorate.scheduling.cron.schedule import DeclaredSchedule
@@ -26,6 +26,20 @@ class RaiseLevel(LogStruct, frozen=True, tag="level"):
     """Raise the cluster's feature level (see `protocol/levels.py`). It never decreases. Result: the new level."""
 
     to: Annotated[int, msgspec.Meta(ge=1, le=1_000_000)]
+
+
+class StartErasure(LogStruct, frozen=True, tag="start_erasure"):
+    """Ask every peer to remove from its files whatever was deleted before this command. See `admin/erasure.py`."""
+
+
+class ReportErasure(LogStruct, frozen=True, tag="report_erasure"):
+    """State that a peer has completed the erasure that began at log index `index`. A superseded one is ignored."""
+
+    peer: PeerName
+    disk: Identifier
+    index: Count
+    members: Annotated[tuple[PeerName, ...], msgspec.Meta(max_length=MAX_MEMBERS)]
+    """The current members. The reports of other peers are forgotten."""
 
 
 Limit = Annotated[int, msgspec.Meta(ge=0, le=1 << 46)]

@@ -1,4 +1,4 @@
-"""HTTP handlers that administer the cluster: members, leadership, the feature level and backups.
+"""HTTP handlers that administer the cluster: members, leadership, the feature level, erasure and backups.
 
 A change is acknowledged when it is committed. The later promotion of a learner is visible in `GET /v1/cluster`. Every
 principal can list the addresses, because clients need them for failover.
@@ -23,6 +23,7 @@ from quorate.api.cluster import (
     ClusterActivityInfo,
     DrainInfo,
     DrainRequest,
+    ErasureInfo,
     FeatureLevelInfo,
     FeatureLevelRequest,
     LeaderInfo,
@@ -34,7 +35,7 @@ from quorate.api.cluster import (
 )
 from quorate.api.endpoint import BINARY
 from quorate.consensus.admin.backup import BackupStream
-from quorate.consensus.protocol.commands import Pause
+from quorate.consensus.protocol.commands import Pause, StartErasure
 from quorate.consensus.protocol.members import ConfChange
 from quorate.conversion.blobs import BlobId
 from quorate.node.admission.errors import ProblemError, not_found
@@ -112,6 +113,24 @@ async def raise_feature_level(
     start = partial(service.peer.upgrades.raise_level, body.to or 0)
     value, _ = await service.gateway.await_done(start, request.timeout_s())
     return FeatureLevelInfo(int(value[0]))
+
+
+@route(api.ERASE)
+async def start_erasure(service: HttpService, request: HttpRequest) -> ErasureInfo:
+    request.audit.target = "cluster"
+    await service.gateway.propose(StartErasure(), request.timeout_s())
+    return _describe_erasure(service)
+
+
+@route(api.ERASURE)
+async def get_erasure(service: HttpService, _request: HttpRequest) -> ErasureInfo:
+    return _describe_erasure(service)
+
+
+def _describe_erasure(service: HttpService) -> ErasureInfo:
+    machine = service.peer.machine
+    members = {member.id for member in service.peer.status().members} if machine.erasure_index else set()
+    return ErasureInfo(sorted(members & machine.erased_disks.keys()), sorted(members - machine.erased_disks.keys()))
 
 
 @route(api.DRAIN)

@@ -9,9 +9,10 @@ from urllib.parse import urlsplit
 
 import click
 
+from quorate.api.cluster import ERASURE_WAIT_S
 from quorate.api.pauses import PauseScope
 from quorate.cli.common.connection import CliConnection, ClientCommand, ClientGroup
-from quorate.cli.common.errors import CommandError
+from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import CONSISTENCY, GRACE_PERIOD, REASON, Seconds
 from quorate.cli.common.revocations import REVOCATION_COLUMNS
@@ -52,6 +53,30 @@ def raise_level(connection: CliConnection, to: int | None) -> None:
     version that lacks this level.
     """
     connection.output.record(connection.client().operations.raise_level(to))
+
+
+@click.command(cls=ClientCommand, epilog=examples("cluster erase", "cluster erase --status"))
+@click.option("--status", is_flag=True, help="Only report which peers have completed the latest erasure.")
+@click.option("--wait-timeout", type=Seconds(0), default=ERASURE_WAIT_S, help="Time to wait for the connected peers.")
+def erase(connection: CliConnection, status: bool, wait_timeout: float) -> None:
+    """Remove purged values from every peer's disk.
+
+    Run this after `quorate task bulk purge`. The peers of all shards take turns to replace their logs, snapshots and
+    history files. Backups are not changed. The command exits with 7 if a peer has not finished.
+    """
+    operations = connection.client().operations
+    info = operations.erasure() if status else operations.erase(wait_timeout)
+    if connection.output.is_json:
+        connection.output.document(info)
+    elif info.erased or info.pending:
+        connection.output.record({"erased": ", ".join(info.erased), "pending": ", ".join(info.pending)})
+    else:
+        click.echo("No erasure has been requested.")
+    if info.pending:
+        hint = (
+            "The erasure continues, also on a peer that is offline now. Check it with `quorate cluster erase --status`."
+        )
+        raise CommandError(f"These peers have not finished: {', '.join(info.pending)}.", hint, ExitCode.FAILED)
 
 
 PAUSE_COLUMNS = ("kind", "name", "since", "principal", "reason")
@@ -179,6 +204,6 @@ def delete_revocation(connection: CliConnection, revocation_id: str) -> None:
     connection.output.record({"id": revocation_id, "deleted": True})
 
 
-@click.group(cls=ClientGroup, commands=[leader, level, pause, resume, list_pauses, restart, revocations])
+@click.group(cls=ClientGroup, commands=[leader, level, pause, resume, list_pauses, restart, erase, revocations])
 def cluster() -> None:
     """Pause, restart and upgrade the cluster, or move its leader."""

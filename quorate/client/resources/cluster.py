@@ -12,9 +12,11 @@ from quorate.api import pauses as pauses_api
 from quorate.api import shards as shards_api
 from quorate.api.cluster import (
     DRAIN_S,
+    ERASURE_WAIT_S,
     ClusterInfo,
     DrainInfo,
     DrainRequest,
+    ErasureInfo,
     FeatureLevelInfo,
     FeatureLevelRequest,
     LeaderInfo,
@@ -42,6 +44,7 @@ from quorate.errors import ConnectError, OutcomeUnknownError
 
 MemberRole = Literal["voter", "nonvoter"]
 DRAIN_POLL_INTERVAL_S = 0.2
+ERASURE_POLL_INTERVAL_S = 0.2
 
 
 class AsyncClusterMethods(AsyncResource):
@@ -171,6 +174,45 @@ class AsyncOperations(AsyncResource):
             ConflictError: A voter is offline or does not support the level.
         """
         return await self._transport.call(cluster_api.RAISE_LEVEL, body=FeatureLevelRequest(to))
+
+    async def erase(self, wait: Duration = ERASURE_WAIT_S) -> ErasureInfo:
+        """Remove the values of purged and expired tasks from the data directory of every peer, in all shards.
+
+        The peers take turns to replace their logs, snapshots and history files. The erasure continues after this
+        method has returned, and a peer that is offline does its part when it returns. Backups are not changed.
+
+        Args:
+            wait: Seconds to wait for the peers that are connected. Defaults to 600.
+
+        Returns:
+            The peers that have finished, and those that have not. The erasure is complete if `pending` is empty.
+        """
+        deadline = self._backend.deadline_after(to_seconds(wait))
+        shards = await self._list_shards()
+        for shard in shards:
+            await self._transport.call(cluster_api.ERASE, shard=shard)
+        for shard in shards:
+            while self._backend.now() < deadline and await self._is_erasing(shard):
+                await self._backend.sleep(ERASURE_POLL_INTERVAL_S)
+        return await self.erasure()
+
+    async def erasure(self) -> ErasureInfo:
+        """Return which peers have completed the latest `erase`, in all shards."""
+        parts = [await self._transport.call(cluster_api.ERASURE, shard=shard) for shard in await self._list_shards()]
+        erased, pending = (
+            [peer for part in parts for peer in part.erased],
+            [peer for part in parts for peer in part.pending],
+        )
+        return ErasureInfo(erased, pending)
+
+    async def _is_erasing(self, shard: str) -> bool:
+        pending = (await self._transport.call(cluster_api.ERASURE, shard=shard)).pending
+        status = await self._transport.call(cluster_api.STATUS, query={"local": "true"}, shard=shard)
+        return any(member.connected and member.id in pending for member in status.peers)
+
+    async def _list_shards(self) -> list[str]:
+        """Return the names of the shards. An unsharded cluster has one without a name."""
+        return [shard.name for shard in (await self.shards()).shards] or [""]
 
     async def drain(self, peer: str, grace_period: Duration = DRAIN_S, *, reason: str = "") -> DrainInfo:
         """Move all tasks and the leadership off a peer, and wait until that is complete.

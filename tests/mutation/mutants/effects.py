@@ -11,6 +11,7 @@ from quorate.consensus.fsm.resources import kv
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import actions, checkpoint_retention, checkpoints, effects, tombstones, transitions
 from quorate.consensus.protocol.commands import Applied, Rejection, SaveCheckpoint
+from quorate.consensus.raft.compaction import Compaction
 from quorate.consensus.replica.history import HistoryBackfill
 from quorate.scheduling.model.effects import DeleteValue, PutValue
 from quorate.scheduling.model.task import Lineage, Task, TaskError
@@ -118,6 +119,11 @@ def keep_key_of_purged_task(patch: Patcher) -> None:
 def acknowledge_purge_without_purging(patch: Patcher) -> None:
     """Report a purge as successful without removing the task."""
     patch.setattr(actions, "_purge_one", lambda _store, _task, _end_seq: "")
+
+
+def report_erasure_without_compacting(patch: Patcher) -> None:
+    """Report an erasure although the log still has the entries from before it."""
+    patch.setattr(Compaction, "erase", lambda _self, _index: True)
 
 
 def delay_history_purge(patch: Patcher) -> None:

@@ -702,6 +702,13 @@ _ALL = (
         (("scheduling", 2),),
         checkers=[("permanent_purge", runs.TASK_OPTIONS)],
     ),
+    Mutant(
+        effects.report_erasure_without_compacting,
+        "",
+        (),
+        (("scheduling", 2),),
+        checkers=[("erasure_completes", runs.TASK_OPTIONS)],
+    ),
     Mutant(admin.ignore_slow_disk, "", ("slow_leader_disk",)),
     Mutant(
         disks.keep_leading_with_hung_disk,

@@ -3,6 +3,7 @@
 import asyncio
 import sqlite3
 from contextlib import closing
+from pathlib import Path
 from threading import Event
 from typing import Any
 
@@ -12,6 +13,7 @@ import pytest
 from quorate.consensus.fsm import SeqRange, TaskFilter
 from quorate.node.history import SqliteHistory
 from quorate.node.history.reader import HistoryReader
+from quorate.scheduling.model.history import RetentionFloor
 from quorate.scheduling.model.task import Task
 from tests.node.history.harness import NO_FLOOR, HistoryHarness, end_seqs, floor_at, wait_until_durable
 from tests.node.history.rows import row
@@ -113,3 +115,24 @@ async def test_labels_are_deleted_with_purged_or_expired_tasks(harness: HistoryH
     await wait_until(lambda: stored_end_seqs(harness) == [4, 5, 6, 7])
     with closing(sqlite3.connect(harness.file)) as connection:
         assert sorted(seq for (seq,) in connection.execute("SELECT seq FROM label")) == [4, 5, 6, 7]
+
+
+def find_files(directory: Path, content: bytes) -> list[str]:
+    return [path.name for path in directory.iterdir() if content in path.read_bytes()]
+
+
+async def test_erasure_leaves_no_trace_of_purged_or_expired_rows(harness: HistoryHarness, tmp_path: Path) -> None:
+    """The rows have many sizes, so that SQLite moves some between pages and gives others overflow pages."""
+    gone = {*range(1, 101), *range(101, 2_001, 3)}
+    rows = [
+        row(end, result=(b"secret" if end in gone else b"public") * (end * 37 % 1_500 + 1)) for end in range(1, 2_001)
+    ]
+    history = harness.open()
+    history.append(1, rows)
+    await wait_until_durable(history)
+    history.purge([(end, end) for end in sorted(gone) if end > 100])
+    await history.erase(RetentionFloor(rows[99].ended_age, 0))
+    assert find_files(tmp_path, b"secret") == []
+    assert history.rows_between(0, 2_000, 1 << 30) == [task for task in rows if task.end_seq not in gone]
+    history.append(2, [row(2_001)])
+    assert (await harness.reopen()).last_end() == 2_001

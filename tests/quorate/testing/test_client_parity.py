@@ -210,6 +210,7 @@ def maintenance(cluster: Cluster) -> None:
     follower = next(peer for peer in cluster.peers if peer != cluster.leader)
     assert operations.transfer_leadership(follower).leader == cluster.leader == follower
     assert operations.raise_level().level >= 1
+    assert operations.erase().erased == operations.erasure().erased == list(cluster.peers)
     assert operations.drain(follower).state == "drained"
     cluster.resume("peer", follower)
     chunks: list[bytes] = []

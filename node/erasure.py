@@ -1,0 +1,79 @@
+"""The part of an erasure that concerns the history database, the task logs and the inbox of large values.
+
+Invariant: a failure, such as a lack of disk space, is logged and tried again. It never stops the peer.
+"""
+
+import asyncio
+import errno
+import sqlite3
+from collections.abc import Callable
+
+import structlog
+
+from quorate.consensus.fsm.resources.blobs import ERASURE_UPLOAD_MS
+from quorate.consensus.peer import Peer
+from quorate.node.disk.blobs import BlobDirectory
+from quorate.node.history import SqliteHistory
+from quorate.node.history.database import HistoryError
+from quorate.node.task_logs.files import LogId
+from quorate.node.task_logs.store import TaskLogStore, can_judge_logs, is_obsolete
+
+RETRY_S = 30.0
+POLL_S = 0.01
+INBOX_GRACE_S = ERASURE_UPLOAD_MS / 1000
+"""How long a request or a worker may take to refer to a large value that it has written."""
+
+log = structlog.get_logger("quorate.erasure")
+
+
+class FileEraser:
+    """Implements `Eraser.erase_other_files`."""
+
+    def __init__(self, peer: Peer, history: SqliteHistory, task_logs: TaskLogStore, blobs: BlobDirectory) -> None:
+        self._peer = peer
+        self._history = history
+        self._task_logs = task_logs
+        self._blobs = blobs
+        self._task: asyncio.Task[None] | None = None
+
+    def start(self, on_done: Callable[[], None]) -> None:
+        self._task = asyncio.create_task(self._run(on_done))
+
+    def close(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
+
+    async def _run(self, on_done: Callable[[], None]) -> None:
+        while True:
+            try:
+                await self._task_logs.erase(self._is_obsolete)
+                await self._erase_inbox()
+                await self._erase_history()
+            except (OSError, sqlite3.Error, HistoryError) as error:
+                log.warning("erasure_failed", error=str(error), hint=f"this peer tries again in {RETRY_S:g} s")
+                await asyncio.sleep(RETRY_S)
+            else:
+                log.info("erasure_completed")
+                on_done()
+                return
+
+    async def _is_obsolete(self, task_log: LogId) -> bool:
+        while not can_judge_logs(self._peer):  # noqa: ASYNC110 - the peer has no event for this
+            await asyncio.sleep(POLL_S)
+        return is_obsolete(self._peer, task_log)
+
+    async def _erase_inbox(self) -> None:
+        """Delete the files that nothing has adopted, such as the result of an attempt that was cancelled."""
+        if found := await asyncio.to_thread(self._blobs.list_unclaimed, self._list_running()):
+            await asyncio.sleep(max(0.0, INBOX_GRACE_S - min(found.values())) + POLL_S)
+            await asyncio.to_thread(self._blobs.clear_inbox, INBOX_GRACE_S, self._list_running())
+
+    def _list_running(self) -> list[str]:
+        return [task.id for task in self._peer.machine.running_on(self._peer.id)]
+
+    async def _erase_history(self) -> None:
+        peer = self._peer
+        needed_bytes = 2 * self._history.disk_bytes() + peer.settings.free_space_floor_bytes
+        if peer.ports.disk.free_bytes() < needed_bytes:
+            raise OSError(errno.ENOSPC, f"rewriting the history needs {needed_bytes:,} bytes of free disk space")
+        await self._history.erase(peer.machine.deletion_floor(peer.replica.cluster_time.age()))
