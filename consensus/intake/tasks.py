@@ -33,6 +33,7 @@ from quorate.consensus.replica.lookup import (
     SubmissionLookup,
     look_up_current,
     look_up_retry,
+    needs_lookup,
     reject_unknown_dependency,
 )
 from quorate.consensus.replica.proposer import Reply
@@ -134,7 +135,7 @@ class Intake(WaitList):
                 if receiver is not None:
                     self._attempts.claim_with_signal(receiver)
 
-        if any(task.key or task.after for task in tasks):
+        if any(map(needs_lookup, tasks)):
             self._with_history(deadline, reply, partial(look_up_current, replica, tasks, deadline, on_lookup))
         else:
             replica.propose(Submit(tasks), deadline, reply)

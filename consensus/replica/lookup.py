@@ -48,6 +48,15 @@ class SubmissionLookup(NamedTuple):
 LookupReply = Callable[[SubmissionLookup | Refused], None]
 
 
+def needs_lookup(task: NewTask) -> bool:
+    """Return whether a submission depends on the history."""
+    return bool(task.key or task.after or _is_debounced(task))
+
+
+def _is_debounced(task: Task | NewTask) -> bool:
+    return task.options is not None and task.options.debounce_ms > 0
+
+
 def look_up_current(replica: Replica, tasks: Sequence[NewTask], deadline: float, then: LookupReply) -> None:
     """Pass the lookup of `tasks` to `then`, or `HISTORY_INCOMPLETE` or `READ_FAILED` if it must be repeated later.
 
@@ -56,7 +65,7 @@ def look_up_current(replica: Replica, tasks: Sequence[NewTask], deadline: float,
     """
 
     def look_up() -> SubmissionLookup | Refused:
-        if not replica.history_complete and any(task.key or task.after for task in tasks):
+        if not replica.history_complete and any(map(needs_lookup, tasks)):
             return HISTORY_INCOMPLETE
         return look_up_submission(replica, tasks)
 
@@ -85,7 +94,7 @@ def look_up_submission(replica: Replica, tasks: Sequence[NewTask]) -> Submission
             detail = f"idempotency key {task.key!r} was already used for a different request (task {first.id})"
             return Refused("key_reused", detail, "key")
         duplicates[task.id] = first.id
-    new_tasks = tuple(tasks)
+    tasks = new_tasks = tuple([_note_superseded(replica, task) if _is_debounced(task) else task for task in tasks])
     if duplicates:
         new_tasks = tuple(_redirect_dependencies(task, duplicates) for task in tasks if task.id not in duplicates)
     if (rejection := check_dependency_scopes(replica, new_tasks)) is not None:
@@ -93,6 +102,13 @@ def look_up_submission(replica: Replica, tasks: Sequence[NewTask]) -> Submission
     submitted = {task.id for task in new_tasks}
     found, missing = look_up_ended(replica, [d for task in new_tasks for d in task.after if d not in submitted])
     return SubmissionLookup(new_tasks, duplicates, found, missing)
+
+
+def _note_superseded(replica: Replica, task: NewTask) -> NewTask:
+    """Mark a task that supersedes a failed one. Its row must last as long as that failure, to prevent the retry."""
+    key = unique_key_of(task)
+    last = None if key is None else replica.ports.history.find_unique_key(key)
+    return msgspec.structs.replace(task, supersedes_failure=True) if last and last.state is State.FAILED else task
 
 
 def check_dependency_scopes(
@@ -220,7 +236,7 @@ def has_child_obstacle(replica: Replica, task: Task) -> bool:
 
 def _find_newest_seq(replica: Replica, task: Task) -> int:
     """Return the `seq` of the newest ended task that has the unique key of a debounced task, or 0."""
-    key = unique_key_of(task) if task.options is not None and task.options.debounce_ms else None
+    key = unique_key_of(task) if _is_debounced(task) else None
     last = None if key is None else replica.ports.history.find_unique_key(key)
     if last is None:
         return 0

@@ -34,8 +34,13 @@ class IncreasingFences(TaskEventChecker):
     name = "increasing_fences"
 
     _highest: int = 0
+    _submissions: Counter[TaskId] = field(default_factory=Counter)
+    _generations: dict[int, int] = {}
+    """By fencing token, how many earlier tasks had the ID. A retry gives a purged child's ID to a new task."""
 
     def on_task_event(self, event: TaskEvent) -> None:
+        if event.kind == "submitted":
+            self._submissions[event.task] += 1
         if event.kind != "running":
             return
         if event.fence <= self._highest:
@@ -44,18 +49,21 @@ class IncreasingFences(TaskEventChecker):
                 "already issued"
             )
         self._highest = event.fence
+        if self._submissions[event.task] > 1:
+            self._generations[event.fence] = self._submissions[event.task] - 1
 
     def end(self) -> None:
         """Check that each task's handler ran with a higher fencing token on every new attempt."""
-        fences: dict[TaskId, dict[int, int]] = {}
+        fences: dict[tuple[TaskId, int], dict[int, int]] = {}
         for finished in self.world.finished_attempts:
-            other = fences.setdefault(finished.task, {}).setdefault(finished.attempt, finished.fence)
+            generation = self._generations.get(finished.fence, 0)
+            other = fences.setdefault((finished.task, generation), {}).setdefault(finished.attempt, finished.fence)
             if other != finished.fence:
                 raise self.violation(
                     f"attempt {finished.attempt} of task {finished.task} ran with two different fencing tokens: "
                     f"{other} and {finished.fence}"
                 )
-        for task, by_attempt in fences.items():
+        for (task, _), by_attempt in fences.items():
             ordered = [fence for _, fence in sorted(by_attempt.items())]
             if ordered != sorted(set(ordered)):
                 raise self.violation(f"the fencing tokens of task {task} do not increase: {ordered}")

@@ -228,6 +228,8 @@ def test_debounced_task_is_not_retried_after_a_newer_one(cluster: Cluster, shop:
     if newer == "cancelled":
         second.cancel()
     cluster.run(timedelta(days=10 if newer == "expired" else 0))
+    cluster.run(60)
+    assert cluster.info(second.id).id == second.id  # It must outlast other successes, or the retry would miss it.
     assert shop.repair() == (int(newer == "failed"), 0, {"superseded_task": 1})
     assert shop.shipped == ([] if newer == "cancelled" else [2])
 

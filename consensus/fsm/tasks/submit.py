@@ -403,6 +403,8 @@ def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ..
     if task.options is not None:
         start_expiry(store, task, new.waited_ms)
         postpone(store, task, new.waited_ms)
+    if new.supersedes_failure:
+        runtime_of(task).is_needed_for_retry = True
     return task
 
 
