@@ -1,7 +1,6 @@
 """Show whether the resources of three peers level off under a steady load of workflows with a short retention.
 
 Run it with `python -m bench.steady_load`. It prints one row per minute, with the totals of all peers and workers.
-The peers keep the idempotency key of each signal for an hour, so their memory reaches its level only after that time.
 """
 
 import asyncio

@@ -24,7 +24,6 @@ __all__ = [
     "OutcomeUnknownError",
     "PipelineError",
     "QuorateError",
-    "ReplyExpiredError",
     "RequestRejectedError",
     "TaskCancelledError",
     "TaskFailedError",
@@ -221,14 +220,6 @@ class UpdateUnreadError(_NoReplyError):
 
 class UpdateUnansweredError(_NoReplyError):
     """The workflow read an update, and ended or restarted without answering it. It may have acted on the update.
-
-    Attributes:
-        task: Task ID of the workflow.
-    """
-
-
-class ReplyExpiredError(_NoReplyError):
-    """The workflow processed an update and replied, but the cluster no longer retains the reply.
 
     Attributes:
         task: Task ID of the workflow.

@@ -239,7 +239,6 @@ class ConfiguredTask(Generic[P, R_co]):
             UpdateRejectedError: The workflow rejected the update.
             UpdateUnreadError: The workflow ended without reading the update.
             UpdateUnansweredError: The workflow read the update, and ended or restarted without answering it.
-            ReplyExpiredError: The workflow has replied, but the reply is no longer retained.
             TimeoutError: The workflow has not replied in time. It keeps the update.
         """
         request = self._build_update_request(update, value, args, kwargs)

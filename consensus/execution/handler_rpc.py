@@ -17,12 +17,14 @@ from quorate.consensus.fsm.codec import decode_retry
 from quorate.consensus.protocol.commands import AppendJournal, Done, Refused
 from quorate.consensus.protocol.handler_rpc import (
     GRANT_POLL_S,
+    KEY_EXPIRED,
     RPC_TIMEOUT_S,
     AwaitGrant,
     DefaultsReply,
     FetchBlob,
     FindTask,
     ForwardRequest,
+    ForwardSignal,
     GetDefaults,
     GetValue,
     ReadJournal,
@@ -36,6 +38,9 @@ from quorate.consensus.replica.replica import Replica
 from quorate.consensus.replica.waiters import WaitResult
 from quorate.scheduling.model.addresses import Address
 from quorate.scheduling.model.types import TaskId
+
+RESEND_FRACTION = 0.9
+"""The part of the failure retention for which a signal to another shard is sent again. The rest covers clock drift."""
 
 
 class PendingPoll(NamedTuple):
@@ -68,7 +73,7 @@ class HandlerRpcService:
         elif isinstance(request, FindTask):
             replica.read(deadline, lambda index: reply(_NO_QUORUM if index is None else self._find_task(request)))
         elif isinstance(request, ForwardRequest):
-            self.forward(request, reply)
+            self._forward_if_safe(request, reply)
         elif isinstance(request, AwaitGrant):
             self._await_grant(request.request, reply)
         elif isinstance(request, FetchBlob):
@@ -81,6 +86,15 @@ class HandlerRpcService:
             self._journals.append(request, reply)
         else:
             replica.propose_reserved(request, deadline, lambda outcome, _index: reply(outcome))
+
+    def _forward_if_safe(self, request: ForwardRequest, reply: Callable[[RpcResponse], None]) -> None:
+        """Forward a request, unless it repeats a signal whose key the other shard may have forgotten."""
+        limits = self._replica.machine.limits
+        limit_ms = RESEND_FRACTION * max(limits.failure_ms, limits.history_ms)
+        if isinstance(request, ForwardSignal) and request.unconfirmed_ms > limit_ms:
+            reply(Refused(KEY_EXPIRED))
+        else:
+            self.forward(request, reply)
 
     def _await_grant(self, request: int, reply: Callable[[RpcResponse], None]) -> None:
         unanswered = [reply]

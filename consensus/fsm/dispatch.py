@@ -136,6 +136,7 @@ APPLY: dict[type, Callable[[Store, Any], Done | None]] = {
     commands.RetryTask: retries.retry,
     commands.RestoreArchive: archive.restore,
     commands.PurgeTasks: actions.purge,
+    commands.PurgeRecords: actions.purge_records,
     commands.SetPriority: actions.set_priority,
     commands.AppendJournal: journal_appends.append,
     commands.SendSignal: workflows.send_signal,

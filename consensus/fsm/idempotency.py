@@ -1,100 +1,103 @@
-"""Idempotency keys for commands. Task submissions store their keys in their own records.
+"""Idempotency keys for commands, and for the submissions that return an existing task.
 
-A submission that returns an existing task because of its unique key creates no task, so its key is stored here.
+A task holds its own key, and `store/updates.py` keeps those of updates. Every other key is an archived record.
 
-Invariant: while its record is retained, a command is applied once, no matter how often or through which peer it is
-sent. Only successful results are recorded. They are retained for `RETENTION_MS` unless the table is full. A full
-table drops the oldest record of the principal that has the most, so one tenant cannot evict the records of the others.
-The signals of workflows in other shards are retained longer, and count as those of a separate principal.
+Invariants:
+- While the history retains its record, a command is applied once, however often and through whichever peer it is sent.
+  The state machine checks the recent records, and the proposer has checked the older ones (`replica/keys.py`).
+- Only successful results are recorded.
+- The key of a signal from a workflow in another shard is retained like a failure, because the sender can be retried.
 """
 
 from collections.abc import Callable
-from hashlib import blake2b
-from typing import NamedTuple
+
+from msgspec.structs import replace
 
 from quorate.consensus.fsm.codec import decode_command
-from quorate.consensus.fsm.records.core import IdempotencyRecord
+from quorate.consensus.fsm.records.conflicts import NO_TASK
+from quorate.consensus.fsm.records.keys import (
+    KeyRecord,
+    KeyUse,
+    hash_bytes,
+    name_command,
+    name_recipient,
+    name_submission,
+    read_key,
+    read_key_use,
+)
+from quorate.consensus.fsm.store import archive, updates
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.protocol.commands import Command, Done, Rejection, RetryTask
-from quorate.consensus.protocol.commands.entry import IdempotentCommand, principal_of
+from quorate.consensus.protocol.commands import (
+    Cancel,
+    ChangeValue,
+    Command,
+    Done,
+    MakeReady,
+    Rejection,
+    RetryTask,
+    SendSignal,
+)
+from quorate.consensus.protocol.commands.entry import IdempotentCommand
 from quorate.consensus.protocol.levels import pack
-from quorate.scheduling.model.journal import WORKFLOW_CALL_RETENTION_MS
 from quorate.scheduling.model.task import NewTask, TaskId
-
-RETENTION_MS = 3_600_000
-MAX_RECORDS = 100_000
-DIGEST_BYTES = 16
 
 
 def apply_once(store: Store, wrapper: IdempotentCommand, apply_command: Callable[[Store, Command], Done]) -> Done:
     """Apply a command, or return the recorded result if its idempotency key was already used."""
-    command = decode_command(wrapper.command)
-    # What the proposing peer adds from its task history can differ between the retries of one request.
-    request = pack(RetryTask(command.task, rerun=command.rerun)) if isinstance(command, RetryTask) else wrapper.command
-    digest = blake2b(request, digest_size=DIGEST_BYTES).digest()
-    if (known := store.idempotency.records.get(wrapper.key)) is not None:
-        if known.digest != digest:
-            raise Rejection("key_reused", field="Idempotency-Key")
-        return known.result
+    command, name = decode_command(wrapper.command), name_command(wrapper.key)
+    if (known := read_key(archive.find_recent(store, name))) is not None:
+        return repeat_result(known, command)
+    store.check_lookup(wrapper.lookup_index)
+    digest = hash_request(command)
+    if isinstance(command, SendSignal) and command.update_key:
+        command = replace(command, lookup_index=wrapper.lookup_index)
     result = apply_command(store, command)
-    _store_result(store, wrapper.key, digest, result, principal_of(wrapper.key), wrapper.is_workflow_call)
+    namespace = _find_namespace(store, command, result)
+    _put_key(store, name, namespace, KeyRecord(digest, result.value), wrapper.is_workflow_call)
     if wrapper.recipient is not None:
         key, task = wrapper.recipient
-        _store_result(store, key, digest, Done([task]), principal_of(wrapper.key), wrapper.is_workflow_call)
+        _put_key(store, name_recipient(key), namespace, KeyRecord(b"", [task]), wrapper.is_workflow_call)
     return result
 
 
-class KeyUse(NamedTuple):
-    """The task that the first submission with an idempotency key returned, and the request hash of that submission."""
+def repeat_result(known: KeyRecord, command: Command) -> Done:
+    """Return the recorded result of a command. Reject a key that belongs to another command."""
+    if known.digest != hash_request(command):
+        raise Rejection("key_reused", field="Idempotency-Key")
+    return Done(known.result)
 
-    id: TaskId
-    digest: bytes
+
+def hash_request(command: Command) -> bytes:
+    # What the proposing peer adds from its task history can differ between the retries of one request.
+    request = RetryTask(command.task, rerun=command.rerun) if isinstance(command, RetryTask) else command
+    return hash_bytes(pack(request))
+
+
+def _find_namespace(store: Store, command: Command, result: Done) -> str:
+    """Return the namespace whose share of the history holds the key of an applied command. A session has none."""
+    if isinstance(command, ChangeValue):
+        return command.change.namespace
+    if not isinstance(command, SendSignal | Cancel | MakeReady | RetryTask):
+        return ""
+    task_id = TaskId(result.value[0]) if isinstance(command, RetryTask) else command.task  # A rerun has a new ID.
+    task = store.tasks.records.get(task_id) or store.tombstones.records.get(task_id)
+    return "" if task is None else task.namespace
 
 
 def record_duplicate(store: Store, duplicate: NewTask, existing: TaskId) -> None:
     """Record that a submission returned `existing`, so that its retry does the same even after that task has ended."""
-    key = _submission_key(duplicate.namespace, duplicate.key)
+    name = name_submission(duplicate.namespace, duplicate.key)
     is_workflow_call = duplicate.signal is not None and duplicate.signal.is_workflow_call
-    _store_result(store, key, duplicate.digest, Done([existing]), duplicate.principal, is_workflow_call)
-
-
-def find_duplicate(store: Store, task: NewTask) -> KeyUse | None:
-    """Return what `record_duplicate` stored for a task's idempotency key, or None.
-
-    The key of an update with start lasts as long as the update.
-    """
-    if task.signal is not None:
-        return find_key_use(store, task.namespace, task.key)
-    return _find_recorded(store, task.namespace, task.key) if store.idempotency.records else None
+    _put_key(store, name, duplicate.namespace, KeyRecord(duplicate.digest, [existing]), is_workflow_call)
 
 
 def find_key_use(store: Store, namespace: str, key: str) -> KeyUse | None:
-    """Return the task that an update with start or a deduplicated submission with this key has reached, or None."""
-    for number in store.update_index.by_submission.get((namespace, key), ()):
-        update = store.updates.records[number]
-        return KeyUse(update.first_run, update.submission_digest or b"")
-    return _find_recorded(store, namespace, key)
+    """Return the task that a pending update with start or a recent duplicate with this key has reached, or None."""
+    pending = updates.find_pending_start(store, namespace, key)
+    return pending or read_key_use(archive.find_recent(store, name_submission(namespace, key)))
 
 
-def _find_recorded(store: Store, namespace: str, key: str) -> KeyUse | None:
-    known = store.idempotency.records.get(_submission_key(namespace, key))
-    if known is None or not known.result.value:
-        return None
-    return KeyUse(TaskId(known.result.value[0]), known.digest)
-
-
-def _submission_key(namespace: str, key: str) -> str:
-    """Build a record key. The keys of other commands start with a principal, which has no control characters."""
-    return f"\0{namespace}/{key}"
-
-
-def _store_result(store: Store, key: str, digest: bytes, result: Done, principal: str, is_workflow_call: bool) -> None:
-    if key in store.idempotency.records:
-        return
-    if len(store.idempotency.records) >= MAX_RECORDS:
-        store.idempotency.drop(store.idempotency_index.next_eviction())
-    store.now.idempotency_seq += 1
-    until = store.now.elapsed + (WORKFLOW_CALL_RETENTION_MS if is_workflow_call else RETENTION_MS)
-    share = f"{principal}\0workflows" if is_workflow_call else principal
-    store.idempotency.put(IdempotencyRecord(key, store.now.idempotency_seq, until, digest, result, share))
-    store.timers.expect(until)
+def _put_key(store: Store, name: str, namespace: str, record: KeyRecord, is_workflow_call: bool) -> None:
+    """Archive a key. It belongs to no task, so that a purge does not let a repeated request reach a later run."""
+    if archive.find_recent(store, name) is None:
+        archive.put(store, name, namespace, NO_TASK, pack(record), is_failure=is_workflow_call)

@@ -18,7 +18,6 @@ import msgspec
 from quorate.consensus.fsm.codec import DecodedEntry, decode_entry
 from quorate.consensus.fsm.dispatch import apply_op
 from quorate.consensus.fsm.housekeeping import Housekeeper
-from quorate.consensus.fsm.idempotency import KeyUse, find_duplicate, find_key_use
 from quorate.consensus.fsm.proposal_dedup import ACKNOWLEDGED, ProposalDedup
 from quorate.consensus.fsm.queries import kv, reservations, tasks
 from quorate.consensus.fsm.queries.coordination import CoordinationQueries
@@ -99,7 +98,6 @@ class StateMachine:
         self.dump = store.dump
         self.counts = partial(tasks.counts, store)
         self.select_newest = partial(tasks.select_newest, store)
-        self.find_duplicate = partial(find_duplicate, store)
         self.plan_retry = partial(plan_retry, store)
         self.find_obstacle = partial(find_obstacle, store)
         self.is_needed = partial(is_needed, store)
@@ -230,7 +228,6 @@ class StateMachine:
         store = self._store
         records = TASK_RECORD_BYTES * (len(self.tasks) + len(self.tombstones) + len(store.updates.records))
         payload = max(store.live_bytes, store.tombstone_bytes)  # The two overlap.
-        payload += store.update_index.reply_bytes.total
         return records + payload + self.kv_bytes + self.checkpoint_bytes
 
     @property
@@ -297,13 +294,6 @@ class StateMachine:
         """Return the tasks that are running on a peer."""
         return self._store.running.get(peer, {}).values()
 
-    def has_applied(self, idempotency_key: str) -> bool:
-        """Return whether the result of an `IdempotentCommand` with this key is retained."""
-        return idempotency_key in self._store.idempotency.records
-
-    def find_key_use(self, namespace: str, key: str) -> KeyUse | None:
-        return find_key_use(self._store, namespace, key)
-
     def by_key(self, namespace: str, key: str) -> TaskId | None:
         """Return the ID of the unfinished or recently ended task that has this idempotency key, or None."""
         return self._store.keys.get((namespace, key))
@@ -316,11 +306,6 @@ class StateMachine:
         latest = self._store.by_seq[seqs[-1]]
         receiver = self.workflows.find_receiver(latest) if self.workflows.is_workflow(latest) else None
         return receiver or latest.id
-
-    def find_recipient(self, key: str) -> str:
-        """Return the task that `IdempotentCommand.recipient` has recorded under a key, or ""."""
-        known = self._store.idempotency.records.get(key)
-        return known.result.value[0] if known is not None and known.result.value else ""
 
     def dependents_of(self, task: TaskId) -> Iterator[Task]:
         """Iterate over the unfinished tasks that depend on `task`, in submission order."""

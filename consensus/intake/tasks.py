@@ -9,6 +9,8 @@ lookup is repeated.
 from collections.abc import Callable, Sequence
 from functools import partial
 
+from msgspec.structs import replace
+
 from quorate.consensus.execution.attempts import AttemptManager
 from quorate.consensus.execution.plugins import TaskAnnotator
 from quorate.consensus.fsm.codec import read_command
@@ -27,6 +29,7 @@ from quorate.consensus.protocol.commands import (
 from quorate.consensus.protocol.commands.coordination import CloseClientSession
 from quorate.consensus.protocol.levels import pack
 from quorate.consensus.replica.archives import restore_archives
+from quorate.consensus.replica.keys import KeyedCommand, find_outcome
 from quorate.consensus.replica.lookup import (
     HISTORY_INCOMPLETE,
     READ_FAILED,
@@ -62,12 +65,39 @@ class Intake(WaitList):
         self._annotator = annotator
 
     def propose(self, command: Command, deadline: float, reply: Reply) -> None:
-        """Replicate a client command that needs no data from the history of finished tasks."""
+        """Replicate a client command. If it repeats an idempotency key, reply with the first outcome instead."""
         replica = self._replica
         if replica.reject_if_unavailable(reply):
             return
+        if isinstance(command, IdempotentCommand) or (isinstance(command, SendSignal) and command.update_key):
+            on_outcome = self._repeat_if_stale(deadline, partial(self.propose, command, deadline, reply), reply)
+            self._with_history(deadline, reply, partial(self._propose_once, command, deadline, on_outcome))
+            return
         propose = replica.propose_reserved if isinstance(command, RELEASE_COMMANDS) else replica.propose
         propose(self._annotator.annotate_command(command), deadline, reply)
+        self._claim_signalled(command)
+
+    def _propose_once(self, command: KeyedCommand, deadline: float, reply: Reply, *, is_current: bool = False) -> None:
+        """Propose a command unless its key is in use. A replica that finds the key catches up and looks again."""
+        replica = self._replica
+
+        def on_read(index: int | None) -> None:
+            if index is None:
+                reply(READ_FAILED, 0)
+            else:
+                look_again = partial(self._propose_once, command, deadline, reply, is_current=True)
+                self._with_history(deadline, reply, look_again)
+
+        outcome = find_outcome(replica, command)
+        if outcome is None:
+            replica.propose(replace(command, lookup_index=replica.machine.index), deadline, reply)
+            self._claim_signalled(command)
+        elif is_current:
+            reply(outcome, replica.machine.index)
+        else:
+            replica.read(deadline, on_read)
+
+    def _claim_signalled(self, command: Command) -> None:
         request = read_command(command.command) if isinstance(command, IdempotentCommand) else command
         if isinstance(request, SendSignal):
             self._attempts.claim_with_signal(request.task)
@@ -161,8 +191,11 @@ class Intake(WaitList):
                 restore_archives(replica, [record], deadline, lambda problem: reply(problem, 0) if problem else start())
                 return
             retry = look_up_retry(replica, record, rerun=rerun)
-            command = IdempotentCommand(key, pack(retry)) if key else retry
-            replica.propose(command, deadline, self._repeat_if_stale(deadline, start, reply))
+            on_outcome = self._repeat_if_stale(deadline, start, reply)
+            if key:
+                self._propose_once(IdempotentCommand(key, pack(retry)), deadline, on_outcome)
+            else:
+                replica.propose(retry, deadline, on_outcome)
 
         start = partial(self._with_history, deadline, reply, look_up)
         if not replica.reject_if_unavailable(reply):

@@ -88,6 +88,9 @@ class ForwardLookup(msgspec.Struct, frozen=True, array_like=True, tag="forward_l
     lookup: FindTask
 
 
+KEY_EXPIRED = "key_expired"
+
+
 class ForwardSignal(msgspec.Struct, frozen=True, array_like=True, tag="forward_signal"):
     """Signal a workflow in another shard. The reply has its ID, and takes longer for a large body."""
 
@@ -98,6 +101,8 @@ class ForwardSignal(msgspec.Struct, frozen=True, array_like=True, tag="forward_s
     key: str
     """The idempotency key, or "" if the submission has its own."""
     is_start: bool = False
+    unconfirmed_ms: int = 0
+    """The time since the call was recorded. If its key may have expired by now, the reply is `KEY_EXPIRED`."""
     principal: str = ""
     """The peer fills in this field and the next from the attempt."""
     trace: str = ""

@@ -268,8 +268,14 @@ class HistoryPort(Protocol):
     def find_record_at(self, end_seq: int) -> ArchivedRecord | None:
         """Look up an archived record by its number."""
 
-    def records_of(self, task: TaskId, limit: int) -> list[ArchivedRecord]:
-        """Return up to `limit` of the named records that belong to a task."""
+    def records_of(self, task: TaskId, after_end: int, limit: int) -> list[ArchivedRecord]:
+        """Return the next named records of a task after a number, in order. A record may be listed twice.
+
+        The list has at most `limit` items, and is empty only if no record remains.
+        """
+
+    def used_names(self, names: Sequence[str]) -> set[str]:
+        """Return a subset of `names` that includes every name for which `find_record` finds a record."""
 
     def used_keys(self, namespace: str, keys: Sequence[str]) -> set[str]:
         """Return a subset of `keys` that includes every key for which `find_key` finds a task.

@@ -10,9 +10,12 @@ from typing import NamedTuple
 
 import msgspec
 
+from quorate.consensus.fsm.records.keys import KeyUse
+from quorate.consensus.fsm.store.updates import is_repeated
 from quorate.consensus.protocol.commands import FinishedDependency, Refused, Rejection, RetryTask
 from quorate.consensus.protocol.levels import pack
 from quorate.consensus.replica.archives import read_archive
+from quorate.consensus.replica.keys import find_key_use, find_key_uses, find_update
 from quorate.consensus.replica.replica import Replica
 from quorate.conversion.blobs import find_blobs
 from quorate.conversion.plain import TAG
@@ -85,9 +88,12 @@ def look_up_submission(replica: Replica, tasks: Sequence[NewTask]) -> Submission
     if shard_map is not None and (rejection := check_dependency_shards(shard_map, replica.settings.shard, tasks)):
         return rejection
     duplicates: dict[TaskId, TaskId] = {}
-    finished = _find_by_keys(replica, tasks)
+    finished, recorded = _find_by_keys(replica, tasks), find_key_uses(replica, tasks)
     for task in tasks:
-        first = (finished.get(task.id) or replica.machine.find_duplicate(task)) if task.key else None
+        try:
+            first = finished.get(task.id) or recorded.get(task.id) or _find_sent_update(replica, task)
+        except Rejection as reuse:
+            return reuse.outcome
         if first is None:
             continue
         if first.digest != task.digest:
@@ -262,7 +268,7 @@ def find_addressed(replica: Replica, address: Address) -> Task | None:
     task = None if found is None else replica.find(found.id if isinstance(found, Task) else found)
     if task is not None or address.handler:
         return task and find_latest_run(replica, task)
-    duplicate = machine.find_key_use(address.namespace, address.key)
+    duplicate = find_key_use(replica, address.namespace, address.key)
     return None if duplicate is None else replica.find(duplicate.id)
 
 
@@ -294,6 +300,15 @@ def _find_by_key(replica: Replica, task: NewTask) -> Task | None:
         found = replica.ports.history.find_key(task.namespace, task.key)
         return None if found is None else replica.find(found.id)
     return None if known in replica.machine.tasks else replica.find(known)
+
+
+def _find_sent_update(replica: Replica, task: NewTask) -> KeyUse | None:
+    """Return the receiver of an update with start, if it has already received that update without start."""
+    signal = task.signal
+    if signal is None or not signal.is_update or (receiver := replica.machine.workflows.find_receiver(task)) is None:
+        return None
+    known = find_update(replica, receiver, task.key)
+    return KeyUse(receiver, task.digest) if is_repeated(known, signal.name, signal.value) else None
 
 
 def _redirect_dependencies(task: NewTask, duplicates: dict[TaskId, TaskId]) -> NewTask:

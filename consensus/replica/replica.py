@@ -4,7 +4,7 @@ A write follows this path: `Replica.propose`, `Proposer.step`, `Leader.append_ba
 entry is committed, `Peer.apply`.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from math import inf
 from typing import Any
@@ -299,11 +299,19 @@ class Replica:
 
     def find_record(self, name: str) -> ArchivedRecord | None:
         """Look up the newest retained record with a name in the local state and history."""
-        recent = self.machine.find_recent(name)
-        if recent is not None:
-            return recent
-        row = self.ports.history.find_record(name)
-        return row if row is not None and self.history_floor().retains(row) else None
+        return self.find_records((name,)).get(name)
+
+    def find_records(self, names: Sequence[str]) -> dict[str, ArchivedRecord]:
+        """Call `find_record` for several names. Most names are new, and one query rules those out."""
+        history = self.ports.history
+        used = history.used_names(names)
+        found: dict[str, ArchivedRecord] = {}
+        for name in names:
+            if (recent := self.machine.find_recent(name)) is not None:
+                found[name] = recent
+            elif name in used and (row := history.find_record(name)) and self.history_floor().retains(row):
+                found[name] = row
+        return found
 
     def find_record_at(self, end_seq: int) -> ArchivedRecord | None:
         """Look up a part of an archive. It lasts as long as its task is found, so its age is not checked."""

@@ -84,9 +84,8 @@ class CoordinationWaiters(Waiters[int, WaitResult]):
                 self._wake(request, result)
 
     def _current_result(self, request: int) -> WaitResult | None:
-        update = self._machine().workflows.updates.get(request)
-        if update is not None:
-            return None if update.state == "pending" else SETTLED
+        if request in self._machine().workflows.pending_updates:
+            return None
         coordination = self._machine().coordination
         record = coordination.generations.get(request) or coordination.votes.get(request)
         if record is not None:

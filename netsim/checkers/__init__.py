@@ -111,7 +111,7 @@ from quorate.netsim.checkers.submissions import (
     UniqueWhilePending,
 )
 from quorate.netsim.checkers.timestamps import BoundedTimestamps, ClusterTimeFollows
-from quorate.netsim.checkers.updates import StartSignalsDelivered, UpdatesAnswered
+from quorate.netsim.checkers.updates import KeysRemembered, StartSignalsDelivered, UpdatesAnswered
 from quorate.netsim.checkers.workflows import (
     CacheIsCurrent,
     ChildrenSurviveDeploys,
@@ -154,6 +154,7 @@ _SCRIPT_CHECKERS: tuple[type[Checker], ...] = (
     DivergenceHeld,
     ChildrenSurviveDeploys,
     StepsCommittedOnce,
+    KeysRemembered,
     StartSignalsDelivered,
     UpdatesAnswered,
     SignalsSentOnce,

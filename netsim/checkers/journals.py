@@ -51,7 +51,7 @@ WORKFLOW_INDEXES = (
 def _as_written(event: JournalEvent) -> JournalEvent:
     """Return an event without what the state machine adds to a record or removes from it."""
     if isinstance(event, Replied):
-        return replace(event, result=None)
+        return replace(event, result=None, update_key="")
     return replace(event, peer="") if isinstance(event, Ended) else event
 
 

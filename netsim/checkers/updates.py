@@ -1,15 +1,16 @@
-"""Check signals with start and the replies to updates, from what the scripted workflows and their clients saw.
+"""Check signals with start, updates and their keys, from what the scripted workflows and their clients saw.
 
 Invariants:
 - Each acknowledged signal with start is read once and in order, or a run that has read none reports it as dropped.
   Only a run that was ended by force may have read a signal without recording that.
 - An update has one outcome. It is the reply of the run that read it, or says that no run did.
+- A request that is repeated after its key has left the replicated state gets its first outcome, from every peer.
 """
 
 from collections import Counter, defaultdict
 
 from quorate.consensus.protocol.events import TaskEvent
-from quorate.netsim.checkers.core.checker import TaskEventChecker
+from quorate.netsim.checkers.core.checker import Checker, TaskEventChecker
 from quorate.netsim.world.workflows import WORKFLOWS
 from quorate.scheduling.model.journal import AcceptCancel
 from quorate.scheduling.model.task import State, Task, TaskId
@@ -44,6 +45,15 @@ class _RunChecker(TaskEventChecker):
         cleaned_up = {fence for fence, attempt in log.attempts.items() if isinstance(attempt.outcome, AcceptCancel)}
         forced = {run.id for _, run in runs.values() if run.state is State.CANCELLED and run.fence not in cleaned_up}
         return readers, forced
+
+
+class KeysRemembered(Checker):
+    name = "keys_remembered"
+
+    def end(self) -> None:
+        for request, first, repeated in self.record.late_repetitions:
+            if repeated != first:
+                raise self.violation(f"{request} returned {first}, but its repetition returned {repeated}")
 
 
 class StartSignalsDelivered(_RunChecker):

@@ -279,6 +279,7 @@ class WorkflowParams(StrictSpec, frozen=True, tag="workflow"):
         change_s: The time after the submission at which incompatible code is deployed for two seconds.
         loses_worker: Whether each attempt is lost with its shared worker, unless it runs isolated.
         priority: The priority of the workflow, which its calls inherit.
+        repeats_keys: Whether the client repeats its requests once their keys have left the replicated state.
     """
 
     actions: tuple[WorkflowAction, ...] = ("step", "child")
@@ -294,6 +295,7 @@ class WorkflowParams(StrictSpec, frozen=True, tag="workflow"):
     change_s: Seconds = 0.0
     loses_worker: bool = False
     priority: Priority = 0
+    repeats_keys: bool = False
 
 
 OperationParams = (

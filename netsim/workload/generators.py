@@ -313,7 +313,7 @@ def _workflows(rng: SeededEntropy, at: float, count: int, _conditions: Condition
     params = generate_workflow(rng, longest_s=0.3)
     if count % 2:
         params = replace(params, actions=("send", *params.actions))
-    params = replace(params, loses_worker=count % 5 == 4, priority=5 * (count % 7 == 6))
+    params = replace(params, loses_worker=count % 5 == 4, priority=5 * (count % 7 == 6), repeats_keys=count % 4 == 2)
     yield Operation(at=at, do="run_workflow", key=f"workflow{count}", params=params)
 
 
@@ -327,6 +327,7 @@ def _updates(rng: SeededEntropy, at: float, count: int, _conditions: Conditions)
         signals=2 + rng.below(5),
         stop=rng.choice(stops),
         stop_s=rng.rounded(0.05, 0.5, 3),
+        repeats_keys=count % 2 == 0,
     )
     yield Operation(at=at, do="send_updates", key=f"cart{count}", params=params)
 

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from quorate.consensus.protocol.commands import (
     Cancel,
+    Claim,
     Command,
     Done,
     IdempotentCommand,
@@ -20,8 +21,9 @@ from quorate.consensus.protocol.commands import (
     Refused,
     SendSignal,
 )
+from quorate.consensus.replica.keys import find_update
 from quorate.consensus.replica.lookup import find_latest_run
-from quorate.consensus.replica.proposer import Reply
+from quorate.consensus.replica.proposer import Reply, ignore
 from quorate.netsim.scenario.operations import WorkflowParams
 from quorate.netsim.workload.base import Connection, SimClient
 from quorate.netsim.world.clock import WALL_START_MS
@@ -37,6 +39,8 @@ TIMEOUT_MS = 800
 FINAL_REJECTIONS = ("already_ended", "not_found", "not_failed", "not_retryable", "already_rerun")
 RERUN_DELAYS_S = (0.0, 0.0, 2.0)
 """The first two requests for a rerun are concurrent, usually through different peers."""
+REPEAT_AFTER_S = 17.0
+"""The time after which a key has left the replicated state, and is only in the history."""
 UNFINISHED = "requests for workflows have not succeeded"
 
 Send = Callable[[Connection, Reply], None]
@@ -46,6 +50,10 @@ class WorkflowClient(SimClient):
     def start(self) -> None:
         self._params, self._started_at = self.operation.params_as(WorkflowParams), self.world.now
         self.via = "any"
+        self._repeated: set[str] = set()
+        self._begin()
+
+    def _begin(self) -> None:
         self._request(0.0, self._submit, self._on_submitted)
 
     def _request(
@@ -78,6 +86,36 @@ class WorkflowClient(SimClient):
 
         self.world.after(delay_s, end_delay)
         return partial(self.world.after, 0.0, end_delay)
+
+    def _repeat_late(self, label: str, send: Send, first: Done) -> None:
+        """Send an acknowledged request again through every peer, once its key is only in the history."""
+        if not self._params.repeats_keys or label in self._repeated:
+            return
+        self._repeated.add(label)
+
+        def send_and_record(connection: Connection, reply: Reply) -> None:
+            def record(outcome: Outcome, index: int) -> None:
+                if isinstance(outcome, Done) or (isinstance(outcome, Refused) and outcome.reason in FINAL_REJECTIONS):
+                    self.record.late_repetitions.append((f"{label} of {self.key}", first, outcome))
+                reply(outcome, index)
+
+            send(connection, record)
+
+        def send_to_all() -> None:
+            for host in self.world.live():
+                connection = Connection(self.shared, host, (self.operation.do, self.key))
+                send_and_record(connection, connection.track())
+
+        self.world.after(REPEAT_AFTER_S - 1.0, self._append_entry)
+        self.world.after(REPEAT_AFTER_S, send_to_all)
+        self._request(REPEAT_AFTER_S, send_and_record)
+
+    def _append_entry(self) -> None:
+        """Propose a command without an effect, because an idle cluster keeps expired records until its next entry."""
+        if leader := self.world.leader():
+            claim = Claim(leader.id, leader.replica.proposer.incarnation, ())
+            leader.replica.propose(claim, leader.now() + RESEND_S, ignore)
+            self.world.wake(leader.id)
 
     def _submit(self, connection: Connection, reply: Reply) -> None:
         params, stop_ms = self._params, max(1, round(self._params.stop_s * 1000))
@@ -122,7 +160,8 @@ class WorkflowClient(SimClient):
         if (run := TaskId(done.value[0])) != self._task:
             self.record.reruns.append((self._task, run))
 
-    def _on_retried(self, _done: Done) -> None:
+    def _on_retried(self, done: Done) -> None:
+        self._repeat_late("the retry", self._retry, done)
         self._signal_after(0)  # The failed workflow may have rejected a signal, so the client sends all of them again.
         if self._params.stop == "revive":
             self._cancel()
@@ -158,16 +197,19 @@ class WorkflowClient(SimClient):
         if number <= self._params.signals:
             signal = msgspec.msgpack.encode(SendSignal(self._task, SIGNAL, b"%d" % number))
             send = partial(_propose, IdempotentCommand(f"{self.key}/{number}", signal))
-            send_now = self._request(self.rng.random() * SIGNAL_GAP_S, send, lambda _done: self._signal_after(number))
+            send_now = self._request(self.rng.random() * SIGNAL_GAP_S, send, partial(self._on_signalled, number, send))
             if self.rng.with_probability(0.5):  # The signal then races with a suspension, a restart or the end.
                 self.world.workflows.watch(self._task, self.world.workflows.count_reached(self._task), send_now)
+
+    def _on_signalled(self, number: int, send: Send, done: Done) -> None:
+        self._repeat_late(f"signal {number}", send, done)
+        self._signal_after(number)
 
 
 class UpdateClient(WorkflowClient):
     """Sends the values 1, 2, 3 and so on with start, and stops the first run. Two of three values are updates."""
 
-    def start(self) -> None:
-        self._params, self.via = self.operation.params_as(WorkflowParams), "any"
+    def _begin(self) -> None:
         self._send_later(1)
 
     def _send_later(self, number: int) -> None:
@@ -195,6 +237,11 @@ class UpdateClient(WorkflowClient):
             return
         self.record.start_signals[self.key, number] = task
         self._request(params.stop_s, partial(self._send, number), partial(self._on_sent, number))
+        self._repeat_late(f"signal with start {number}", partial(self._send, number), done)
+        if number % 3 and params.repeats_keys:
+            update = SendSignal(task, UPDATE, b"%d" % number, f"{self.key}/{number}")
+            self._repeat_late(f"update {number}", partial(_propose, update), Done())
+            self._await_reply(task, number, REPEAT_AFTER_S)
         if number < params.signals:
             self._send_later(number + 1)
         if number == 1:
@@ -204,18 +251,18 @@ class UpdateClient(WorkflowClient):
             elif params.stop == "retry":
                 self._request(params.stop_s, self._retry)
 
-    def _await_reply(self, task: TaskId, number: int) -> None:
+    def _await_reply(self, task: TaskId, number: int, delay_s: float = 0.0) -> None:
         outcomes = self.record.update_outcomes.setdefault((self.key, number), set())
 
         def poll(connection: Connection, reply: Reply) -> None:
-            update = connection.peer.machine.workflows.find_update(task, f"{self.key}/{number}")
+            update = find_update(connection.peer.replica, task, f"{self.key}/{number}")
             if update is None or update.state == "pending":
                 reply(Refused("no_quorum", "the client waits for the reply"), 0)
                 return
             outcomes.add((update.state, update.result))
             reply(Done(), 0)
 
-        self._request(0.0, poll)
+        self._request(delay_s, poll)
 
 
 def _propose(command: Command, connection: Connection, reply: Reply) -> None:

@@ -128,9 +128,12 @@ class SimHistory:
         row = self._rows.get(end_seq)
         return row if isinstance(row, ArchivedRecord) else None
 
-    def records_of(self, task: TaskId, limit: int) -> list[ArchivedRecord]:
+    def records_of(self, task: TaskId, after_end: int, limit: int) -> list[ArchivedRecord]:
         records = [row for _, row in sorted(self._rows.items()) if isinstance(row, ArchivedRecord)]
-        return [record for record in records if record.task == task and record.name][:limit]
+        return [row for row in records if row.task == task and row.name and row.end_seq > after_end][:limit]
+
+    def used_names(self, names: Sequence[str]) -> set[str]:
+        return self._by_name.keys() & names
 
     def used_keys(self, namespace: str, keys: Sequence[str]) -> set[str]:
         return {key for key in keys if (namespace, key) in self._by_key}

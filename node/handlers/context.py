@@ -772,7 +772,7 @@ class Context:
             NotFoundError: The task does not exist.
             ConflictError: The task has ended or is not a workflow.
             RequestRejectedError: The value is too large, or a permission is missing.
-            OutcomeUnknownError: The workflow is in another shard, which has not confirmed the signal for 28 days.
+            OutcomeUnknownError: The workflow is in another shard, which has not confirmed the signal for 27 days.
             NoContextError: The caller is a task or a step.
         """
         if self.workflow is None:

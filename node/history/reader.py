@@ -183,10 +183,9 @@ _RECORD_BY_END = "SELECT checksum, record FROM archived WHERE end_seq = ?"
 _RECORD_BY_NAME = "SELECT checksum, record FROM archived {} WHERE name = ? AND name <> '' ORDER BY end_seq DESC LIMIT 1"
 _RECORDS_OF_TASK = """
 SELECT checksum, record FROM archived INDEXED BY archived_by_task WHERE task = ? AND name <> '' AND task <> ''
+AND end_seq > ? ORDER BY end_seq
 """
-_CHECK_NAME = (
-    f"SELECT 1 WHERE ({_DAMAGED_NAME_ENTRY.format('<', 'DESC')}) OR ({_DAMAGED_NAME_ENTRY.format('>=', 'ASC')})"
-)
+_USED_NAMES = "SELECT name FROM archived {} WHERE name <> '' AND name IN ({})"
 _RECORD_COUNTS_MATCH = """
 SELECT total(name <> '') = (SELECT count(*) FROM archived INDEXED BY archived_by_name WHERE name <> '')
 FROM archived NOT INDEXED
@@ -247,11 +246,22 @@ class HistoryReader:
     def find_record_at(self, end_seq: int) -> ArchivedRecord | None:
         return self._fetch_record(_RECORD_BY_END, (end_seq,))
 
-    def records_of(self, task: TaskId) -> Generator[ArchivedRecord, None, None]:
-        """Yield the named records of a task. Close the iterator to end the read transaction."""
-        with self._cursor(_RECORDS_OF_TASK, (task,)) as cursor:
+    def records_of(self, task: TaskId, after_end: int) -> Generator[ArchivedRecord, None, None]:
+        """Yield the named records of a task in order. Close the iterator to end the read transaction."""
+        with self._cursor(_RECORDS_OF_TASK, (task, after_end)) as cursor:
             for checksum, record in cursor:
                 yield self._decode(_decode_archived, checksum, record)
+
+    def used_names(self, names: Sequence[str], *, scan: bool = False, verify: bool = False) -> set[str]:
+        """Return the names that archived records have. `verify` has the same meaning as for `used_keys`."""
+        if verify and not scan and any(self._execute(_CHECK_NAME, (name,)) for name in names):
+            raise self._index_error("archived_by_name")
+        used: set[str] = set()
+        for start in range(0, len(names), _KEYS_PER_QUERY):
+            part = names[start : start + _KEYS_PER_QUERY]
+            sql = _USED_NAMES.format(_SCAN if scan else "INDEXED BY archived_by_name", ",".join("?" * len(part)))
+            used.update([str(row[0]) for row in self._execute(sql, tuple(part))])
+        return used
 
     def used_keys(self, namespace: str, keys: Sequence[str], *, scan: bool = False, verify: bool = False) -> set[str]:
         """Return the keys that tasks have. `verify` also checks the index around each key, which is slower."""

@@ -27,7 +27,9 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import closing, contextmanager
 from functools import partial
+from heapq import merge
 from itertools import islice
+from operator import attrgetter
 from pathlib import Path
 from typing import TypeVar
 
@@ -72,6 +74,7 @@ COUNT_WAIT_S = 2.0
 CHECK_INTERVAL_S = 24 * 3600.0
 
 T = TypeVar("T")
+_end_seq_of = attrgetter("end_seq")
 log = structlog.get_logger("quorate.history")
 
 
@@ -214,11 +217,15 @@ class SqliteHistory:
         with self._report_errors():
             return self._unless_purged(self._loop_reader.find_record_at(end_seq))
 
-    def records_of(self, task: TaskId, limit: int) -> list[ArchivedRecord]:
-        rows = {row.end_seq: row for row in self._buffer.records() if row.task == task and row.name}
-        with self._report_errors(), closing(self._loop_reader.records_of(task)) as durable:
-            rows.update({row.end_seq: row for row in islice(filter(self._unless_purged, durable), limit)})
-        return [rows[end_seq] for end_seq in sorted(rows)[:limit]]
+    def records_of(self, task: TaskId, after_end: int, limit: int) -> list[ArchivedRecord]:
+        buffered = [row for row in self._buffer.records() if row.task == task and row.name and row.end_seq > after_end]
+        with self._report_errors(), closing(self._loop_reader.records_of(task, after_end)) as durable:
+            rows = merge(sorted(buffered, key=_end_seq_of), durable, key=_end_seq_of)
+            return take_bytes(islice(filter(self._unless_purged, rows), limit), LIST_BYTES)
+
+    def used_names(self, names: Sequence[str]) -> set[str]:
+        query = partial(self._loop_reader.used_names, names, verify=not self._verified.is_set())
+        return {name for name in names if name in self._buffer.by_name} | self._look_up(query)
 
     def used_keys(self, namespace: str, keys: Sequence[str]) -> set[str]:
         query = partial(self._loop_reader.used_keys, namespace, keys, verify=not self._verified.is_set())

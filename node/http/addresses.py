@@ -6,6 +6,7 @@ Invariants:
   key only after that write, so a replica that has the later task also has the record of the write.
 """
 
+from quorate.consensus.replica.keys import find_recipient
 from quorate.consensus.replica.lookup import find_addressed
 from quorate.node.admission.errors import not_found
 from quorate.node.http.request import HttpRequest, address_key
@@ -23,7 +24,10 @@ def resolve_address(service: HttpService, request: HttpRequest) -> None:
     """Set the task ID of a request from the local replica, or raise `ProblemError` if no task has its address."""
     address, replica = request.address, service.peer.replica
     assert address is not None
-    task_id = replica.machine.find_recipient(address_key(request)) or address.id
+    task_id = address.id
+    if key := address_key(request):
+        service.require_history()
+        task_id = find_recipient(replica, key) or task_id
     if not task_id:
         task = find_addressed(replica, address)
         if task is None or task.id not in replica.machine.tasks:

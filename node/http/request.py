@@ -394,8 +394,8 @@ def _percent_decode(raw_path_param: str) -> str:
 def make_idempotent(request: HttpRequest, command: Command, scope: str = "") -> Command:
     """Wrap a command with the request's idempotency key, if it has one.
 
-    For at least an hour, repeating the key returns the first outcome without applying the command again. Reusing the
-    key for a different command in the same `scope` fails with 422.
+    While the history retains the key, repeating it returns the first outcome without applying the command again.
+    Reusing the key for a different command in the same `scope` fails with 422.
     """
     key = scoped_idempotency_key(request)
     if not key:

@@ -41,7 +41,7 @@ class UpdateInfo(msgspec.Struct):
         name: Name of the update.
         key: Idempotency key of the update.
         state: `pending`, and then `replied` or `rejected`. It is `unread` if the workflow ended without reading the
-            update, and `unanswered` if it ended or restarted after reading it. An `expired` reply has been evicted.
+            update, and `unanswered` if it ended or restarted after reading it.
             It is `unknown` if a repeated request is recognized, but its outcome has been deleted.
         value: The reply.
         message: Why the workflow rejected the update, or why there is no reply.

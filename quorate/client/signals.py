@@ -25,7 +25,6 @@ from quorate.conversion.uploads import PendingBlobs
 from quorate.errors import (
     ConnectError,
     OutcomeUnknownError,
-    ReplyExpiredError,
     RequestRejectedError,
     UpdateRejectedError,
     UpdateUnansweredError,
@@ -39,7 +38,7 @@ FIRST_POLL_S = 3.0
 """The first response can warn of a misspelled name, so it must not take long."""
 RESPONSE_GRACE_S = 2.0
 """How long after the caller's timeout the response to the last poll may arrive."""
-NO_REPLY_ERRORS = {"unread": UpdateUnreadError, "unanswered": UpdateUnansweredError, "expired": ReplyExpiredError}
+NO_REPLY_ERRORS = {"unread": UpdateUnreadError, "unanswered": UpdateUnansweredError}
 
 
 async def send_signal(

@@ -19,8 +19,6 @@ TEXT_MAX = 200
 FINGERPRINT_MAX = 4_096
 REJECTION_MAX = 1_000
 REPLY_MAX_BYTES = 2 * 1024 * 1024
-WORKFLOW_CALL_RETENTION_MS = 31 * 24 * 3_600_000
-"""How long a shard recognizes the repetition of a signal from a workflow in another shard."""
 CLOCK_RESET_MS = 10_000
 """If the cluster's time is set back by this much, a workflow's clock and its pending timers move back with it."""
 SIGNAL_NAME_PATTERN = r"[A-Za-z0-9_][A-Za-z0-9_.:-]{0,127}"
@@ -30,7 +28,7 @@ Text = Annotated[str, msgspec.Meta(max_length=TEXT_MAX)]
 SignalNames = Annotated[tuple[Text, ...], msgspec.Meta(max_length=MAX_REPORTED_SIGNALS)]
 CallKind = Literal["task", "detached", "step", "timer", "signal", "find", "send"]
 ObservedKind = Literal["argument", "defaults", "result", "signal", "types", "random", "uuid", "difference", "message"]
-UpdateState = Literal["pending", "replied", "rejected", "unread", "unanswered", "expired"]
+UpdateState = Literal["pending", "replied", "rejected", "unread", "unanswered"]
 Hold = Literal["", "diverged", "value_lost", "journal_full", "needs_intervention"]
 Obstacle = Literal["", "compensated", "continued", "answered", "interrupted", "signal_withdrawn", "journal_lost"]
 """Why an ended workflow cannot be resumed, or "" if it can. See `messages.rejections.OBSTACLES`."""
@@ -137,6 +135,8 @@ class Replied(_Event, frozen=True, tag="replied"):
     result: bytes | None = None
     """The reply. It is stored with the update and not in the journal, because no replay needs it."""
     rejection: Annotated[str, msgspec.Meta(max_length=REJECTION_MAX)] | None = None
+    update_key: Text = ""
+    """The key under which the reply is stored. The state machine fills it in."""
 
 
 class SignalSkipped(_Event, frozen=True, tag="signal_skipped"):

@@ -129,8 +129,10 @@ class Replay:
         """The tasks to submit. Their `Called` records are not in `outbox`, because they may have to wait."""
         self.external_calls: deque[Call] = deque()
         """The lookups of other workflows and the signals to them. Their records are not in `outbox` either."""
-        self.unfinished_sends: dict[TaskId, int] = {}
-        """The signals to other shards whose delivery has begun, each with the Unix time of its record."""
+        self.unfinished_sends: set[TaskId] = set()
+        """The signals to other shards whose delivery has begun."""
+        self.first_sent_ms: dict[TaskId, int] = {}
+        """The Unix time since which each signal may have arrived. Only an error that the code has seen resets it."""
         self.steps: dict[TaskId, Call] = {}
         """The steps to run. The caller removes a step when it starts it."""
         self.unfinished_children: set[TaskId] = set()
@@ -195,7 +197,9 @@ class Replay:
                 case Called():
                     self._load_call(event, entry.at_ms)
                 case Ended():
-                    self.unfinished_sends.pop(event.call, None)
+                    self.unfinished_sends.discard(event.call)
+                    if event.error is not None:
+                        self.first_sent_ms.pop(event.call, None)
                     self.unfinished_children.discard(event.call)
                     if event.result is not None:
                         self._succeeded.add(event.call)
@@ -220,7 +224,8 @@ class Replay:
         if event.kind == "task":
             self.unfinished_children.add(event.call)
         elif event.kind == "send":
-            self.unfinished_sends[event.call] = at_ms
+            self.unfinished_sends.add(event.call)
+            self.first_sent_ms.setdefault(event.call, at_ms)
 
     def _void_failure(self, retried_ms: int) -> None:
         """Forget the calls that a retry repeats, and pause its timers from the failure until the retry."""

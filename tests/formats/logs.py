@@ -144,7 +144,7 @@ def _script_workflows(log: WorkflowHarness) -> None:
     log.suspend(2)
     for number in range(5):
         signal = commands.SendSignal(id_of(2), "deposit", b"100")
-        log.done(commands.IdempotentCommand(f"deposit-{number}", encode(signal)))
+        log.done(commands.IdempotentCommand(f"deposit-{number}", encode(signal), lookup_index=log.machine.index))
     log.start(3)
     log.call(3, new(4, handler="flow"))
     log.claim(4)

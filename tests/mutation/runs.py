@@ -91,6 +91,27 @@ UPDATED = replace(
         ),
     ),
 )
+REPEATED_KEYS = replace(
+    WORKFLOWS,
+    name="keys are repeated late, also through a peer that has missed them",
+    seconds=22.0,
+    load=Load(rate=0.5),
+    faults=(Fault(at=1.5, do="partition", on=("follower",), for_s=19.5),),
+    operations=(
+        Operation(
+            at=2.0,
+            do="run_workflow",
+            key="invoice",
+            params=WorkflowParams(actions=("signal", "signal"), signals=2, repeats_keys=True),
+        ),
+        Operation(
+            at=2.0,
+            do="send_updates",
+            key="cart",
+            params=WorkflowParams(actions=("sleep", "serve", "serve"), run_s=0.2, signals=3, repeats_keys=True),
+        ),
+    ),
+)
 PUBLISHES = replace(
     one_workflow(
         "a workflow publishes around a restart",

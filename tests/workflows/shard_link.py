@@ -12,7 +12,6 @@ import msgspec
 
 import quorate
 from quorate.consensus.execution import handler_rpc
-from quorate.consensus.fsm import idempotency
 from quorate.consensus.protocol.commands import Done, Refused, SendSignal
 from quorate.consensus.protocol.commands.entry import IdempotentCommand
 from quorate.consensus.protocol.handler_rpc import ForwardLookup, ForwardRequest, RpcResponse, TaskReply
@@ -77,12 +76,11 @@ class Link:
 
 
 def open_link(cluster: Cluster, patch: Patcher) -> Link:
-    """Start a recipient, and treat it as a workflow of another shard. Ordinary idempotency keys last for a second."""
+    """Start a recipient, and treat it as a workflow of another shard."""
     cluster.register(receive, send, send_briefly)
     link = Link(cluster, TaskId(receive.options(namespace="north").submit().id))
     patch.setattr(handler_rpc.HandlerRpcService, "_find_task", lambda _self, _find: Refused("cross_shard", ""))
     patch.setattr(handler_rpc, "_delay_forwarding", link.forward)
-    patch.setattr(idempotency, "RETENTION_MS", 1_000)
     for host in cluster._world.hosts.values():
         host.live_peer.handler_rpc.forward = link.forward
     return link

@@ -5,13 +5,11 @@ from typing import Any
 import pytest
 
 import quorate
-from quorate.consensus.protocol.commands import Submit
-from quorate.node.workers.workflows import external
+from quorate.consensus.replica.proposer import ignore
 from quorate.scheduling.model.options import TaskOptions
 from quorate.scheduling.model.task import NewTask, StartSignal
 from quorate.testing import Cluster
 from tests.workflows.shard_link import DAY, Link, event, open_link, send, send_briefly, send_other_value
-from tests.workflows.test_slots import propose
 
 pytestmark = pytest.mark.slow
 
@@ -54,11 +52,21 @@ def test_deploy_that_changes_an_unconfirmed_signal_holds_the_sender(cluster: Clu
     assert link.list_received() == [1]
 
 
-def test_signal_is_not_sent_after_its_key_may_have_expired(link: Link, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(external, "RESEND_LIMIT_MS", 5_000)
+@pytest.mark.parametrize("days", [26, 28])
+def test_retried_sender_repeats_a_signal_only_while_its_key_is_retained(
+    cluster: Cluster, link: Link, days: int
+) -> None:
     link.loses_responses = True
-    with pytest.raises(quorate.TaskFailedError, match=r"OutcomeUnknownError.*has not confirmed the signal event"):
-        send.submit(link.recipient).result()
+    sender = send_briefly.submit(link.recipient)
+    assert isinstance(sender.exception(), TimeoutError)
+    link.loses_responses = False
+    cluster.run(days * DAY)
+    cluster.retry(sender.id)
+    if days == 26:
+        sender.result()
+    else:
+        with pytest.raises(quorate.TaskFailedError, match=r"OutcomeUnknownError.*has not confirmed the signal event"):
+            sender.result()
     assert link.list_received() == [1]
 
 
@@ -70,7 +78,8 @@ def test_key_of_a_signal_with_start_outlives_the_run_that_it_started(cluster: Cl
     def deliver() -> list[Any]:
         peer, signal = cluster._world.hosts[cluster.leader].live_peer, StartSignal("event", b"1", is_workflow_call=True)
         task = NewTask(peer.new_id(), read_one.name, b"{}", key="k", options=TaskOptions(unique_key="u"), signal=signal)
-        propose(cluster, Submit((task,), peer.machine.index))
+        peer.submit((task,), peer.now() + 5, ignore)
+        cluster._world.wake(peer.id)
         cluster.run(1)
         return [run.result for run in cluster.tasks()]
 

@@ -10,7 +10,6 @@ import pytest
 
 import quorate
 from quorate.api.selectors import AddressText
-from quorate.consensus.fsm.store import updates
 from quorate.testing import Cluster, replay_journals, save_journal
 from tests.workflows.test_scenarios import DAY
 
@@ -275,22 +274,6 @@ def test_retry_does_not_contradict_what_callers_were_told(cluster: Cluster, reje
     assert handle.result() == 3
 
 
-def test_limits_evict_the_replies_and_then_the_keys_of_the_largest_tenant(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(updates, "RETAINED_REPLY_BYTES", len('"1.50"') * 3)
-    monkeypatch.setattr(updates, "MAX_SETTLED", 4)
-    cluster.register(sync_cart)
-    small, large = sync_cart.options(namespace="small").submit(), sync_cart.submit()
-    small.update(add, TEA, key="0")
-    for key in "0123":
-        large.update(add, TEA, key=key)
-    assert small.update(add, TEA, key="0") == TEA.price
-    with pytest.raises(quorate.ReplyExpiredError, match="no longer retained"):
-        large.update(add, TEA, key="1")
-    assert large.update(add, TEA, key="0") == 5 * TEA.price
-
-
 @pytest.mark.parametrize("is_purged", [False, True])
 def test_reply_is_deleted_with_the_history(cluster: Cluster, is_purged: bool) -> None:
     cluster.register(sync_cart)
@@ -323,8 +306,8 @@ def test_caller_can_read_what_was_published_before_its_reply(cluster: Cluster) -
 def test_slow_reply_arrives_although_another_run_has_taken_the_address(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    # For this long, the cluster itself remembers which run the address has named.
-    monkeypatch.setattr("quorate.consensus.fsm.idempotency.RETENTION_MS", 1_000)
+    # Otherwise the cluster itself remembers which run the address has named.
+    monkeypatch.setattr("quorate.node.http.addresses.find_recipient", lambda _replica, _key: None)
 
     @quorate.step
     def work() -> None:

@@ -319,8 +319,9 @@ PAGE_BYTES = 1024 * 1024
 class WorkflowQueries:
     def __init__(self, store: Store) -> None:
         self._store = store
-        self.updates = store.updates.records
-        self.find_update = partial(updates.find, store)
+        self.pending_updates = store.updates.records
+        self.find_pending_update = partial(updates.find_pending, store)
+        self.find_pending_start = partial(updates.find_pending_start, store)
         self.find_receiver = partial(find_receiver, store, ending=NO_TASK)
 
     def get(self, task: TaskId) -> WorkflowRecord | None:
@@ -337,12 +338,6 @@ class WorkflowQueries:
 
     def is_waiting(self, task: Task) -> bool:
         return is_waiting(task, self.get(task.id))
-
-    def find_reply(self, task: TaskId, position: int) -> bytes:
-        """Return the reply to the update at a position of a journal, or `b""` if none is retained."""
-        record = self.get(task)
-        update = None if record is None else self.updates.get(updates.find_at(self._store, record, position))
-        return b"" if update is None else update.result
 
     def has_written(self, task: TaskId) -> bool:
         """Return whether the latest attempt of a workflow has appended to its journal."""

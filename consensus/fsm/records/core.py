@@ -9,7 +9,7 @@ from typing import Literal
 
 import msgspec
 
-from quorate.consensus.protocol.commands import Applied, Done, PeerDescriptor, Slots
+from quorate.consensus.protocol.commands import Applied, PeerDescriptor, Slots
 from quorate.consensus.protocol.commands.cluster import ShardGroup
 from quorate.consensus.protocol.commands.entry import NO_ADJUSTMENTS, ClockAdjustments
 from quorate.scheduling.model.declaration import Declaration, Signature
@@ -42,8 +42,6 @@ class StateCounters(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fi
     """The most recently issued key-value version."""
     tickets: Count = 0
     """The last number given to a lock request, barrier generation, barrier arrival or vote."""
-    idempotency_seq: Count = 0
-    """Number of idempotency records created."""
     reconciled: Count = 0
     """The last value of the counter that numbers network partitions, conflicts and conflict resolution tasks."""
     clients_renewed: Ms = 0
@@ -215,21 +213,6 @@ class HandlerRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fi
     def declaration_on(self, peer: str) -> Declaration | None:
         """Return the declaration of a live peer that provides the handler."""
         return self.differing.get(peer, self.declared)
-
-
-class IdempotencyRecord(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
-    """The result of a command that was sent with an idempotency key."""
-
-    key: str
-    number: Count
-    """Sequence number, which determines the order of expiry."""
-    until: Instant
-    """Cluster monotonic time (ms) at which the record expires."""
-    digest: bytes
-    """Hash of the command, used to detect reuse of the key for a different command."""
-    result: Done
-    principal: str = ""
-    """The principal whose share of the table this record uses."""
 
 
 PURGED_BLOCK_SIZE = 4_096

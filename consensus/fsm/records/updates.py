@@ -1,14 +1,14 @@
-"""The records of updates, which are signals with a reply, and their in-memory index."""
+"""The records of updates, which are signals with a reply, and the in-memory index of the pending ones."""
 
 import msgspec
 
-from quorate.consensus.fsm.records.sorted_index import Counts, Groups, LargeGroups, SortedIndex
-from quorate.conversion.blobs import value_size
+from quorate.consensus.fsm.records.sorted_index import Groups, LargeGroups
+from quorate.scheduling.model.history import ArchivedRecord
 from quorate.scheduling.model.journal import UpdateState
-from quorate.scheduling.model.types import Count, Instant, TaskId
+from quorate.scheduling.model.types import Count, TaskId
 
 UPDATE_BYTES = 1_024
-"""The approximate memory of an update without its reply."""
+"""The approximate memory of a pending update."""
 
 
 class UpdateRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
@@ -28,27 +28,13 @@ class UpdateRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fie
     result: bytes = b""
     detail: str = ""
     """The message of a rejection, or what the workflow did instead of replying: `restarted`, or its final state."""
-    until_elapsed: Instant = 0
-    """The cluster monotonic time at which the record expires, or 0 while the update is pending."""
 
 
-class FairEviction:
-    """Orders settled updates for eviction, so that one tenant cannot displace those of the others."""
+_decode = msgspec.msgpack.Decoder(UpdateRecord).decode
 
-    def __init__(self) -> None:
-        self.total = 0
-        self._sizes: Counts[str] = Counts()
-        self._by_age: LargeGroups[str, tuple[int, int]] = LargeGroups()
 
-    def adjust(self, update: UpdateRecord, size: int, change: int) -> None:
-        self.total += change * size
-        self._sizes.adjust(update.namespace, change * size)
-        self._by_age.adjust(update.namespace, (update.until_elapsed, update.number), change)
-
-    def find_next(self) -> int:
-        """Return the number of the oldest update in the namespace that uses the most."""
-        largest = max(self._sizes, key=lambda namespace: (self._sizes[namespace], namespace))
-        return self._by_age[largest][0][1]
+def read_update(record: ArchivedRecord | None) -> UpdateRecord | None:
+    return None if record is None else _decode(record.data)
 
 
 class UpdateIndex:
@@ -58,21 +44,10 @@ class UpdateIndex:
         self.by_submission: Groups[tuple[str, str], int] = Groups()
         """The updates with start by their namespace and key."""
         self.pending: LargeGroups[TaskId, int] = LargeGroups()
-        self.settled: LargeGroups[TaskId, int] = LargeGroups()
-        self.expiring: SortedIndex[tuple[int, int]] = SortedIndex()
-        self.outcomes = FairEviction()
-        self.reply_bytes = FairEviction()
 
     def adjust(self, update: UpdateRecord, change: int) -> None:
         for run in {update.first_run, update.run}:
             self.by_key.adjust((run, update.key), update.number, change)
         if update.submission_digest is not None:
             self.by_submission.adjust((update.namespace, update.key), update.number, change)
-        if update.state == "pending":
-            self.pending.adjust(update.run, update.number, change)
-            return
-        self.settled.adjust(update.run, update.number, change)
-        self.expiring.adjust((update.until_elapsed, update.number), change)
-        self.outcomes.adjust(update, 1, change)
-        if update.result:
-            self.reply_bytes.adjust(update, value_size(update.result), change)
+        self.pending.adjust(update.run, update.number, change)

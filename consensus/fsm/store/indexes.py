@@ -5,8 +5,6 @@ Invariants:
 - The lookup of a task's idempotency key is exact. A match by hash is checked against the task's record, and a key whose
   hash is already taken stays in the dict. The result therefore depends neither on the process's hash seed nor on which
   tasks are packed.
-- The eviction order of idempotency records depends only on the records, so a peer that restored a snapshot evicts the
-  same ones.
 """
 
 from collections import defaultdict
@@ -15,9 +13,8 @@ from contextlib import contextmanager
 from types import MappingProxyType
 from typing import Final
 
-from quorate.consensus.fsm.records.core import IdempotencyRecord
 from quorate.consensus.fsm.records.sort_keys import SEQ_BITS, SortedInts, with_seq
-from quorate.consensus.fsm.records.sorted_index import Counts, IdIndex, LargeGroups, SortedIndex
+from quorate.consensus.fsm.records.sorted_index import Counts, IdIndex, SortedIndex
 from quorate.scheduling.model.task import State, Task, TaskId, TaskRuntime
 
 RUNNING = State.RUNNING
@@ -150,23 +147,6 @@ class KeyIndex:
         """Remove the hash of an ended task's key, if it was packed. The task's tombstone adds the full key again."""
         if self._by_hash.size and self._by_key.get(key := (task.namespace, task.key)) != task.id:
             self._by_hash.discard(hash(key), task.id)
-
-
-class IdempotencyIndex:
-    def __init__(self) -> None:
-        self.by_age: SortedIndex[tuple[int, int, str]] = SortedIndex()
-        """(expiry time, number, key) of each record."""
-        self.by_principal: LargeGroups[str, tuple[int, str]] = LargeGroups()
-        """(number, key) of each principal's records."""
-
-    def adjust(self, record: IdempotencyRecord, change: int) -> None:
-        self.by_age.adjust((record.until, record.number, record.key), change)
-        self.by_principal.adjust(record.principal, (record.number, record.key), change)
-
-    def next_eviction(self) -> str:
-        """Return the key of the oldest record of the principal that has the most records."""
-        largest = max(self.by_principal, key=lambda principal: (len(self.by_principal[principal]), principal))
-        return self.by_principal[largest][0][1]
 
 
 NOTHING: Final[Mapping[str, int]] = MappingProxyType({})

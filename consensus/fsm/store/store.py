@@ -34,7 +34,6 @@ from quorate.consensus.fsm.records.coordination import (
 )
 from quorate.consensus.fsm.records.core import (
     HandlerRecord,
-    IdempotencyRecord,
     JoinTokenRecord,
     NotifyState,
     PeerFailure,
@@ -66,7 +65,7 @@ from quorate.consensus.fsm.records.schedules import ScheduleIndex, ScheduleRecor
 from quorate.consensus.fsm.records.sorted_index import Counts, Groups, LargeGroups, Lookup, SortedIndex
 from quorate.consensus.fsm.records.updates import UPDATE_BYTES, UpdateIndex, UpdateRecord
 from quorate.consensus.fsm.records.workflows import AbandonedChildren, JournalChunk, WorkflowRecord
-from quorate.consensus.fsm.store.indexes import IdempotencyIndex, ResourceUsage, TaskTimers
+from quorate.consensus.fsm.store.indexes import ResourceUsage, TaskTimers
 from quorate.consensus.fsm.store.ready_queue import ReadyQueue
 from quorate.consensus.fsm.store.tables import AnyTable, StateTable, Tables, TaskTable
 from quorate.consensus.fsm.store.throttles import ThrottleIndex, held_key_of, key_of, queue_key_of
@@ -218,7 +217,6 @@ class Store(Tables):
         self.lock_index = LockIndex()
         self.barrier_index = BarrierIndex()
         self.breaker_index = BreakerIndex()
-        self.idempotency_index = IdempotencyIndex()
         self.conflict_index = ConflictIndex()
         self.recovering: Lookup[TaskId, int] = Lookup()
         """Maps each task that a peer failure interrupted to the ID of that failure, until the task runs again."""
@@ -248,9 +246,6 @@ class Store(Tables):
         self.run_times = StateTable[str, RunTime](RunTime, "handler")
         self.primitives = StateTable[Address, Primitive](Primitive, "address", index=self.lock_index.adjust_primitive)
         self.tickets = StateTable[int, LockTicket](LockTicket, "number", index=self._index_ticket)
-        self.idempotency = StateTable[str, IdempotencyRecord](
-            IdempotencyRecord, "key", index=self.idempotency_index.adjust
-        )
         self.generations = StateTable[int, BarrierGeneration](
             BarrierGeneration, "number", index=self.barrier_index.adjust_generation
         )
@@ -685,10 +680,7 @@ class Store(Tables):
 
     def _index_update(self, update: UpdateRecord, change: int) -> None:
         self.update_index.adjust(update, change)
-        if update.state == "pending":
-            self.live_bytes += change * UPDATE_BYTES
-        elif REFERENCE_MARKER in update.result:
-            self.blob_index.count(update.run, update.result, change)
+        self.live_bytes += change * UPDATE_BYTES
 
     def _index_abandoned(self, record: AbandonedChildren, change: int) -> None:
         self.throttle_index.adjust_holder(record.throttle, record.parent, change)

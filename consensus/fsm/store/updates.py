@@ -1,44 +1,58 @@
-"""The storage and retention of updates and their replies.
+"""The storage of updates and their replies.
 
 Invariants:
 - An update is pending exactly while an unfinished workflow can answer it. It is then settled once, and for good.
-- A settled update outlives restarts and the journal. If the replies exceed their budget, the oldest lose their value
-  but keep their key, so that a retry is not applied again.
+- Only pending updates are in the `updates` table. A settled one is an archived record of the run that had it last, so
+  it outlives restarts and the journal, and is purged with that run.
 """
 
 from collections.abc import Container
-from hashlib import blake2b
 
-from quorate.consensus.fsm.records.updates import UpdateRecord
+from msgspec.structs import replace
+
+from quorate.consensus.fsm.records.keys import KeyRecord, KeyUse, hash_bytes, name_submission, name_update
+from quorate.consensus.fsm.records.updates import UpdateRecord, read_update
 from quorate.consensus.fsm.records.workflows import WorkflowRecord
-from quorate.consensus.fsm.store.journals import expiry_after, read
+from quorate.consensus.fsm.store import archive
+from quorate.consensus.fsm.store.journals import read
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.commands import Rejection
+from quorate.consensus.protocol.levels import pack
+from quorate.conversion.blobs import find_blobs
 from quorate.scheduling.model.journal import Signalled, UpdateState
 from quorate.scheduling.model.task import Task, TaskId
 
-MAX_SETTLED = 100_000
-RETAINED_REPLY_BYTES = 64 * 1024 * 1024
-MIN_RETENTION_MS = 3_600_000
 
-
-def find(store: Store, task: TaskId, key: str) -> UpdateRecord | None:
+def find_pending(store: Store, task: TaskId, key: str) -> UpdateRecord | None:
     numbers = store.update_index.by_key.get((task, key))
     return store.updates.records[numbers[0]] if numbers else None
 
 
-def find_at(store: Store, record: WorkflowRecord, position: int) -> int:
-    """Return the number of the update at a position of a journal, or 0."""
+def find_pending_start(store: Store, namespace: str, key: str) -> KeyUse | None:
+    """Return the workflow that a pending update with start has reached, or None."""
+    numbers = store.update_index.by_submission.get((namespace, key))
+    if not numbers:
+        return None
+    update = store.updates.records[numbers[0]]
+    return KeyUse(update.first_run, update.submission_digest or b"")
+
+
+def find_at(store: Store, record: WorkflowRecord, position: int) -> UpdateRecord | None:
+    """Return the update at a position of a journal, if it is pending and that workflow still has it."""
     entries = read(store, record, position, 1)
     signal = entries[0].event if entries else None
     update = store.updates.records.get(signal.update) if isinstance(signal, Signalled) else None
-    return update.number if update is not None and update.run == record.task else 0
+    return update if update is not None and update.run == record.task else None
 
 
-def is_repeated(store: Store, task: TaskId, key: str, name: str, value: bytes) -> bool:
-    """Return whether a workflow has received this update before. Reject a key that belongs to another update."""
-    known = find(store, task, key)
-    if known is not None and (known.name, known.digest) != (name, _hash(value)):
+def find_recent(store: Store, task: TaskId, key: str) -> UpdateRecord | None:
+    """Return an update that is pending or has just been settled. The proposer looks up the older ones."""
+    return find_pending(store, task, key) or read_update(archive.find_recent(store, name_update(task, key)))
+
+
+def is_repeated(known: UpdateRecord | None, name: str, value: bytes) -> bool:
+    """Return whether an update repeats the one that is `known` by its key. Reject it if the two differ."""
+    if known is not None and (known.name, known.digest) != (name, hash_bytes(value)):
         raise Rejection("key_reused", field="Idempotency-Key")
     return known is not None
 
@@ -46,12 +60,8 @@ def is_repeated(store: Store, task: TaskId, key: str, name: str, value: bytes) -
 def create(store: Store, task: Task, key: str, name: str, value: bytes, *, submission: bytes | None = None) -> int:
     """Store a pending update and return its number. `submission` is the request hash of an update with start."""
     number = store.next_ticket()
-    store.updates.put(UpdateRecord(number, task.namespace, key, name, _hash(value), submission, task.id, task.id))
+    store.updates.put(UpdateRecord(number, task.namespace, key, name, hash_bytes(value), submission, task.id, task.id))
     return number
-
-
-def _hash(value: bytes) -> bytes:
-    return blake2b(value, digest_size=16).digest()
 
 
 def move(store: Store, number: int, run: TaskId) -> None:
@@ -62,21 +72,23 @@ def move(store: Store, number: int, run: TaskId) -> None:
 
 
 def settle(store: Store, number: int, state: UpdateState, detail: str = "", result: bytes = b"") -> None:
-    """Store the outcome of an update, unless it already has one."""
-    update, index = store.updates.records.get(number), store.update_index
-    if update is None or update.state != "pending":
+    """Archive the outcome of an update, unless it already has one."""
+    if number not in store.updates.records:
         return
-    with store.updates.edit(update):
-        update.state, update.detail, update.result = state, detail, result
-        update.until_elapsed = expiry_after(store, max(store.bounds.history_ms, MIN_RETENTION_MS))
-    store.timers.expect(update.until_elapsed)
+    update = replace(store.updates.drop(number), state=state, detail=detail, result=result)
     store.output.settled_updates.append(number)
-    if index.outcomes.total > MAX_SETTLED:
-        store.updates.drop(index.outcomes.find_next())
-    while index.reply_bytes.total > RETAINED_REPLY_BYTES:
-        oldest = store.updates.records[index.reply_bytes.find_next()]
-        with store.updates.edit(oldest):
-            oldest.state, oldest.result = "expired", b""
+    data, blobs = pack(update), find_blobs(result)
+    for run in dict.fromkeys((update.first_run, update.run)):
+        archive.put(store, name_update(run, update.key), update.namespace, update.run, data, blobs=blobs)
+    if update.submission_digest is not None:
+        _renew_submission_key(store, update, update.submission_digest)
+
+
+def _renew_submission_key(store: Store, update: UpdateRecord, digest: bytes) -> None:
+    """Let the key of an update with start last as long as the outcome, however long the update was pending."""
+    name = name_submission(update.namespace, update.key)
+    if archive.find_recent(store, name) is None:
+        archive.put(store, name, update.namespace, update.run, pack(KeyRecord(digest, [update.first_run])))
 
 
 def abandon(store: Store, task: TaskId, ending: str, kept: Container[int] = ()) -> None:
@@ -84,8 +96,3 @@ def abandon(store: Store, task: TaskId, ending: str, kept: Container[int] = ()) 
     for number in list(store.update_index.pending.get(task, ())):
         if number not in kept:
             settle(store, number, "unanswered", ending)
-
-
-def purge(store: Store, task: TaskId) -> None:
-    for number in list(store.update_index.settled.get(task, ())):
-        store.updates.drop(number)

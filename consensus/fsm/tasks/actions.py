@@ -8,12 +8,12 @@ from msgspec.structs import replace
 
 from quorate.consensus.fsm.records.core import NotifyState
 from quorate.consensus.fsm.resources.priority import pass_priority_to_children, propagate_urgency, update_boost
-from quorate.consensus.fsm.store import archive, updates
+from quorate.consensus.fsm.store import archive
 from quorate.consensus.fsm.store.retention import delete_rows, is_purged, is_retained
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks.tombstones import drop
 from quorate.consensus.fsm.tasks.transitions import live_task, record_event
-from quorate.consensus.protocol.commands import Done, PurgedTask, PurgeTasks
+from quorate.consensus.protocol.commands import Done, PurgedTask, PurgeRecords, PurgeTasks
 from quorate.consensus.protocol.commands.resources import SetPriority
 from quorate.scheduling.model.options import TaskOptions
 from quorate.scheduling.model.task import TaskId
@@ -46,10 +46,15 @@ def _purge_one(store: Store, target: PurgedTask) -> str:
     elif not is_retained(store, row):
         return "not_found"
     archive.drop_copy(store, task)
-    updates.purge(store, task)
     for footprint in target.rows:
         delete_rows(store, footprint)
     return ""
+
+
+def purge_records(store: Store, command: PurgeRecords) -> None:
+    for task, footprint in command.records:
+        if task not in store.tasks.records and not is_needed(store, task):
+            delete_rows(store, footprint)
 
 
 def set_priority(store: Store, command: SetPriority) -> None:

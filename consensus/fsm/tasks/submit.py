@@ -18,9 +18,10 @@ from collections.abc import Iterable
 import msgspec
 from msgspec.structs import replace
 
-from quorate.consensus.fsm.idempotency import KeyUse, find_duplicate, record_duplicate
+from quorate.consensus.fsm.idempotency import find_key_use, record_duplicate
 from quorate.consensus.fsm.records.conflicts import NO_TASK
 from quorate.consensus.fsm.records.core import NotifyState, Tombstone, unpack_task
+from quorate.consensus.fsm.records.keys import KeyUse
 from quorate.consensus.fsm.resources import namespaces
 from quorate.consensus.fsm.resources.configs import validate_config_reference
 from quorate.consensus.fsm.resources.priority import propagate_urgency, update_boost
@@ -200,7 +201,7 @@ def _first_with_key(
     key = (task.namespace, task.key)
     known = store.keys.get(key)
     if known is None:
-        return request_keys.get(key) or find_duplicate(store, task)
+        return request_keys.get(key) or find_key_use(store, task.namespace, task.key)
     return store.tasks.records.get(known) or store.tombstones.records[known]
 
 

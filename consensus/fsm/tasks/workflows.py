@@ -148,15 +148,16 @@ def _find_awaited(store: Store, record: WorkflowRecord, status: WorkflowStatus) 
 
 def append_record(store: Store, record: WorkflowRecord, event: Record) -> None:
     """Append what a workflow has written, and settle the update that this answers, if any."""
+    update = updates.find_at(store, record, event.position) if isinstance(event, SignalSkipped | Replied) else None
+    number, key = (0, "") if update is None else (update.number, update.key)
     if isinstance(event, SignalSkipped):
-        updates.settle(store, updates.find_at(store, record, event.position), "rejected", event.problem)
+        updates.settle(store, number, "rejected", event.problem)
     elif isinstance(event, Replied):
-        update = updates.find_at(store, record, event.position)
         if event.rejection is None:
-            updates.settle(store, update, "replied", result=event.result or b"null")
+            updates.settle(store, number, "replied", result=event.result or b"null")
         else:
-            updates.settle(store, update, "rejected", event.rejection)
-        event = replace(event, result=None)
+            updates.settle(store, number, "rejected", event.rejection)
+        event = replace(event, result=None, update_key=key)
     journals.append(store, record, event)
 
 
@@ -293,8 +294,10 @@ def survive(store: Store, task: Task, record: WorkflowRecord, error: TaskError) 
 
 def send_signal(store: Store, command: SendSignal) -> None:
     key = command.update_key
-    if key and updates.is_repeated(store, command.task, key, command.name, command.value):
-        return
+    if key:
+        if updates.is_repeated(updates.find_recent(store, command.task, key), command.name, command.value):
+            return
+        store.check_lookup(command.lookup_index)
     task = transitions.live_task(store, command.task)
     record, declared = journals.find_open(store, task.id), store.declaration_of(task.handler)
     if task.runtime is not None and task.runtime.failing:
@@ -335,7 +338,8 @@ def _check_start_signal(store: Store, request: NewTask, receiver: TaskId) -> int
     assert signal is not None
     if options is None or not options.unique_key or options.debounce_ms or request.after:
         raise Rejection("malformed.signal", field="signal")
-    if signal.is_update and updates.is_repeated(store, receiver, request.key, signal.name, signal.value):
+    known = updates.find_recent(store, receiver, request.key) if signal.is_update else None
+    if updates.is_repeated(known, signal.name, signal.value):
         return 0
     record, declared = journals.find_open(store, receiver), store.declaration_of(request.handler)
     if record is None and declared is not None and not declared.is_workflow:
@@ -350,11 +354,11 @@ def send_start_signal(store: Store, request: NewTask, task: Task) -> None:
     assert signal is not None
     assert request.options is not None
     if signal.is_update:
-        if updates.find(store, task.id, request.key) is not None:
+        if updates.find_recent(store, task.id, request.key) is not None:
             return
         update = updates.create(store, task, request.key, signal.name, signal.value, submission=request.digest)
     if signal.is_workflow_call and request.key:
-        record_duplicate(store, request, task.id)  # The key of a new run lasts only as long as the history.
+        record_duplicate(store, request, task.id)  # The key of a new run that succeeds would not last long enough.
     # A fixed deadline or expiry time may have ended this run, and would then end the next one at once.
     options = replace(request.options, expires_at_ms=0)
     start = replace(request, key="", digest=b"", signal=None, waited_ms=0, deadline_ms=0, options=options)

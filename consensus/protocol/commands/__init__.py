@@ -97,6 +97,7 @@ from quorate.consensus.protocol.commands.tasks import (
     OutcomeOp,
     PlannedRecovery,
     PurgedTask,
+    PurgeRecords,
     PurgeTasks,
     ReportStop,
     Requeue,
@@ -127,5 +128,5 @@ Command = (
     | CreateJoinToken | RevokeJoinToken | Join
     | Reconcile | ResolveConflict
     | SetRollout | FinishRollout | DeleteRollout
-    | ActivateShard | TransferNamespace | RecordOwners | RestoreArchive
+    | ActivateShard | TransferNamespace | RecordOwners | RestoreArchive | PurgeRecords
 )  # fmt: skip

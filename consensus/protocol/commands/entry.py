@@ -121,15 +121,11 @@ class IdempotentCommand(LogStruct, frozen=True, tag="idempotent"):
     recipient: tuple[Annotated[str, msgspec.Meta(min_length=1, max_length=512)], TaskId] | None = None
     """If the request named its task by an address, a second key, and the task to record under it for a repetition."""
     is_workflow_call: bool = False
-    """Whether a workflow in another shard sends it, so that its key must last for `WORKFLOW_CALL_RETENTION_MS`."""
+    """Whether a workflow in another shard sends it, so that its key is retained as long as a failure."""
+    lookup_index: Count = 0
+    """The log index at which the history did not have the key. The peer fills it in, as for `Submit`."""
 
 
 def scope_key(principal: str, key: str) -> str:
     """Prefix an idempotency key with its principal. The result is unambiguous, because a principal has no spaces."""
     return f"{principal} {key}"
-
-
-def principal_of(key: str) -> str:
-    """Return the principal of a key from `scope_key`, or "" for any other key."""
-    principal, separator, _ = key.partition(" ")
-    return principal if separator else ""

@@ -22,6 +22,15 @@ class PurgedTask(LogStruct, frozen=True):
     """The task's own row, followed by the other rows of the history that belong to it."""
 
 
+class PurgeRecords(LogStruct, frozen=True, tag="purge_records"):
+    """Delete archived records, such as the replies to updates, unless the task of a record cannot be purged.
+
+    One task can have too many of them for `PurgeTasks`.
+    """
+
+    records: Annotated[tuple[tuple[TaskId, Footprint], ...], msgspec.Meta(max_length=MAX_PURGE)]
+
+
 class PurgeTasks(LogStruct, frozen=True, tag="purge"):
     """Delete finished tasks from the history and free their idempotency keys.
 

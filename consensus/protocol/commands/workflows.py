@@ -42,3 +42,5 @@ class SendSignal(LogStruct, frozen=True, tag="signal"):
     value: bytes
     update_key: Text = ""
     """If set, the signal is an update. The key identifies its reply, and a command that repeats it changes nothing."""
+    lookup_index: Count = 0
+    """For an update, the log index at which the history did not have the key. The peer fills it in."""

@@ -9,7 +9,7 @@ from typing import Literal, NamedTuple
 
 import msgspec
 
-from quorate.consensus.protocol.commands import Outcome, OwnerRecord
+from quorate.consensus.protocol.commands import Applied, Done, Outcome, OwnerRecord
 from quorate.scheduling.model.limits import PrimitiveKind
 from quorate.scheduling.model.task import Task, TaskId
 
@@ -326,6 +326,8 @@ class ClientRecord:
         """The workflow that first received each acknowledged signal with start, by unique key and value."""
         self.update_outcomes: dict[tuple[str, int], set[tuple[str, bytes]]] = {}
         """For those that are updates, the states and replies with which the client's waits have ended."""
+        self.late_repetitions: list[tuple[str, Done, Applied]] = []
+        """For each answer to a request that was repeated late: the request, its first outcome and that answer."""
         self.namespace_writes: list[NamespaceWrite] = []
         self.remote_owners: dict[str, OwnerRecord] = {}
         """The latest record of each namespace that the other shards have."""

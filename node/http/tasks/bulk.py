@@ -43,6 +43,7 @@ from quorate.consensus.protocol.commands import (
     Unknown,
 )
 from quorate.consensus.protocol.commands.tasks import RERUN
+from quorate.consensus.replica.keys import build_record_purges
 from quorate.consensus.replica.lookup import find_latest_run, preview_retry
 from quorate.node.admission.errors import ProblemError, invalid_field, no_quorum, problem_from_outcome
 from quorate.node.http.audit import BulkAudit
@@ -442,7 +443,22 @@ class _BulkAction:
         return None
 
     async def _purge(self, tasks: Sequence[Task], index: int) -> Sequence[ActionResult]:
-        """Purge tasks that were read at a log index."""
+        """Purge tasks that were read at a log index, with the replies to their updates."""
+        try:
+            # The replies go first, because a repetition of an interrupted purge would not find the task.
+            await self._purge_records(tasks)
+            results = await self._purge_rows(tasks, index)
+            # A task may have become free to purge between the two steps.
+            await self._purge_records([task for task, problem in zip(tasks, results, strict=True) if problem is None])
+        except ProblemError as problem:
+            return [problem] * len(tasks)
+        return results
+
+    async def _purge_records(self, tasks: Sequence[Task]) -> None:
+        for command in build_record_purges(self.service.peer.replica, tasks):
+            await self.service.gateway.propose(command, self.timeout_s)
+
+    async def _purge_rows(self, tasks: Sequence[Task], index: int) -> Sequence[ActionResult]:
         for _ in range(MAX_LOOKUPS):
             targets = tuple([purge_target(task) for task in tasks])
             outcome = await self.service.gateway.try_propose(PurgeTasks(targets, index), self.timeout_s)

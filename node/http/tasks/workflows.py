@@ -1,5 +1,6 @@
 """HTTP handlers that send a signal to a workflow and read its journal and its published values."""
 
+from collections.abc import Sequence
 from functools import partial
 
 import msgspec
@@ -12,6 +13,7 @@ from quorate.consensus.fsm.queries.tasks import PAGE_BYTES
 from quorate.consensus.protocol.commands import SendSignal
 from quorate.consensus.protocol.commands.outcomes import reject
 from quorate.consensus.replica.archives import read_journal
+from quorate.consensus.replica.keys import find_update, has_applied
 from quorate.node.admission.errors import ProblemError, problem_from_outcome
 from quorate.node.http.parameters import decode_number_cursor
 from quorate.node.http.request import HttpRequest, scoped_idempotency_key
@@ -27,9 +29,10 @@ from quorate.scheduling.model.task import State, TaskId
 
 @route(api.SIGNAL)
 async def send_signal(service: HttpService, request: HttpRequest) -> TaskInfo:
-    is_repeated = partial(service.peer.machine.has_applied, scoped_idempotency_key(request) + request.task_id)
+    is_repeated = partial(has_applied, service.peer.replica, scoped_idempotency_key(request) + request.task_id)
     if request.is_workflow_call():
         await service.gateway.read_index(request.timeout_s())
+        service.require_history()
         if is_repeated():  # The recipient may have left the history since, and a deploy may have changed the value.
             return TaskInfo(id=request.task_id, state=State.READY)
     signal = await read_signal(service, request)
@@ -74,7 +77,7 @@ async def get_journal(service: HttpService, request: HttpRequest, query: PageQue
     if page.problem:
         raise ProblemError(409, "journal_unreadable", page.problem)
     entries = [render_entry(number, entry) for number, entry in enumerate(page.entries[:limit], cursor)]
-    entries = _add_replies(service, request.task_id, entries)
+    entries = _add_replies(service, request.task_id, page.entries, entries)
     for entry in entries:
         is_task = entry.kind in ("task", "detached")
         entry.is_workflow = is_task and service.peer.machine.workflows.is_declared(entry.name)
@@ -84,13 +87,17 @@ async def get_journal(service: HttpService, request: HttpRequest, query: PageQue
     return JournalInfo(request.task_id, entries, str(end) if end < page.length else None)
 
 
-def _add_replies(service: HttpService, task: TaskId, entries: list[JournalEntryInfo]) -> list[JournalEntryInfo]:
+def _add_replies(
+    service: HttpService, task: TaskId, stored: Sequence[JournalEntry], entries: list[JournalEntryInfo]
+) -> list[JournalEntryInfo]:
     """Add the replies, which are stored outside the journal. Shorten the page if they are large."""
     size_bytes = 0
     for count, entry in enumerate(entries, 1):
-        if entry.event != "replied" or entry.position is None:
+        event = stored[count - 1].event
+        if not isinstance(event, Replied):
             continue
-        reply = service.peer.machine.workflows.find_reply(task, entry.position)
+        update = find_update(service.peer.replica, task, event.update_key)
+        reply = b"" if update is None else update.result
         entry.value = render_value(reply) if reply else None
         size_bytes += len(reply)
         if size_bytes >= PAGE_BYTES:
@@ -108,7 +115,7 @@ def render_entry(number: int, entry: JournalEntry) -> JournalEntryInfo:
         fields["value"] = render_value(event.value)
         fields["start_bytes"] = len(fields.pop("start"))
     elif isinstance(event, Replied):
-        del fields["result"]
+        del fields["result"], fields["update_key"]
     elif isinstance(event, Observed) and event.value is not None:
         fields["value"], fields["has_value"] = render_value(event.value), True
     elif isinstance(event, Ended):

@@ -16,6 +16,7 @@ import msgspec
 from quorate.consensus.protocol.commands import Done, Refused, reject
 from quorate.consensus.protocol.commands.workflows import OutgoingSignal
 from quorate.consensus.protocol.handler_rpc import (
+    KEY_EXPIRED,
     FindTask,
     ForwardLookup,
     ForwardSignal,
@@ -37,14 +38,10 @@ from quorate.node.workers.workflows.children import ChildPayload, find_retry_tim
 from quorate.node.workers.workflows.journal import DELAYING_REJECTIONS, JournalClient
 from quorate.scheduling.model.addresses import Address, parse_address
 from quorate.scheduling.model.hooks import apply_submit_middleware
-from quorate.scheduling.model.journal import WORKFLOW_CALL_RETENTION_MS, Ended, Record
+from quorate.scheduling.model.journal import Ended, Record
 from quorate.scheduling.model.task import TERMINAL_STATES
 from quorate.scheduling.model.types import TaskError
 from quorate.scheduling.workflows.replay import Call, Replay
-
-DAY_MS = 24 * 3_600_000
-RESEND_LIMIT_MS = WORKFLOW_CALL_RETENTION_MS - 3 * DAY_MS
-"""How long a signal to another shard is sent again. The margin covers the drift between the shards' clocks."""
 
 
 class ExternalPayload(NamedTuple):
@@ -124,14 +121,15 @@ class ExternalCaller:
         assert staged.signal is not None
         if not self._is_recorded(call):
             self._record_ahead(staged.signal)
-        elif self._journal.now_ms - self._replay.unfinished_sends[call.id] < RESEND_LIMIT_MS:
-            self._journal.forward(staged.signal, partial(self._on_sent, staged.signal))
         else:
-            problem = (
-                f"the shard of {call.payload.target} has not confirmed the signal {call.record.name} for "
-                f"{RESEND_LIMIT_MS // DAY_MS} days; check whether the recipient has it before you send it again"
-            )
-            self.on_staged(ExternalStaged(Ended(call.id, error=TaskError(OutcomeUnknownError.__name__, problem))))
+            self._send(staged.signal)
+
+    def _send(self, signal: ForwardSignal) -> None:
+        """Send a recorded signal. A call that a retry repeats counts from its first record, because it has that key."""
+        now_ms = self._journal.now_ms
+        first_sent_ms = self._replay.first_sent_ms.get(self._replay.external_calls[0].id, now_ms)
+        signal = msgspec.structs.replace(signal, unconfirmed_ms=max(0, now_ms - first_sent_ms))
+        self._journal.forward(signal, partial(self._on_sent, signal))
 
     def _on_found(self, signal: ForwardSignal | None, response: RpcResponse) -> None:
         if not isinstance(response, TaskReply):
@@ -151,13 +149,19 @@ class ExternalCaller:
                 self._journal.give_up(rejection)
                 return
             self._recorded = call
-            self._journal.forward(signal, partial(self._on_sent, signal))
+            self._send(signal)
 
         self._journal.prepare([call.record], on_answer=send)
 
     def _on_sent(self, signal: ForwardSignal, response: RpcResponse) -> None:
         call = self._replay.external_calls[0]
-        if not isinstance(response, Done):
+        if isinstance(response, Refused) and response.reason == KEY_EXPIRED:
+            problem = (
+                f"the shard of {call.payload.target} has not confirmed the signal {call.record.name}, and may no "
+                "longer recognize a repetition; check whether the recipient has it before you send it again"
+            )
+            self.on_staged(ExternalStaged(Ended(call.id, error=TaskError(OutcomeUnknownError.__name__, problem))))
+        elif not isinstance(response, Done):
             self._on_remote_failure(response)
         elif signal.is_start and isinstance(signal.target, Address):
             receiver = encode_json(response.value[0])

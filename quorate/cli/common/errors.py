@@ -12,7 +12,6 @@ from quorate.errors import (
     NotFoundError,
     OutcomeUnknownError,
     QuorateError,
-    ReplyExpiredError,
     RequestRejectedError,
     TaskCancelledError,
     TaskFailedError,
@@ -76,7 +75,7 @@ def _advise(error: QuorateError) -> tuple[str, ExitCode]:
             return f"Run `quorate task show {origin.task}` for details.", ExitCode.FAILED
         case TaskCancelledError():
             return f"`quorate events {error.task}` shows its timeline.", ExitCode.FAILED
-        case UpdateRejectedError() | UpdateUnreadError() | UpdateUnansweredError() | ReplyExpiredError():
+        case UpdateRejectedError() | UpdateUnreadError() | UpdateUnansweredError():
             return f"Run `quorate task show {error.task}` for details.", ExitCode.FAILED
         case ConnectError():
             return (

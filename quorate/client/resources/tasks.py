@@ -258,8 +258,8 @@ class AsyncTaskMethods(AsyncResource):
             task: Task ID of the workflow.
             signal: A `quorate.Signal`, or its name.
             value: The value that the workflow receives.
-            key: Idempotency key. For an hour, the workflow receives only the first signal with this key. Generated if
-                omitted.
+            key: Idempotency key. The workflow receives only the first signal with this key, for as long as the
+                history retains keys (seven days by default). Generated if omitted.
 
         Returns:
             The workflow. Its `warnings` say if it declares no signal of this name.
@@ -349,7 +349,6 @@ class AsyncTaskMethods(AsyncResource):
             UpdateRejectedError: The workflow rejected the update.
             UpdateUnreadError: The workflow ended without reading the update.
             UpdateUnansweredError: The workflow read the update, and ended or restarted without answering it.
-            ReplyExpiredError: The workflow has replied, but the reply is no longer retained.
             TimeoutError: The workflow has not replied in time. It keeps the update.
             ConflictError: The task had already ended, or is not a workflow.
             RequestRejectedError: As for `signal`, or the key belongs to another update.

@@ -267,13 +267,13 @@ INDEXES = (
     "copy_expiry",
     "descendants",
     "history_index",
-    "idempotency_index",
     "lock_index",
     "notify_queue",
     "recent_expiry",
     "recent_names",
     "resource_usage",
     "schedule_index",
+    "update_index",
     "value_index",
 )
 

@@ -1,14 +1,25 @@
 """Tests for commands with idempotency keys."""
 
+from unittest.mock import ANY
+
 import msgspec
 import pytest
+from msgspec.structs import replace
 
-from quorate.consensus.fsm import idempotency
-from quorate.consensus.fsm.idempotency import RETENTION_MS
-from quorate.consensus.protocol.commands import ChangeValue, IdempotentCommand, Refused, RetryTask
-from quorate.consensus.protocol.commands.entry import scope_key
+from quorate.consensus.fsm.records.keys import KeyRecord, name_command, read_key
+from quorate.consensus.fsm.store.archive import RECENT_MS
+from quorate.consensus.fsm.store.retention import footprint_of
+from quorate.consensus.protocol.commands import (
+    ChangeValue,
+    IdempotentCommand,
+    PurgeRecords,
+    Refused,
+    RetryTask,
+    SendSignal,
+)
 from quorate.scheduling.model.effects import PutValue
-from tests.consensus.fsm.harness import LogHarness, check_invariants, id_of, new
+from quorate.scheduling.model.history import ArchivedRecord
+from tests.consensus.fsm.harness import LogHarness, check_invariants, encode, id_of, new
 
 
 def put(key: str, value: bytes, expect: int | None = None) -> IdempotentCommand:
@@ -34,13 +45,50 @@ def test_rejected_command_does_not_consume_its_idempotency_key() -> None:
     assert log.done(put("k", b"3"))
 
 
-def test_idempotency_key_expires() -> None:
+def test_key_moves_to_the_history_and_a_lookup_that_may_have_missed_it_is_rejected() -> None:
     log = LogHarness()
     first = log.done(put("k", b"1"))
-    log.wait(RETENTION_MS - 2)
-    assert log.done(put("k", b"1")) == first
-    log.wait(1)
-    assert log.done(put("k", b"1")) != first
+    (record,) = log.changes[-1].archived
+    assert (record.name, record.namespace, record.is_failure) == (name_command("k"), "default", False)
+    assert read_key(record) == KeyRecord(ANY, first)
+    log.wait(2 * RECENT_MS)
+    assert not log.machine.recent_records
+    log.rejected(put("k", b"1"), "stale_lookup")
+    check_invariants(log.machine)
+
+
+def test_update_with_a_lookup_that_may_have_missed_its_outcome_is_rejected() -> None:
+    log = LogHarness()
+    log.submit(new(1), new(2))
+    update = SendSignal(id_of(1), "add", b"1", "k", log.machine.index)
+    log.done(update)
+    log.wait(2 * RECENT_MS)
+    log.done(update)
+    assert len(log.machine.workflows.pending_updates) == 1
+    log.cancel(1)
+    log.done(update)
+    log.wait(2 * RECENT_MS)
+    log.rejected(update, "stale_lookup")
+    assert not log.machine.workflows.pending_updates
+
+
+def test_key_of_a_signal_from_another_shard_is_retained_like_a_failure() -> None:
+    log = LogHarness()
+    log.submit(new(1, namespace="north"))
+    log.done(IdempotentCommand("k", encode(SendSignal(id_of(1), "add", b"1")), is_workflow_call=True))
+    assert [(record.namespace, record.is_failure) for record in log.changes[-1].archived] == [("north", True)]
+
+
+def test_records_of_an_unfinished_task_are_not_purged() -> None:
+    log = LogHarness()
+    log.submit(new(1), new(2))
+    log.done(SendSignal(id_of(1), "add", b"1", "k"))
+    log.cancel(1)
+    (record,) = [record for record in log.changes[-1].archived if record.name]
+    log.done(PurgeRecords(((id_of(2), footprint_of(record)),)))
+    assert not log.machine.is_purged(record.end_seq)
+    log.done(PurgeRecords(((id_of(1), footprint_of(record)),)))
+    assert log.machine.is_purged(record.end_seq)
     check_invariants(log.machine)
 
 
@@ -70,15 +118,18 @@ def test_repeating_retry_request_with_same_idempotency_key_does_not_retry_task_a
     log.rejected(retry(2), "key_reused", "Idempotency-Key")
 
 
-def test_full_table_evicts_the_records_of_the_principal_that_has_the_most(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(idempotency, "MAX_RECORDS", 4)
-    log = LogHarness()
-    kept = log.done(put(scope_key("bank", "k"), b"1"))
-    flood = [log.done(put(scope_key("shop", str(n)), b"2")) for n in range(10)]
-    assert log.done(put(scope_key("bank", "k"), b"1")) == kept
-    assert log.done(put(scope_key("shop", "9"), b"2")) == flood[9]
-    assert log.done(put(scope_key("shop", "0"), b"2")) != flood[0]
-    check_invariants(log.machine)
-    log.wait(RETENTION_MS)
-    assert log.done(put(scope_key("bank", "k"), b"1")) != kept
-    check_invariants(log.machine)
+@pytest.mark.slow
+def test_history_keeps_more_than_100_000_keys_while_the_state_stays_small() -> None:
+    log, largest = LogHarness(), 0
+    records: dict[str, ArchivedRecord] = {}
+    for batch in range(240):
+        keys = [f"{batch}/{number}" for number in range(500)]
+        commands = [replace(put(key, b"1"), lookup_index=log.machine.index) for key in keys]
+        records |= {record.name: record for record in log.entry([log.op(each) for each in commands]).archived}
+        log.wait(10_000)
+        largest = max(largest, len(log.machine.recent_records))
+    floor = log.machine.history_floor()
+    assert sum(map(floor.retains, records.values())) == 120_000
+    assert read_key(records[name_command("0/0")]) is not None
+    assert largest <= 1_000
+    assert len(log.machine.dump()) < 200_000

@@ -387,8 +387,8 @@ def resend_remote_signal_with_new_key(patch: Patcher) -> None:
 
 def expire_key_of_remote_signal_early(patch: Patcher) -> None:
     """Keep the idempotency key of a signal from another shard only as long as that of a client's request."""
-    store_result: Any = idempotency._store_result
-    patch.setattr(idempotency, "_store_result", lambda *arguments: store_result(*arguments[:-1], False))
+    put_key: Any = idempotency._put_key
+    patch.setattr(idempotency, "_put_key", lambda *arguments: put_key(*arguments[:-1], False))
 
 
 def send_remote_signal_before_recording_it(patch: Patcher) -> None:

@@ -16,7 +16,7 @@ from quorate.testing import Cluster
 from tests.mutation.patch import Patch
 from tests.mutation.scenarios.harness import SETUP, ReplyRecorder, require
 from tests.mutation.scenarios.upgrades import TRIAL_LEVEL
-from tests.workflows.shard_link import Link, open_link, send, send_other_value
+from tests.workflows.shard_link import DAY, Link, open_link, send, send_briefly, send_other_value
 
 SIGNAL_CHECK = "signals_sent_once"
 VERSION_CHECK = "runtime_version"
@@ -42,13 +42,27 @@ def _require_received(link: Link, expected: list[int]) -> None:
 
 
 def responses_from_another_shard_are_lost() -> None:
-    """Lose the responses to a signal for longer than an ordinary idempotency key lasts, and cut the power meanwhile."""
+    """Lose the responses to a signal, and cut the power meanwhile."""
     with _send_unconfirmed_signal() as (link, sender):
         link.cluster.lose_power(*link.cluster.peers, for_s=1)
         link.cluster.run(10)
         link.loses_responses = False
         sender.result()
         _require_received(link, [1, 1, 2])
+
+
+def sender_in_another_shard_is_retried_late() -> None:
+    """Retry the sender of an unconfirmed signal after an ordinary idempotency key has expired."""
+    with Patch() as patch, Cluster(151) as cluster:
+        link = open_link(cluster, patch)
+        link.loses_responses = True
+        sender = send_briefly.submit(link.recipient)
+        require(sender.exception() is not None, SETUP, "the sender has not failed")
+        link.loses_responses = False
+        cluster.run(8 * DAY)
+        cluster.retry(sender.id)
+        sender.result()
+        _require_received(link, [1])
 
 
 def deploy_changes_signal_to_another_shard() -> None:

@@ -29,7 +29,9 @@ async def test_records_are_found_by_name_number_and_task(harness: HistoryHarness
         history = await harness.reopen()
     assert (history.find_record("key"), history.find_record("other"), history.find_record("")) == (rows[3], None, None)
     assert [history.find_record_at(end) for end in (2, 3, 5)] == [rows[1], None, None]
-    assert history.records_of(TASK, 10) == [rows[0], rows[3]]
+    assert history.records_of(TASK, 0, 10) == [rows[0], rows[3]]
+    assert (history.records_of(TASK, 0, 1), history.records_of(TASK, 1, 1)) == ([rows[0]], [rows[3]])
+    assert history.used_names(["new", "key", ""]) == {"key"}
     assert history.rows_between(0, 9, 10_000) == rows[:4]
     assert history.last_end() == 5
 

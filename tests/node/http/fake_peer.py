@@ -51,6 +51,7 @@ from quorate.consensus.protocol.ports import DiskOp
 from quorate.consensus.protocol.revocations import RevocationChange, with_change
 from quorate.consensus.replica.cluster_time import ClusterTime
 from quorate.consensus.replica.keepalives import ClientRenewals, Confirmation
+from quorate.consensus.replica.keys import KeyedCommand, find_outcome
 from quorate.consensus.replica.reactor import EventSink, Reactor, Subscription
 from quorate.consensus.replica.replica import Replica
 from quorate.consensus.replica.ticker import Ticker
@@ -380,6 +381,11 @@ class FakePeer:
     def propose(self, command: Command, deadline: float, reply: Reply) -> None:
         self.called.append(command)
         self.blobs.register(command)
+        if isinstance(command, KeyedCommand):
+            if self.quorum and (outcome := find_outcome(self.replica, command)) is not None:
+                reply(outcome, self._index)
+                return
+            command = msgspec.structs.replace(command, lookup_index=self.machine.index)
         self._reply_later(command, deadline, reply)
 
     def retry(self, task: TaskId, deadline: float, reply: Reply, key: str = "", *, rerun: bool = False) -> None:
@@ -405,6 +411,12 @@ class FakePeer:
 
     def history_floor(self) -> RetentionFloor:
         return self.machine.history_floor()
+
+    def find_record(self, name: str) -> ArchivedRecord | None:
+        return Replica.find_record(self.replica, name)
+
+    def find_records(self, names: Sequence[str]) -> dict[str, ArchivedRecord]:
+        return Replica.find_records(self.replica, names)
 
     def find_record_at(self, end_seq: int) -> ArchivedRecord | None:
         return self.ports.history.find_record_at(end_seq)

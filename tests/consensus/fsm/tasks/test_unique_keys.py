@@ -6,11 +6,9 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from quorate.consensus.fsm.idempotency import RETENTION_MS
 from quorate.consensus.fsm.tasks.tombstones import TOMBSTONE_MS
 from quorate.consensus.protocol.commands import (
     Finish,
-    IdempotentCommand,
     Limits,
     RetryTask,
     SetLimits,
@@ -68,13 +66,12 @@ def test_retry_of_a_duplicate_returns_the_same_task_after_it_has_ended(log: LogH
     log.submit(unique(2, key="second", digest=b"2"))
     log.run(1)
     log.submit(unique(3))
-    log.wait(2 * TOMBSTONE_MS)
     log.machine = copy_of(log.machine)
     assert log.submit(unique(4, key="second", digest=b"2")) == [id_of(1)]
     log.rejected(Submit((unique(5, key="second", digest=b"other"),), log.machine.index), "key_reused", "key")
     log.rejected(Submit((new(6, key="second"),), log.machine.index), "key_reused", "key")
-    log.wait(RETENTION_MS)
-    assert log.submit(unique(7, key="second", digest=b"2")) == [id_of(3)]
+    log.wait(2 * TOMBSTONE_MS)
+    log.rejected(Submit((unique(7, key="second", digest=b"2"),), 1), "stale_lookup")
 
 
 def test_outdated_history_lookup_is_rejected_before_the_unique_key_is_consulted(log: LogHarness) -> None:
@@ -133,12 +130,4 @@ def test_handler_can_resubmit_its_own_key_but_not_that_of_another_task(log: LogH
     log.done(Finish(id_of(1), log.claim(1), (staged, SetResult(b"1"))))
     assert set(log.machine.tasks) == {id_of(2), id_of(3)}
     assert log.submit(unique(6)) == [id_of(3)]
-    check_invariants(log.machine)
-
-
-def test_command_whose_key_equals_the_record_of_its_own_duplicate_expires_once(log: LogHarness) -> None:
-    log.submit(unique(1))
-    submit = Submit((unique(2, key="k"),), log.machine.index)
-    log.done(IdempotentCommand("\0default/k", msgspec.msgpack.encode(submit)))
-    log.wait(RETENTION_MS)
     check_invariants(log.machine)

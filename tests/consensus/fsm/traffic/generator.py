@@ -6,7 +6,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from quorate.consensus.fsm.codec import read_command
-from quorate.consensus.fsm.store.retention import purge_target
+from quorate.consensus.fsm.store.retention import footprint_of, purge_target
 from quorate.consensus.protocol.codec import decode_op
 from quorate.consensus.protocol.commands import (
     Cancel,
@@ -19,6 +19,7 @@ from quorate.consensus.protocol.commands import (
     OpenSession,
     PeerDescriptor,
     PurgedTask,
+    PurgeRecords,
     PurgeTasks,
     ReportStop,
     Requeue,
@@ -261,9 +262,12 @@ class Traffic:
         held = [task for peer in PEERS for task in self.log.machine.running_on(peer)]
         return sorted(held, key=lambda task: task.seq)
 
-    def purge(self) -> PurgeTasks:
+    def purge(self) -> PurgeTasks | PurgeRecords:
         """Return a purge command for a mix of ended, live and unknown tasks."""
         rng, machine = self.rng, self.log.machine
+        updates = [row for change in self.log.changes[-50:] for row in change.archived if row.name and row.task]
+        if updates and machine.index % 2:
+            return PurgeRecords(tuple([(row.task, footprint_of(row)) for row in updates]))
         named = []
         for _ in range(rng.choice((1, 3))):
             candidate = self.some_id()

@@ -43,7 +43,7 @@ def coordination_command(rng: Random, machine: StateMachine) -> Command:
     if kind == "g":
         return barrier_command(rng, _lease(rng, machine, client))
     if kind == "v":
-        return _value(rng, client)
+        return _value(rng, client, machine.index)
     if kind == "a":
         return _acquire(rng, _lease(rng, machine, client))
     tickets = sorted(machine._store.tickets.records.items())
@@ -87,12 +87,12 @@ def _take_token(rng: Random, lease: str) -> Acquire:
     )
 
 
-def _value(rng: Random, client: str) -> Command:
+def _value(rng: Random, client: str, index: int) -> Command:
     """Return a random command that affects an expiring key, a session-owned key or a counter."""
     key = f"e{rng.randrange(4)}"
     if rng.random() < 0.3:
         command = ChangeValue(IncrementValue("default", key, rng.choice((1, -3))), "ann")
-        return IdempotentCommand(rng.choice("pqrs"), encode(command))
+        return IdempotentCommand(rng.choice("pqrs"), encode(command), lookup_index=index)
     ttl_ms, session = rng.choice(((0, client), (400, ""), (5_000, client)))
     return ChangeValue(PutValue("default", key, b"7", None, ttl_ms, session), "ann")
 

@@ -71,7 +71,7 @@ def workflow_command(rng: Random, machine: StateMachine, new_task: Callable[[], 
     if machine.index % 5 == 0:
         return _signal_with_start(machine, new_task())
     if machine.index % 2:
-        signal = replace(signal, update_key=f"update-{machine.index % 7}")
+        signal = replace(signal, update_key=f"update-{machine.index % 7}", lookup_index=machine.index)
     cancel = Cancel(target, "enough", force=rng.random() < 0.3)
     return rng.choice(
         (
