@@ -77,8 +77,9 @@ def find_prose() -> list[str]:
         path, tree = pending.pop()
         nodes = list(walk_values(tree))
         for node in nodes:
-            if isinstance(node, ast.Constant) and isinstance(node.value, str) and PROSE.search(node.value):
-                found += [] if node.value == OPERATOR else [f"{path}:{node.lineno}: {node.value!r}"]
+            match node:
+                case ast.Constant(str(text)) if text != OPERATOR and PROSE.search(text):
+                    found.append(f"{path}:{node.lineno}: {text!r}")
         for name in {node.id for node in nodes if isinstance(node, ast.Name)}:
             if (definition := find_definition(path, name)) is not None and definition not in visited:
                 visited.add(definition)
