@@ -9,6 +9,7 @@ import msgspec
 
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.fsm.codec import read_command, read_entry
+from quorate.consensus.fsm.store.archive import PART_BYTES, RECENT_MS
 from quorate.consensus.protocol import commands
 from quorate.consensus.protocol.levels import NEWEST, OLDEST
 from quorate.conversion.blobs import identify
@@ -98,6 +99,7 @@ def _script_rare_commands() -> LogHarness:
     _script_shards(log)
     _script_join_tokens(log)
     _script_erasure(log)
+    _script_archives(log)
     _script_blobs(log)
     _script_workflows(log)
     return log
@@ -124,6 +126,17 @@ def _script_join_tokens(log: LogHarness) -> None:
 def _script_erasure(log: LogHarness) -> None:
     log.done(commands.StartErasure())
     log.done(commands.ReportErasure("a", "disk-a", log.machine.erasure_index, ("a", "b")))
+
+
+def _script_archives(log: WorkflowHarness) -> None:
+    """Retry a workflow whose journal has left the state, and leave the journal of another half restored."""
+    for number, size_bytes in ((5, 1), (6, PART_BYTES)):
+        log.start(number)
+        log.signal(number, b"1" * size_bytes)
+        log.raise_error(number)
+    log.wait(2 * RECENT_MS)
+    log.retry_from_history(5)
+    log.done(log.restore_commands(log.row(6))[0])
 
 
 def _script_blobs(log: LogHarness) -> None:
