@@ -27,11 +27,12 @@ from bench.cases.rolling_restart import measure_rolling_restart
 from bench.cases.shards import forwarding, shard_cpu, shard_traffic
 from bench.cases.start_latency import start_latency
 from bench.cases.takeover import takeover
-from bench.cases.workflows import sleeping_workflows, timer_storm, workflow_length
+from bench.cases.workflows import restart_backlog, sleeping_workflows, timer_storm, workflow_length
 from bench.measurement import HEADER, Measurement, format_row, to_json
 
 CASES: dict[str, Case] = {
     "workflow-length": workflow_length,
+    "restart-backlog": restart_backlog,
     "sleeping-workflows": sleeping_workflows,
     "timer-storm": timer_storm,
     "slow-disk": slow_disk,

@@ -55,6 +55,22 @@ def steps(count: int) -> int:
     return functools.reduce(lambda number, _: increment(number), range(count), 0)
 
 
+message = quorate.Signal("message", int)
+begin = quorate.Signal("begin")
+
+
+@quorate.workflow("bench.mailbox")
+def mailbox(count: int, read: int = 0) -> int:
+    """Read `count` messages in order, and restart after each."""
+    if not read:
+        begin.get()
+    if message.get() != read:
+        raise ValueError(f"message {read} is out of order")
+    if read + 1 < count:
+        quorate.restart(count, read + 1)
+    return count
+
+
 @quorate.workflow("bench.children")
 def children(count: int) -> int:
     return functools.reduce(lambda number, _: echo(number + 1), range(count), 0)

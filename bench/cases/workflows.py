@@ -24,6 +24,7 @@ SLOTS = len(IDS) * default_max_threads(detect_resources())
 CROWD = SLOTS * 5 // 4
 CACHE_FILL = 10_000
 """Enough workflows to fill the caches of all peers."""
+SHORT_BACKLOG, LONG_BACKLOG = 1_000, 15_000
 PROBE_INTERVAL_S = 0.25
 MAX_PROBES = 32
 SETTLE_S = 10.0
@@ -54,6 +55,25 @@ def workflow_length(options: BenchOptions) -> Iterator[Measurement]:
         client.submit_many(handlers.backlog.request(0.2 + 0.1 * number / SLOTS) for number in range(2 * SLOTS))
         yield from compare("inline steps under a backlog", "bench.steps", 100, 3)
         yield from compare("children under a backlog", "bench.children", 100, 1)
+
+
+def restart_backlog(options: BenchOptions) -> Iterator[Measurement]:
+    """Compare the rates of a workflow that restarts after each message, with a short and a long backlog."""
+    rates = []
+    with _start_cluster(options) as (_, client), monitor_host(options.directory) as monitor:
+        for number, backlog in enumerate((SHORT_BACKLOG, SHORT_BACKLOG, LONG_BACKLOG)):
+            request = handlers.mailbox.options(unique_key=f"mailbox{number}").request(SHORT_BACKLOG)
+            signals = [request | {"signal": {"name": "message", "value": value}} for value in range(backlog)]
+            for offset in range(0, backlog, SHORT_BACKLOG):
+                handle = client.submit_many(signals[offset : offset + SHORT_BACKLOG])[0]
+            started = time.perf_counter()
+            handle.signal(handlers.begin)
+            rates.append(handle.result() / (time.perf_counter() - started))
+    _, short_rate, long_rate = rates  # The first run warms up the workers.
+    row = partial(Measurement, "restart-backlog", host=monitor.host)
+    yield row(f"messages with {SHORT_BACKLOG:,} queued", short_rate, "/s")
+    yield row(f"messages with {LONG_BACKLOG:,} queued", long_rate, "/s")
+    yield row("  slowdown", short_rate / long_rate, "x", target=1.5)
 
 
 def sleeping_workflows(options: BenchOptions) -> Iterator[Measurement]:

@@ -42,8 +42,9 @@ from quorate.scheduling.model.task import TERMINAL_STATES, State, TaskId
 RESTORE_EVERY = 4
 """The number of log entries between two restores."""
 WORKFLOW_INDEXES = (
-    "abandoning", "blob_index", "held_by_root", "live_bytes", "namespace_counts", "parked", "copy_expiry",
-    "recent_expiry", "recent_names", "schedule_index", "stopping_counts", "tombstone_bytes", "update_index",
+    "abandoning", "backlog_index", "blob_index", "held_by_root", "live_bytes", "namespace_counts", "parked",
+    "copy_expiry", "recent_expiry", "recent_names", "schedule_index", "stopping_counts", "tombstone_bytes",
+    "update_index",
 )  # fmt: skip
 """The in-memory indexes of the `Store` that the commands of workflows change."""
 

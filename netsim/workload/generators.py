@@ -324,7 +324,7 @@ def _updates(rng: SeededEntropy, at: float, count: int, _conditions: Conditions)
         actions=tuple([rng.choice(choices) for _ in range(2 + rng.below(4))]),
         is_async=rng.with_probability(0.5),
         run_s=rng.rounded(0.02, 0.2, 3),
-        signals=2 + rng.below(5),
+        signals=2 + rng.below(5) + 30 * (count % 8 == 7),
         stop=rng.choice(stops),
         stop_s=rng.rounded(0.05, 0.5, 3),
         repeats_keys=count % 2 == 0,

@@ -21,7 +21,7 @@ from quorate.netsim.scenario.operations import WorkflowAction
 from quorate.netsim.world.clock import SeededEntropy
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.timeline import Timeline
-from quorate.scheduling.model.journal import Called, Ended, JournalEvent, JournalPage, Record, Retried
+from quorate.scheduling.model.journal import Called, Ended, JournalEvent, JournalPage, Record, Retried, SignalsWithdrawn
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, Stopping, Task, TaskError, TaskId
 
 SYNC_WORKFLOW = "sim.workflow"
@@ -218,7 +218,7 @@ class WorkflowLog:
             new = _read_journal(host, task, len(journal))
             self.appended += [(task, journal, event) for event in new]
             journal += new
-            if len(journal) != record.length or journal != _read_journal(host, task):
+            if len(journal) != record.length or not _is_same(journal, _read_journal(host, task)):
                 self.rewritten.append(task)
 
     def list_journals(self) -> Iterator[tuple[TaskId, list[JournalEvent]]]:
@@ -251,6 +251,15 @@ def read_published(task: Task | None) -> tuple[int, int]:
         return 0, 0
     found = task.runtime.published[PUBLISHED]
     return int(found.value), found.version
+
+
+def _is_same(earlier: list[JournalEvent], current: list[JournalEvent]) -> bool:
+    """Compare two copies of a journal. The value of a signal that another run has received may have been erased."""
+    passed_on = {
+        at for each in current if isinstance(each, SignalsWithdrawn) and each.next_run for at in each.positions
+    }
+    pairs = enumerate(zip(earlier, current, strict=False))
+    return len(earlier) == len(current) and all(old == new or at in passed_on for at, (old, new) in pairs)
 
 
 def _read_journal(host: SimHost, task: TaskId, start: int = 0) -> list[JournalEvent]:

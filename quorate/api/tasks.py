@@ -520,8 +520,8 @@ class WorkflowInfo(msgspec.Struct):
         published: The values that the workflow has published, by name.
         awaited_signals: The names of the signals for which the body is waiting, even while it also runs a step.
         next_run: ID of the workflow that received the unread signals with start when this one ended.
-        dropped_signals: How many of the unread signals were sent with start and have started no further run, because
-            this run was started for them and read none.
+        dropped_signals: How many of the unread signals were sent with start and have gone to no other run. If this run
+            has failed, a retry recovers them. If it was cancelled with force, they were discarded.
         is_waiting: Whether the workflow is `scheduled` or `blocked` because it waits for a timer, a signal or a child.
         obstacle: Why a retry cannot resume the failed workflow and needs `rerun`: `compensated`, `continued`,
             `answered`, `interrupted`, `signal_withdrawn`, `journal_lost` or `child`. Otherwise null.

@@ -94,9 +94,11 @@ class JournalEntryInfo(msgspec.Struct, omit_defaults=True):
         position: The `number` of the signal that was skipped, or of the update that was answered.
         update: If a signal is an update, a number that identifies it across restarts and runs.
         start_bytes: If a signal was sent with start, the size of the request that is stored with it.
+        backlog_number: If a signal arrived before the latest restart or for an earlier run, its order among such
+            signals. The workflow reads them first, although their entries are added only when it needs them.
         rejection: The message with which the workflow rejected an update.
         positions: The `number` of each unread signal that a retry of the ended workflow does not receive.
-        next_run: The workflow that received those signals instead.
+        next_run: The workflow that received those signals instead. Only the first 16 keep their `value` here.
         problem: Why the value of that signal does not have the signal's type.
         reason: The reason for the cancellation request.
         stack: Where the workflow or its step was when the attempt timed out.
@@ -136,6 +138,7 @@ class JournalEntryInfo(msgspec.Struct, omit_defaults=True):
     position: int | None = None
     update: int = 0
     start_bytes: int = 0
+    backlog_number: int = 0
     rejection: str | None = None
     positions: tuple[int, ...] = ()
     next_run: str = ""

@@ -47,6 +47,9 @@ MESSAGES: Final[Mapping[str, str]] = {
     "task.cancelled": "the task was cancelled",
     "task.failed": "the task failed",
     "task.parked": "{strategy}: {error}",
+    "task.signals_not_read": (
+        "the run {run} was started for these signals and ended without reading any; retry this run to read them"
+    ),
     "task.snoozed_too_often": "the task reached the limit of {limit} snoozes",
     "task.total_timeout": "the task did not finish within {timeout_ms} ms of submission",
     "task.workflow_as_failure_handler": "a failure handler cannot be a workflow",

@@ -105,6 +105,7 @@ MESSAGES: Final[Mapping[str, str]] = {
         "a {kind} rollout cannot be limited to peers, because it applies before a task has a peer"
     ),
     "malformed.same_variants": "the old and new variants must differ, but both are {variant!r}",
+    "malformed.wanted_signal": "a write that loads signals cannot record anything else",
     "malformed.signal": "a submission with a signal needs a unique key, and cannot be debounced or have dependencies",
     "namespace_closed": "namespace {namespace!r} is closed and accepts no submissions",
     "namespace_not_empty": ("cannot move namespace {namespace!r}, because it holds {kind}"),

@@ -16,6 +16,8 @@ class Footprint(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_u
     size_bytes: Count
     tasks: Count = 0
     named_records: Count = 0
+    dropped_signals: Count = 0
+    """The signals with start that only a retry of the failed task can still read."""
 
     @property
     def end_seqs(self) -> range:

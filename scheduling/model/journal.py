@@ -1,6 +1,7 @@
 """The journal of a workflow: the calls that it made and the events that it received, in commit order.
 
-Invariant: entries are only appended. A restart begins a new journal.
+Invariant: entries are only appended. A restart begins a new journal, and the end of a workflow may erase the values of
+the signals that it passes on.
 """
 
 from collections.abc import Container, Iterable, Mapping
@@ -115,6 +116,11 @@ class Signalled(_Event, frozen=True, tag="signalled"):
     """For a signal with start, the encoded `NewTask` of its request, with the handler's `types_digest` at that time.
 
     It starts the next run, if one is needed.
+    """
+    backlog_number: Count = 0
+    """If not 0, the signal arrived before this journal began, and the number gives its order among such signals.
+
+    The workflow can read it from its start, although the entry may be appended only when it is needed.
     """
 
 
@@ -236,6 +242,8 @@ class JournalPage(msgspec.Struct, frozen=True, array_like=True, tag="journal"):
     """The signals for which the cluster believes the body to be waiting."""
     problem: str = ""
     """Why the peer cannot decode the requested entries, in which case the page has none."""
+    backlog: tuple[Text, ...] = ()
+    """The names of the signals that arrived before the journal began, and are not in it yet."""
 
 
 class WorkflowStatus(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):

@@ -242,7 +242,7 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False, forbid_unknown_f
     unread_signals: Count = 0
     """The number of signals that the workflow had not read when it ended."""
     dropped_signals: Count = 0
-    """How many of those were sent with start, and have started no further run."""
+    """How many of those were sent with start and have gone to no other run. Unless the task failed, they are lost."""
     next_run: str = ""
     """The workflow that received the unread signals with start when this one ended."""
     failed_while_awaited: bool = False

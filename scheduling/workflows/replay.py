@@ -6,6 +6,8 @@ The caller loads the whole journal and starts the workflow's code. Whenever that
 Invariants:
 - The code learns of an outcome, a signal or the passing of time only through a committed entry, and of one at a time.
   Every replay therefore decides every race in the same way.
+- The signals of a backlog can be read from the start. The caller loads the next ones before the code looks for them,
+  so the code cannot tell where their entries are.
 - A call matches the oldest unmatched record with its name and its arguments, whatever the position of that record.
 - Calls of one name are recorded in the order in which they were requested.
 """
@@ -48,6 +50,8 @@ from quorate.scheduling.workflows.arguments import NO_ARGUMENTS, CallArguments, 
 from quorate.scheduling.workflows.observations import Observations
 from quorate.scheduling.workflows.published import Publications
 from quorate.scheduling.workflows.signal_work import SignalWork
+
+BACKLOG_NUMBER_LIMIT = 1 << 64
 
 
 class DivergenceError(Exception):
@@ -155,7 +159,8 @@ class Replay:
         """The recorded answer to each update, by the update's position."""
         self.withdrawn: set[int] = set()
         """The positions of the signals that a retried workflow no longer has."""
-        self._withdrawn_delivered = 0
+        self._backlog_counts: Counter[str] = Counter()
+        """How many of the `signals` of each name arrived before the journal began. They come first."""
         self._answered: set[int] = set()
         """The positions of the updates that the code has answered."""
         self._requests_at_reply = 0
@@ -166,7 +171,7 @@ class Replay:
         self._timer_starts_ms: dict[TaskId, int] = {}
         self._limits = (1, 1)
         self._measured = (0, 0, 0)
-        """A number of entries, how many of them are observations, and the size in bytes of those that count."""
+        """A number of entries, and the number and bytes of those among them that are not signals or observations."""
         self._signal_bytes_read = 0
         self._timers_fired = 0
         """How many timers have fired since the last entry was delivered."""
@@ -213,6 +218,11 @@ class Replay:
                     self.replies[event.position], self._calls_end = event, len(self.entries)
                 case Retried():
                     self._void_failure(entry.at_ms)
+                case Signalled() if event.backlog_number:
+                    self.signals[event.name].insert(
+                        self._backlog_counts[event.name], (len(self.entries) - 1, event.value)
+                    )
+                    self._backlog_counts[event.name] += 1
 
     def _load_call(self, event: Called, at_ms: int) -> None:
         self._last_rounds[event.call], self._calls_end = event.round, len(self.entries)
@@ -238,6 +248,9 @@ class Replay:
             elif isinstance(entry.event, SignalsWithdrawn):
                 self.withdrawn.update(entry.event.positions)
         self._retried_ms = retried_ms
+        for name, unread in self.signals.items():  # Nothing has been delivered yet, so these are from the backlog.
+            self.signals[name] = deque([each for each in unread if each[0] not in self.withdrawn])
+            self._backlog_counts[name] = len(self.signals[name])
         self._void_calls(repeated, failed_ms)
         failures = [entry.event.call for entry in self.entries if isinstance(entry.event, Ended) and entry.event.error]
         self.publications.corrections += repeated.isdisjoint(failures)
@@ -265,12 +278,13 @@ class Replay:
 
         Unread signals do not count, because a restart would not remove them. The limits ignore `Observed` entries.
         """
-        count, observations, size = self._measured
-        new = self.entries[count : self.cursor]
-        size += sum([len(encode(entry)) for entry in new if not isinstance(entry.event, Signalled | Observed)])
-        observations += sum([isinstance(entry.event, Observed) for entry in new])
-        self._measured = self.cursor, observations, size
-        entries = self.cursor - observations - self._withdrawn_delivered - sum(map(len, self.signals.values()))
+        start, count, size = self._measured
+        new = [
+            entry for entry in self.entries[start : self.cursor] if not isinstance(entry.event, Signalled | Observed)
+        ]
+        count, size = count + len(new), size + sum([len(encode(entry)) for entry in new])
+        self._measured = self.cursor, count, size
+        entries = count + self.signals_read.total()
         return max(entries / self._limits[0], (size + self._signal_bytes_read) / self._limits[1])
 
     def start(self) -> None:
@@ -318,9 +332,7 @@ class Replay:
         match event := entry.event:
             case Ended() if (call := self.calls.get(event.call)) is not None and not call.has_fired:
                 self._end(call, event)
-            case Signalled() if self.cursor - 1 in self.withdrawn:
-                self._withdrawn_delivered += 1
-            case Signalled():
+            case Signalled() if not event.backlog_number and self.cursor - 1 not in self.withdrawn:
                 self.signals[event.name].append((self.cursor - 1, event.value))
                 if event.name in self.arrivals:
                     self.arrivals.pop(event.name).fire(self.cursor)
@@ -626,10 +638,21 @@ class Replay:
         if later is not None and not any(isinstance(entry.event, Retried) for entry in self.entries[self.cursor :]):
             self._check_requested(later, f"read a further value of the signal {name}")
 
+    def has_backlog(self, name: str) -> bool:
+        """Return whether the journal has an unread signal of a name that arrived before the journal began."""
+        return self._backlog_counts[name] > 0
+
+    def find_arrival(self, name: str) -> int:
+        """Return the number of entries before the next signal of a name. A backlog has ascending negative numbers."""
+        position, _ = self.signals[name][0]
+        number = self._signal_at(position).backlog_number
+        return number - BACKLOG_NUMBER_LIMIT if number else position
+
     def take_signal(self, name: str) -> int:
         """Remove the oldest unread signal of a name, which the code has read or skipped, and return its position."""
         position, _ = self.signals[name].popleft()
         self.signals_read[name] += 1
+        self._backlog_counts[name] = max(0, self._backlog_counts[name] - 1)
         self._signal_bytes_read += len(encode(self.entries[position]))
         return position
 

@@ -112,6 +112,21 @@ REPEATED_KEYS = replace(
         ),
     ),
 )
+NEVER_SERVED = replace(
+    UPDATED,
+    name="a workflow returns without reading its signals",
+    operations=(replace(UPDATED.operations[0], params=WorkflowParams(actions=("sleep",), run_s=0.2, signals=5)),),
+)
+LONG_BACKLOG = replace(
+    UPDATED,
+    name="signals arrive faster than a restarting workflow reads them",
+    operations=(
+        replace(
+            UPDATED.operations[0],
+            params=WorkflowParams(actions=(*("sleep",) * 30, "restart", *("serve",) * 20), run_s=0.02, signals=60),
+        ),
+    ),
+)
 PUBLISHES = replace(
     one_workflow(
         "a workflow publishes around a restart",

@@ -187,9 +187,9 @@ def test_run_that_reads_nothing_drops_only_the_signals_that_caused_it(cluster: C
     second = ada.signal_with_start(event, 2)
     second.signal(order, "restart")
     read_events(second, 0)
-    read_events(find_next_run(second), 0)
-    reports = [(run.workflow.unread_signals, run.workflow.dropped_signals) for run in list_runs(cluster)]
-    assert reports == [(0, 0), (1, 1), (1, 1)]
+    reports = [(run.state, run.workflow.dropped_signals) for run in list_runs(cluster)]
+    assert reports[:3] == [("succeeded", 0), ("succeeded", 0), ("failed", 1)]
+    assert read_events(find_next_run(find_next_run(second)), 1) == ("", [2])
 
 
 def test_signal_that_was_read_before_a_restart_counts_as_progress() -> None:

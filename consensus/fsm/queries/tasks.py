@@ -16,10 +16,11 @@ from itertools import chain, islice
 from typing import Literal
 
 import msgspec
+from msgspec.structs import replace
 
 from quorate.consensus.fsm.records.conflicts import NO_TASK
 from quorate.consensus.fsm.records.workflows import WorkflowRecord
-from quorate.consensus.fsm.store import journals, updates
+from quorate.consensus.fsm.store import backlogs, journals, updates
 from quorate.consensus.fsm.store.store import NO_TASKS, Store
 from quorate.consensus.fsm.store.unread_signals import find_receiver
 from quorate.consensus.fsm.tasks.eligibility import blocking_reason
@@ -360,7 +361,8 @@ class WorkflowQueries:
         except msgspec.DecodeError as error:
             problem = f"this release of Quorate cannot decode the journal ({error}); use the release that wrote it"
             return JournalPage((), record.length, room, record.seen, start, record.size_bytes, problem=problem)
-        return JournalPage(entries, record.length, room, record.seen, start, record.size_bytes, awaited=record.awaited)
+        page = JournalPage(entries, record.length, room, record.seen, start, record.size_bytes, awaited=record.awaited)
+        return replace(page, backlog=backlogs.list_names(store, record)) if record.backlog_signals else page
 
     def wakeable(self, task: TaskId) -> Task | None:
         """Return a workflow if a new journal entry would wake it, either at once or when its attempt suspends."""

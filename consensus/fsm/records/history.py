@@ -23,6 +23,7 @@ class HistoryBlock(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fie
     size_bytes: Count = 0
     tasks: Count = 0
     named_records: Count = 0
+    dropped_signals: Count = 0
 
 
 class HistoryShare(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
@@ -46,6 +47,10 @@ class HistoryShare(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fie
     @property
     def id(self) -> ShareId:
         return self.is_failure, self.namespace
+
+    @property
+    def dropped_signals(self) -> int:
+        return sum([block.dropped_signals for block in self.blocks])
 
     @property
     def oldest_age(self) -> int:

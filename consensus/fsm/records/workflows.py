@@ -1,10 +1,16 @@
 """The records of workflows and their journals."""
 
+from typing import Literal, NamedTuple
+
 import msgspec
 
 from quorate.scheduling.model.journal import Ended, Hold, Obstacle
 from quorate.scheduling.model.published import Moment
+from quorate.scheduling.model.task import NewTask
 from quorate.scheduling.model.types import Count, FencingToken, TaskError, TaskId
+
+InheritedFate = Literal["drop", "pass_on", "discard"]
+"""What becomes of the signals for which a run was started, if it ends without reading them."""
 
 
 class WorkflowRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
@@ -26,8 +32,8 @@ class WorkflowRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_f
     """See `WorkflowStatus.signals_read`."""
     signals_passed_on: Count = 0
     """How many of the journal's signals went to another run."""
-    signals_inherited: Count = 0
-    """How many unread signals of the previous run caused this one. It may be reset once the run has read one."""
+    inherited_until: Count = 0
+    """The highest `backlog_number` of the signals for which this run was started."""
     seen: Count = 0
     progress: tuple[float, float | None, str] | None = None
     next_number: Count = 0
@@ -74,6 +80,11 @@ class WorkflowRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_f
     """Whether an attempt has started since the submission or the latest retry."""
     may_rerun: bool = False
     """Whether the latest retry allows the child workflows that cannot be resumed to run again from the start."""
+    inherited_fate: InheritedFate = "drop"
+    backlog: Count = 0
+    """Identifies the unread signals that are not in the journal yet, or is 0. See `store/backlogs.py`."""
+    backlog_signals: Count = 0
+    backlog_bytes: Count = 0
 
     @property
     def awaited_signals(self) -> tuple[str, ...]:
@@ -82,7 +93,16 @@ class WorkflowRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_f
 
     @property
     def unread_signals(self) -> int:
-        return max(0, self.signals - self.signals_passed_on - sum(self.signals_read.values()))
+        return max(0, self.signals - self.signals_passed_on - sum(self.signals_read.values())) + self.backlog_signals
+
+
+class NextRun(NamedTuple):
+    """A workflow that has received unread signals, and whose task must still be created."""
+
+    request: NewTask
+    types_digest: bytes
+    dropped_by: str
+    """If set, the run that has ended without reading them. The new one then fails at once, for a retry."""
 
 
 class JournalChunk(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):

@@ -145,7 +145,8 @@ def is_closed_journal(record: WorkflowRecord, chunks: Sequence[JournalChunk], ta
             return False
         length += len(_decode_chunk(chunk))
     size_bytes = sum([len(chunk.data) for chunk in chunks])
-    is_idle = record.is_closed and not record.children and record.waiting_for is None
+    has_backlog = record.backlog or record.backlog_signals or record.backlog_bytes
+    is_idle = record.is_closed and not (record.children or has_backlog) and record.waiting_for is None
     return is_idle and (record.task, record.chunks, record.length, record.size_bytes) == (
         task, len(chunks), length, size_bytes
     )  # fmt: skip
@@ -160,10 +161,12 @@ def used_fraction(
     Observations do not count, so that a deploy which adds a field to every result cannot fill a journal.
     `added` has the sizes of entries that are not yet appended.
     """
-    entries = record.length - record.observations - (0 if with_signals else record.signals)
-    size_bytes = record.size_bytes - record.observation_bytes - (0 if with_signals else record.signal_bytes)
-    entries += len(added)
-    size_bytes += sum(added)
+    entries = record.length - record.observations + len(added)
+    size_bytes = record.size_bytes - record.observation_bytes + sum(added)
+    if with_signals:
+        entries, size_bytes = entries + record.backlog_signals, size_bytes + record.backlog_bytes
+    else:
+        entries, size_bytes = entries - record.signals, size_bytes - record.signal_bytes
     return max(entries / store.bounds.journal_entries, size_bytes / store.bounds.journal_bytes)
 
 
@@ -199,6 +202,7 @@ def close(store: Store, task: Task, *, has_succeeded: bool) -> None:
     runtime.journal_length, runtime.progress = record.length, record.progress
     with store.workflows.edit(record):
         record.children, record.waiting_for, record.hold, record.awaited = [], None, "", ()
+        record.backlog = 0
         record.is_closed = True
 
 

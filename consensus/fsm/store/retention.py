@@ -77,7 +77,8 @@ def _round_to_pages(size: int) -> int:
 def footprint_of(row: HistoryRow) -> Footprint:
     """Return the footprint of one row."""
     if isinstance(row, Task):
-        return Footprint(row.end_seq, row.end_seq, row.namespace, row.is_failure, row.history_bytes, tasks=1)
+        dropped = row.runtime.dropped_signals if row.runtime is not None and row.state is FAILED else 0
+        return Footprint(row.end_seq, row.end_seq, row.namespace, row.is_failure, row.history_bytes, 1, 0, dropped)
     size = _round_to_pages(RECORD_BYTES + 3 * (len(row.namespace) + len(row.name)) + len(row.data))
     return Footprint(row.end_seq, row.end_seq, row.namespace, row.is_failure, size, named_records=int(bool(row.name)))
 
@@ -180,6 +181,7 @@ def _add_usage(store: Store, share: HistoryShare, block: HistoryBlock, footprint
     size_bytes = max(change * footprint.size_bytes, -block.size_bytes)
     tasks = max(change * footprint.tasks, -block.tasks)
     block.named_records = max(0, block.named_records + change * footprint.named_records)
+    block.dropped_signals = max(0, block.dropped_signals + change * footprint.dropped_signals)
     pool = store.history_index.pool_of(share.is_failure)
     for usage in (block, share, pool):
         usage.size_bytes += size_bytes

@@ -19,6 +19,7 @@ from typing import Any
 import msgspec
 
 from quorate.consensus.fsm.records.archives import ArchiveCopy, RecentRecord, RestoredPart
+from quorate.consensus.fsm.records.backlogs import BacklogIndex, BacklogSignal
 from quorate.consensus.fsm.records.blobs import BlobIndex, BlobRecord, HistoryBlobs
 from quorate.consensus.fsm.records.conflicts import ConflictIndex, ConflictRecord, EpisodeKey, ReconciliationRecord
 from quorate.consensus.fsm.records.coordination import (
@@ -64,7 +65,7 @@ from quorate.consensus.fsm.records.resources import (
 from quorate.consensus.fsm.records.schedules import ScheduleIndex, ScheduleRecord
 from quorate.consensus.fsm.records.sorted_index import Counts, Groups, LargeGroups, Lookup, SortedIndex
 from quorate.consensus.fsm.records.updates import UPDATE_BYTES, UpdateIndex, UpdateRecord
-from quorate.consensus.fsm.records.workflows import AbandonedChildren, JournalChunk, WorkflowRecord
+from quorate.consensus.fsm.records.workflows import AbandonedChildren, JournalChunk, NextRun, WorkflowRecord
 from quorate.consensus.fsm.store.indexes import ResourceUsage, TaskTimers
 from quorate.consensus.fsm.store.ready_queue import ReadyQueue
 from quorate.consensus.fsm.store.tables import AnyTable, StateTable, Tables, TaskTable
@@ -80,7 +81,6 @@ from quorate.scheduling.model.history import ArchivedRecord, HistoryRow, ShareId
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.lifecycle import RETRIED_HOLDS, is_held
 from quorate.scheduling.model.task import (
-    NewTask,
     State,
     Task,
     TaskId,
@@ -214,6 +214,7 @@ class Store(Tables):
         self.abandoning: SortedIndex[TaskId] = SortedIndex()
         """The keys of the `abandoned` records that have children to cancel."""
         self.update_index = UpdateIndex()
+        self.backlog_index = BacklogIndex()
         self.lock_index = LockIndex()
         self.barrier_index = BarrierIndex()
         self.breaker_index = BreakerIndex()
@@ -264,6 +265,9 @@ class Store(Tables):
         self.journal_chunks = StateTable[ChunkKey, JournalChunk](
             JournalChunk, "task", "number", index=self._index_chunk
         )
+        self.backlog_signals = StateTable[tuple[int, int], BacklogSignal](
+            BacklogSignal, "backlog", "number", index=self._index_backlog_signal
+        )
         self.abandoned = StateTable[TaskId, AbandonedChildren](AbandonedChildren, "parent", index=self._index_abandoned)
         self.updates = StateTable[int, UpdateRecord](UpdateRecord, "number", index=self._index_update)
         self.blobs = StateTable[str, BlobRecord](BlobRecord, "id", index=self.blob_index.adjust)
@@ -300,7 +304,7 @@ class Store(Tables):
         """The number of notification steps that the claims in the current log entry have performed."""
         self.is_routine = True
         """Whether the current log entry has only commands from `dispatch.ROUTINE`."""
-        self.next_runs: list[tuple[NewTask, bytes]] = []
+        self.next_runs: list[NextRun] = []
         """The workflows to create before the next command, with their `types_digest`. They already have signals."""
         self.stale_priorities: dict[TaskId, None] = {}
         """The tasks whose inherited priority must be recomputed once the current log entry has been applied."""
@@ -321,7 +325,7 @@ class Store(Tables):
                 self.rehash()
 
     def next_ticket(self) -> int:
-        """Return a new number for a lock request, barrier generation, barrier arrival, vote or update."""
+        """Return a new number for a lock request, barrier generation, barrier arrival, vote, update or signal."""
         self.now.tickets += 1
         return self.now.tickets
 
@@ -677,6 +681,13 @@ class Store(Tables):
     def _index_chunk(self, chunk: JournalChunk, change: int) -> None:
         if REFERENCE_MARKER in chunk.data:
             self.blob_index.count(chunk.task, chunk.data, change)
+
+    def _index_backlog_signal(self, waiting: BacklogSignal, change: int) -> None:
+        self.backlog_index.adjust(waiting, change)
+        self.live_bytes += change * waiting.size_bytes
+        for stored in (waiting.signal.value, waiting.signal.start):
+            if REFERENCE_MARKER in stored:
+                self.blob_index.count(waiting.task, stored, change)
 
     def _index_update(self, update: UpdateRecord, change: int) -> None:
         self.update_index.adjust(update, change)

@@ -1,64 +1,69 @@
 """What becomes of the unread signals of a workflow that restarts or ends.
 
+A run *inherits* the signals for which it was started.
+
 Invariants:
 - The unread signals that were sent with start go to the next run, in order and in the log entry that ends the workflow.
-- The exception is a run that was started for such signals and has read no signal with start. It passes on only those
-  that arrived later. Each further run thus uses up at least one signal, so the runs end when the senders stop.
-- A run that a client cancels without force has not had its chance to read, and passes on all of them.
+- A run that has read no signal with start causes no further run for those that it has inherited. Each further run thus
+  uses up at least one signal, so the runs end when the senders stop. Those signals are *dropped*.
+- Dropped signals stay in the journal of a failed run, whose retry reads them. If the run that ends has not failed, they
+  go to a run that fails at once. Only a forced cancellation discards inherited signals.
 - A manual retry reads no signal that was passed on, and no update whose caller was told that it is unread.
 """
 
+import math
 from collections import Counter
-from itertools import chain
+from collections.abc import Collection
+from itertools import chain, takewhile
 from typing import NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
-from quorate.consensus.fsm.records.workflows import WorkflowRecord
-from quorate.consensus.fsm.store import journals, updates
+from quorate.consensus.fsm.records.workflows import InheritedFate, NextRun, WorkflowRecord
+from quorate.consensus.fsm.store import backlogs, journals, updates
 from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import Store
 from quorate.scheduling.model import ulid
 from quorate.scheduling.model.journal import JournalEntry, Observed, Raised, Retried, Signalled, SignalsWithdrawn
-from quorate.scheduling.model.task import NewTask, Task, TaskId, unique_key_of
+from quorate.scheduling.model.task import NewTask, State, Task, TaskId, unique_key_of
 
 _decode_start = msgspec.msgpack.Decoder(tuple[NewTask, bytes]).decode
 
 
-class Backlog(NamedTuple):
-    """The unread signals of a journal."""
+class JournalSignals(NamedTuple):
+    """The signals in a journal that were not withdrawn, by position and in their order of arrival."""
 
     entries: list[JournalEntry]
-    """The whole journal, if it has unread signals."""
-    signals: dict[int, Signalled]
-    """The unread signals by position, oldest first."""
-    inherited: int
-    """How many of the oldest signals with start may cause no further run."""
+    """The whole journal, if it has signals."""
+    read: dict[int, Signalled]
+    unread: dict[int, Signalled]
 
 
 class Handover(NamedTuple):
-    next_run: WorkflowRecord | None
+    """The signals that the caller must deliver to a run that already has a journal."""
+
+    receiver: WorkflowRecord
     signals: list[Signalled]
-    dropped: int
 
 
-def read_backlog(store: Store, record: WorkflowRecord) -> Backlog:
-    entries = journals.read(store, record, 0, record.size_bytes) if record.unread_signals else []
+def _by_arrival(item: tuple[int, Signalled]) -> tuple[float, int]:
+    position, signal = item
+    return signal.backlog_number or math.inf, position
+
+
+def read_signals(store: Store, record: WorkflowRecord) -> JournalSignals:
+    entries = journals.read(store, record, 0, record.size_bytes) if record.signals else []
     withdrawals = [entry.event for entry in entries if isinstance(entry.event, SignalsWithdrawn)]
     withdrawn = {position for withdrawal in withdrawals for position in withdrawal.positions}
-    unread: dict[int, Signalled] = {}
-    counts, inherited = Counter[str](), record.signals_inherited
-    for position, entry in enumerate(entries):
-        signal = entry.event
-        if not isinstance(signal, Signalled) or position in withdrawn:
-            continue
-        counts[signal.name] += 1
-        if counts[signal.name] > record.signals_read.get(signal.name, 0):
-            unread[position] = signal
-        elif signal.start:
-            inherited = 0
-    return Backlog(entries, unread, inherited if unread else 0)
+    signals = [(position, entry.event) for position, entry in enumerate(entries) if isinstance(entry.event, Signalled)]
+    found, counts = JournalSignals(entries, {}, {}), Counter[str]()
+    for position, signal in sorted(signals, key=_by_arrival):
+        if position not in withdrawn:
+            counts[signal.name] += 1
+            is_read = counts[signal.name] <= record.signals_read.get(signal.name, 0)
+            (found.read if is_read else found.unread)[position] = signal
+    return found
 
 
 def list_unfinished_signals(store: Store, task: TaskId) -> list[Signalled]:
@@ -68,28 +73,21 @@ def list_unfinished_signals(store: Store, task: TaskId) -> list[Signalled]:
     omitted, because their callers have been told an outcome.
     """
     record = store.workflows.records.get(task)
-    if record is None or not record.signals:
+    if record is None:
         return []
-    signals: dict[int, Signalled] = {}
-    unfinished: tuple[int, ...] | None = None
-    for position, entry in enumerate(journals.read(store, record, 0, record.size_bytes)):
-        match event := entry.event:
-            case Signalled():
-                signals[position] = event
-            case SignalsWithdrawn():
-                for withdrawn in event.positions:
-                    signals.pop(withdrawn, None)
-            case Raised():
-                unfinished = event.unfinished_signals
-            case Retried():
-                unfinished = None
-    unread = read_backlog(store, record).signals
-    if unfinished is None:
-        # The function was ended before it could report. It was working on the latest signal of each name.
-        latest = {signal.name: position for position, signal in signals.items() if position not in unread}
-        unfinished = tuple(latest.values())
-    positions = {*unread, *unfinished}
-    return [signal for position, signal in signals.items() if position in positions and not signal.update]
+    found = read_signals(store, record)
+    # A function that was ended before it could report was working on the latest signal of each name.
+    latest = tuple({signal.name: position for position, signal in found.read.items()}.values())
+    unfinished = latest
+    for entry in found.entries:
+        if isinstance(entry.event, Raised):
+            unfinished = entry.event.unfinished_signals
+        elif isinstance(entry.event, Retried):
+            unfinished = latest
+    signals = {position: found.read[position] for position in unfinished if position in found.read} | found.unread
+    return [
+        replace(signal, backlog_number=0) for _, signal in sorted(signals.items(), key=_by_arrival) if not signal.update
+    ]
 
 
 def find_receiver(store: Store, task: Task | NewTask, ending: TaskId) -> TaskId | None:
@@ -105,56 +103,161 @@ def find_receiver(store: Store, task: Task | NewTask, ending: TaskId) -> TaskId 
     return None
 
 
-def keep_inherited_signals(store: Store, task: Task) -> None:
-    """Let a run pass on the signals that caused it, even if it reads none."""
-    record = journals.find_open(store, task.id)
-    if record is not None and record.signals_inherited:
+def decide_inherited(store: Store, task: Task, fate: InheritedFate) -> None:
+    """Decide what becomes of the inherited signals that a run leaves unread."""
+    if (record := journals.find_open(store, task.id)) is not None:
         store.workflows.touch(task.id)
-        record.signals_inherited = 0
+        record.inherited_fate = fate
 
 
-def hand_over(store: Store, task: Task, record: WorkflowRecord, ending: str) -> Handover:
-    """Settle the updates of a workflow that is ending, and return the signals that its next run must receive."""
-    backlog = read_backlog(store, record)
-    with_start = [position for position, signal in backlog.signals.items() if signal.start]
-    passed = {position: backlog.signals[position] for position in with_start[backlog.inherited :]}
-    refused = [position for position, signal in backlog.signals.items() if signal.update and position not in passed]
-    signals, next_run = list(passed.values()), None
+def _note_progress(record: WorkflowRecord, found: JournalSignals) -> None:
+    if record.inherited_fate == "drop" and any(signal.start for signal in found.read.values()):
+        record.inherited_fate = "pass_on"
+
+
+def begin_new_journal(store: Store, record: WorkflowRecord) -> None:
+    """Replace the journal of a workflow that restarts with one that has the first of its unread signals."""
+    found = read_signals(store, record)
+    _note_progress(record, found)
+    for signal in found.read.values():
+        updates.settle(store, signal.update, "unanswered", "restarted")
+    for position, signal in found.unread.items():
+        backlogs.add(store, record, found.entries[position].at_ms, signal)
+    journals.replace_entries(store, record, ())
+    record.version = ""
+    backlogs.load_page(store, record)
+
+
+def hand_over(store: Store, task: Task, record: WorkflowRecord, state: State) -> Handover | None:
+    """Settle the updates of a workflow that is ending, and pass its unread signals with start to the next run."""
     store.workflows.touch(task.id)
-    record.signals_inherited = 0  # After a manual retry, the dropped signals get another chance.
-    if signals:
-        next_run = _open_next_run(store, task, record, signals)
+    _note_progress(record, read_signals(store, record))
+    receiver, is_discarding = find_receiver(store, task, task.id), record.inherited_fate == "discard"
+    drops_inherited = is_discarding or (record.inherited_fate == "drop" and receiver is None)
+    dropped_until = record.inherited_until if drops_inherited else 0
+    record.inherited_fate = "pass_on"  # After a manual retry, the dropped signals get another chance.
+    _keep_in_journal(store, record, dropped_until)
+
+    found = read_signals(store, record)
+    passed = {
+        at: each for at, each in found.unread.items() if each.start and not 0 < each.backlog_number <= dropped_until
+    }
+    refused = [at for at, each in found.unread.items() if each.update and at not in passed]
+    dropped = {at: each for at, each in found.unread.items() if each.start and not each.update and at not in passed}
+    must_fail = bool(dropped) and not is_discarding and state is not State.FAILED
+    if must_fail:
+        passed = dropped | passed
+    else:
+        runtime_of(task).dropped_signals = len(dropped)
+
+    for signal in found.read.values():
+        updates.settle(store, signal.update, "unanswered", str(state))
+    for position in refused:
+        updates.settle(store, found.unread[position].update, "unread", str(state))
+    for position, signal in passed.items():
+        backlogs.add(store, record, found.entries[position].at_ms, signal)
+    handover = None
+    if record.backlog_signals:
+        if receiver is None:
+            next_run = _create_next_run(store, task, record, dropped_until if must_fail else None)
+        else:
+            next_run = journals.open_journal(store, store.tasks.records[receiver])
         runtime_of(task).next_run = next_run.task
-        record.signals_passed_on += len(signals)
-        _withdraw(store, record, backlog, SignalsWithdrawn(tuple(passed), next_run.task))
-        for signal in signals:
-            updates.move(store, signal.update, next_run.task)
-    if refused:
-        _withdraw(store, record, backlog, SignalsWithdrawn(tuple(refused)))
-        for position in refused:
-            updates.settle(store, backlog.signals[position].update, "unread", ending)
-    updates.abandon(store, task.id, ending)
-    return Handover(next_run, signals, len(with_start) - len(signals))
+        handover = _pass_backlog(store, record, next_run)
+        _withdraw(store, record, found, SignalsWithdrawn(tuple(passed), next_run.task))
+    _withdraw(store, record, found, SignalsWithdrawn(tuple(refused)))
+    return handover
 
 
-def _withdraw(store: Store, record: WorkflowRecord, backlog: Backlog, withdrawal: SignalsWithdrawn) -> None:
-    journals.append(store, record, withdrawal)
-    observations = [entry.event for entry in backlog.entries if isinstance(entry.event, Observed)]
-    # A race shows a signal to the code without reading it, and a replay without that signal would take another path.
-    seen = {observed.name for observed in observations if observed.kind == "signal"}
-    if not record.obstacle and not seen.isdisjoint(map(str, withdrawal.positions)):
-        record.obstacle = "signal_withdrawn"
+def _keep_in_journal(store: Store, record: WorkflowRecord, dropped_until: int) -> None:
+    """Move the signals that will not be passed on from the backlog to the journal, where a retry finds them."""
+    dropped = takewhile(lambda number: number <= dropped_until, backlogs.list_numbers(store, record))
+    for number in sorted({*dropped, *store.backlog_index.without_start.get(record.backlog, ())}):
+        backlogs.move_to_journal(store, record, number)
 
 
-def _open_next_run(store: Store, task: Task, record: WorkflowRecord, signals: list[Signalled]) -> WorkflowRecord:
-    """Return the journal of the next run. Unless that run exists, queue the request of the oldest signal for it."""
-    receiver = find_receiver(store, task, task.id)
-    if receiver is not None:
-        return journals.open_journal(store, store.tasks.records[receiver])
-    request, types_digest = _decode_start(signals[0].start)
+def _create_next_run(store: Store, task: Task, record: WorkflowRecord, dropped_until: int | None) -> WorkflowRecord:
+    """Queue the request of the oldest signal. With `dropped_until`, the run fails at once and keeps those signals."""
+    request, types_digest = _decode_start(backlogs.find_oldest(store, record).start)
     run = ulid.derive(request.id, f"run/{task.seq}/{record.restarts}/{record.length}", store.now.id_key)
     while run in store.tasks.records or run in store.tombstones.records or run in store.workflows.records:
         run = ulid.derive(run, "run", store.now.id_key)
-    store.next_runs.append((replace(request, id=run), types_digest))
-    store.workflows.put(WorkflowRecord(run, signals_inherited=len(signals)))
+    store.next_runs.append(NextRun(replace(request, id=run), types_digest, "" if dropped_until is None else task.id))
+    store.workflows.put(WorkflowRecord(run, inherited_until=dropped_until or store.now.tickets))
     return store.workflows.records[run]
+
+
+def _pass_backlog(store: Store, record: WorkflowRecord, next_run: WorkflowRecord) -> Handover | None:
+    for update in list(store.update_index.pending.get(record.task, ())):
+        updates.move(store, update, next_run.task)
+    if not next_run.length:
+        backlogs.transfer(store, record, next_run)
+        return None
+    removed = [backlogs.remove(store, record, number) for number in list(backlogs.list_numbers(store, record))]
+    return Handover(next_run, [replace(each.signal, backlog_number=0) for each in removed])
+
+
+def withdraw_dropped(store: Store, task: Task, record: WorkflowRecord) -> Handover | None:
+    """Take the dropped signals from a run that is being retried, if it must wait for another run with its unique key.
+
+    That run may wait for these very signals, or may never end.
+    """
+    receiver = find_receiver(store, task, task.id)
+    if receiver is None:
+        return None
+    found = read_signals(store, record)
+    dropped = {position: signal for position, signal in found.unread.items() if signal.start}
+    if not _list_noticed(found).isdisjoint(map(str, dropped)):
+        return None
+    _withdraw(store, record, found, SignalsWithdrawn(tuple(dropped), receiver))
+    signals = [replace(signal, backlog_number=0) for signal in dropped.values()]
+    return Handover(journals.open_journal(store, store.tasks.records[receiver]), signals)
+
+
+def begin_rerun(store: Store, original: Task, run: TaskId) -> Handover | None:
+    """Give the unfinished signals of a workflow to its rerun. Dropped ones go where `withdraw_dropped` sends them."""
+    signals, handover = list_unfinished_signals(store, original.id), None
+    receiver = find_receiver(store, original, original.id) if runtime_of(original).dropped_signals else None
+    if receiver is not None:
+        with_start = [signal for signal in signals if signal.start]
+        handover = Handover(journals.open_journal(store, store.tasks.records[receiver]), with_start)
+        signals = [signal for signal in signals if not signal.start]
+    if signals:
+        store.workflows.put(record := WorkflowRecord(run))
+        for signal in signals:
+            backlogs.add(store, record, store.scheduling_ms, signal)
+        record.inherited_until = store.now.tickets
+        backlogs.load_page(store, record)
+    return handover
+
+
+def _list_noticed(found: JournalSignals) -> set[str]:
+    """List the positions of the signals that the code has seen, if only in a race. A replay needs them."""
+    observations = [entry.event for entry in found.entries if isinstance(entry.event, Observed)]
+    return {observed.name for observed in observations if observed.kind == "signal"}
+
+
+def _withdraw(store: Store, record: WorkflowRecord, found: JournalSignals, withdrawal: SignalsWithdrawn) -> None:
+    if not withdrawal.positions:
+        return
+    seen = _list_noticed(found)
+    if not record.obstacle and not seen.isdisjoint(map(str, withdrawal.positions)):
+        record.obstacle = "signal_withdrawn"
+    if withdrawal.next_run:
+        copies = withdrawal.positions[backlogs.FIRST_PAGE_SIGNALS :]
+        _erase_values(store, record, {position for position in copies if str(position) not in seen})
+        record.signals_passed_on += len(withdrawal.positions)
+    journals.append(store, record, withdrawal)
+
+
+def _erase_values(store: Store, record: WorkflowRecord, positions: Collection[int]) -> None:
+    """Shrink the entries of signals that another run has now. They cannot be removed, because positions must last."""
+    if not positions:
+        return
+    entries, passed_on = journals.read(store, record, 0, record.size_bytes), record.signals_passed_on
+    for position in positions:
+        entry = entries[position]
+        assert isinstance(entry.event, Signalled)
+        entries[position] = JournalEntry(entry.at_ms, replace(entry.event, value=b"null", start=b""))
+    journals.replace_entries(store, record, entries)
+    record.signals_passed_on = passed_on

@@ -6,8 +6,6 @@ Invariants:
   it outlives restarts and the journal, and is purged with that run.
 """
 
-from collections.abc import Container
-
 from msgspec.structs import replace
 
 from quorate.consensus.fsm.records.keys import KeyRecord, KeyUse, hash_bytes, name_submission, name_update
@@ -89,10 +87,3 @@ def _renew_submission_key(store: Store, update: UpdateRecord, digest: bytes) -> 
     name = name_submission(update.namespace, update.key)
     if archive.find_recent(store, name) is None:
         archive.put(store, name, update.namespace, update.run, pack(KeyRecord(digest, [update.first_run])))
-
-
-def abandon(store: Store, task: TaskId, ending: str, kept: Container[int] = ()) -> None:
-    """Settle the updates that a workflow has read and can no longer answer."""
-    for number in list(store.update_index.pending.get(task, ())):
-        if number not in kept:
-            settle(store, number, "unanswered", ending)

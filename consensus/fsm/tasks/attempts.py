@@ -7,7 +7,7 @@ from quorate.consensus.fsm.coordination.sessions import release_attempt_locks
 from quorate.consensus.fsm.records.coordination import attempt_lease
 from quorate.consensus.fsm.store import journals
 from quorate.consensus.fsm.store.store import CANCELLED, Store
-from quorate.consensus.fsm.store.unread_signals import keep_inherited_signals
+from quorate.consensus.fsm.store.unread_signals import decide_inherited
 from quorate.consensus.fsm.tasks import effects, failures, transitions, workflows
 from quorate.consensus.fsm.tasks.deadlines import restart_total_timeout
 from quorate.consensus.fsm.tasks.transitions import check_fence
@@ -85,10 +85,10 @@ def cancel(store: Store, command: Cancel) -> None:
     task = transitions.live_task(store, command.task)
     if command.if_unstarted and task.started_attempts:
         raise Rejection("already_started", task=task.id, state=task.state)
+    decide_inherited(store, task, "discard" if command.force else "pass_on")
     if command.force:
         transitions.cancel(store, task, command.reason)
     else:
-        keep_inherited_signals(store, task)
         workflows.cancel(store, task, command.reason)
 
 

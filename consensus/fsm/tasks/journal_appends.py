@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from quorate.consensus.fsm.records.coordination import attempt_lease
 from quorate.consensus.fsm.records.sort_keys import effective_priority
 from quorate.consensus.fsm.records.workflows import WorkflowRecord
-from quorate.consensus.fsm.store import archive, journals
+from quorate.consensus.fsm.store import archive, backlogs, journals
 from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import effects, submit, transitions, workflows
@@ -51,6 +51,9 @@ def append(store: Store, command: AppendJournal) -> Done:
     record = journals.find_open(store, task.id) or WorkflowRecord(task.id)
     if command.number < record.next_number:
         return Done()
+    if command.wanted_signal:
+        _load_signals(store, task, command)
+        return Done()
     stage = command.tasks or NO_TASKS
     calls = {event.call: event for event in command.records if isinstance(event, Called)}
     children = [new for new in stage.tasks if new.id in calls and calls[new.id].kind == "task"]
@@ -80,6 +83,14 @@ def append(store: Store, command: AppendJournal) -> Done:
         _link_child(store, task, child)
     _settle_calls(store, record, command, repeated)
     return Done()
+
+
+def _load_signals(store: Store, task: Task, command: AppendJournal) -> None:
+    if command.records or command.tasks or command.effects or command.signal:
+        raise Rejection("malformed.wanted_signal", field="wanted_signal")
+    record = workflows.start(store, task)
+    backlogs.load_page(store, record, command.wanted_signal)
+    record.next_number = min(command.number + 1, 1 << 48)
 
 
 def _link_child(store: Store, workflow: Task, new: NewTask) -> None:

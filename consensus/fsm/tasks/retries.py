@@ -13,13 +13,13 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from quorate.consensus.fsm.records.workflows import WorkflowRecord
 from quorate.consensus.fsm.resources import namespaces
-from quorate.consensus.fsm.store import archive, journals
+from quorate.consensus.fsm.store import archive
 from quorate.consensus.fsm.store.indexes import EMPTY_RUNTIME, runtime_of
 from quorate.consensus.fsm.store.ownership import check_owned
+from quorate.consensus.fsm.store.retention import footprint_of
 from quorate.consensus.fsm.store.store import FAILED, Store
-from quorate.consensus.fsm.store.unread_signals import list_unfinished_signals
+from quorate.consensus.fsm.store.unread_signals import begin_rerun
 from quorate.consensus.fsm.tasks import submit, transitions, workflows
 from quorate.consensus.protocol.commands import Done, Rejection, RetryTask
 from quorate.consensus.protocol.commands.tasks import RERUN
@@ -168,14 +168,9 @@ def _describe_rerun(store: Store, task: Task) -> NewTask:
 
 
 def _rerun(store: Store, submission: submit.SubmissionPlan, original: Task, run: TaskId) -> None:
-    signals = list_unfinished_signals(store, original.id)
-    if signals:
-        record = WorkflowRecord(run, signals_inherited=sum([bool(signal.start) for signal in signals]))
-        store.workflows.put(record)
-        for signal in signals:
-            journals.append(store, record, signal)
-    runtime = runtime_of(original)
+    transitions.deliver_signals(store, begin_rerun(store, original, run))
+    runtime, footprint = runtime_of(original), footprint_of(original)
     runtime.rerun_as, runtime.dropped_signals = run, 0
     archive.drop_copy(store, original.id)
-    transitions.replace_row(store, original)
+    transitions.replace_row(store, original, footprint)
     submit.apply_submission(store, submission, original.lineage)

@@ -44,6 +44,7 @@ from quorate.consensus.protocol.commands import (
     RetryTask,
     Submit,
 )
+from quorate.scheduling.messages import coded
 from quorate.scheduling.model.declaration import apply_declaration
 from quorate.scheduling.model.options import TaskRuntime
 from quorate.scheduling.model.task import (
@@ -52,6 +53,7 @@ from quorate.scheduling.model.task import (
     NewTask,
     State,
     Task,
+    TaskError,
     TaskId,
     UniqueKey,
     live_bytes_of,
@@ -346,12 +348,15 @@ def _redirect_results(plan: SubmissionPlan, task: NewTask) -> bytes:
 def start_next_runs(store: Store) -> None:
     """Create the workflows that have received unread signals. No limit applies, because each replaces another."""
     while store.next_runs:
-        run, types_digest = store.next_runs.pop(0)
+        run, types_digest, dropped_by = store.next_runs.pop(0)
         plan = SubmissionPlan(new={run.id: run}, types_digest=types_digest)
         failing = _first_with_unique_key(store, {}, run, NO_TASK)
         if failing is not None:
             plan.new[run.id], plan.after[run.id] = replace(run, run_after_failure=True), (failing,)
         apply_submission(store, plan)
+        if dropped_by:
+            error = TaskError.detected("SignalsNotRead", coded("task.signals_not_read", run=dropped_by))
+            transitions.fail(store, store.tasks.records[run.id], error, "")
 
 
 def _with_declaration(store: Store, task: NewTask) -> NewTask:

@@ -43,6 +43,7 @@ from quorate.consensus.protocol.events import TaskEvent
 from quorate.conversion.blobs import BlobId, find_blobs
 from quorate.scheduling.messages import Detail, truncate
 from quorate.scheduling.model.failures import describe_as_call, failed_calls_of
+from quorate.scheduling.model.footprint import Footprint
 from quorate.scheduling.model.journal import TEXT_MAX, Ended, JournalEvent
 from quorate.scheduling.model.lifecycle import RETRIED_HOLDS, RETRYING
 from quorate.scheduling.model.task import (
@@ -294,12 +295,13 @@ def hand_over_signals(store: Store, task: Task, state: State) -> None:
     record = journals.find_open(store, task.id)
     if record is None or not record.signals:
         return
-    handover = unread_signals.hand_over(store, task, record, str(state))
-    if handover.dropped:
-        runtime_of(task).dropped_signals = handover.dropped
-    if handover.next_run is not None:
+    deliver_signals(store, unread_signals.hand_over(store, task, record, state))
+
+
+def deliver_signals(store: Store, handover: unread_signals.Handover | None) -> None:
+    if handover is not None:
         for signal in handover.signals:
-            deliver(store, handover.next_run, signal)
+            deliver(store, handover.receiver, signal)
 
 
 def outcome_of(task: Task) -> Ended:
@@ -442,10 +444,13 @@ def _keep_dependencies(store: Store, task: Task) -> list[FinishedDependency]:
     return outcomes
 
 
-def replace_row(store: Store, task: Task) -> None:
-    """Store a changed copy of an ended task. Rows of the history never change, so the task gets a new one."""
+def replace_row(store: Store, task: Task, footprint: Footprint | None = None) -> None:
+    """Store a changed copy of an ended task. Rows of the history never change, so the task gets a new one.
+
+    `footprint` is that of the old row, if the change affects it.
+    """
     tombstone, old = store.tombstones.records.get(task.id), store.history_blobs.records.get(task.end_seq)
-    retention.delete_rows(store, retention.footprint_of(task))
+    retention.delete_rows(store, footprint or retention.footprint_of(task))
     blobs = [] if old is None else old.blobs
     if tombstone is None:
         _add_row(store, task, blobs, COMPLETE)

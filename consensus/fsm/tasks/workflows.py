@@ -250,17 +250,14 @@ def restart(store: Store, task: Task, outcome: Restart) -> None:
     record = start(store, task)
     record_status(store, task, record, outcome.status, advanced=True)
     record.signals_read = outcome.status.signals_read
-    backlog = unread_signals.read_backlog(store, record)
-    updates.abandon(store, task.id, "restarted", {signal.update for signal in backlog.signals.values()})
-    journals.replace_entries(store, record, [backlog.entries[position] for position in backlog.signals])
-    record.signals_inherited = backlog.inherited
+    unread_signals.begin_new_journal(store, record)
     if record.cancellation is not None:
         journals.append(store, record, CancelRequested(record.cancellation))
     journals.abandon_cancelled(store, task, record)
     record.restarts += 1
     if record.published_moments:
         record.published_moments = dict.fromkeys(record.published_moments, BEFORE_START)
-    record.version, record.children, record.progress, record.obstacle = "", [], None, None
+    record.children, record.progress, record.obstacle = [], None, None
     record.seen, record.signals_read, record.awaited = 0, {}, ()
     transitions.stop(store, task)
     store.live_bytes += len(outcome.args) - len(task.args)
@@ -382,7 +379,11 @@ def _is_full(store: Store, record: WorkflowRecord, *, is_awaited: bool) -> bool:
 
 def cancel(store: Store, task: Task, reason: str) -> None:
     """Cancel an unfinished task, or request the cancellation if it is a started workflow."""
-    if not request_cancellation(store, task, reason):
+    if task.runtime is not None and task.runtime.dropped_signals and task.error is not None:
+        # Only the failure handler is left to cancel. The run must end as failed, so that a retry can read its signals.
+        transitions.keep_until_stopped(store, task, needs_stack=False)
+        transitions.fail(store, task, task.error, "")
+    elif not request_cancellation(store, task, reason):
         transitions.cancel(store, task, reason)
 
 
@@ -453,6 +454,8 @@ def reopen(store: Store, task: Task, *, may_rerun: bool = False) -> None:
     with store.workflows.edit(record):
         record.is_closed = record.timed_out = record.has_started = False
         record.may_rerun = may_rerun
+    if task.runtime is not None and task.runtime.dropped_signals:
+        transitions.deliver_signals(store, unread_signals.withdraw_dropped(store, task, record))
     # A run that has not started can have withdrawn signals too, and only this entry hides them from the code.
     if record.version or record.signals or record.cancellation is not None:
         journals.append(store, record, Retried())

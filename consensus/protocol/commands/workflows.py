@@ -32,6 +32,11 @@ class AppendJournal(AttemptCommand, frozen=True, tag="append_journal"):
     """The ended tasks of the calls whose `round` is above 0, as in `RetryTask.record`. The peer fills this in."""
     signal: OutgoingSignal | None = None
     """The signal of the `Called` record of the kind `send`. If its task rejects it, the whole command is rejected."""
+    wanted_signal: Text = ""
+    """If set, the command only moves the next signals of this name from the workflow's backlog to its journal.
+
+    The function is then in the middle of its code, so the `status` is not recorded.
+    """
 
 
 class SendSignal(LogStruct, frozen=True, tag="signal"):

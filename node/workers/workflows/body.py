@@ -663,10 +663,10 @@ class Body:
             self.replay.update_names.add(signal.name)
         if signal not in self.handler.declared_signals:
             self.execution.report.undeclared_signals[signal.name] = None
-        if not self.replay.signals[signal.name]:
+        if not self.replay.signals[signal.name] and not self.execution.driver.journal.needs_backlog(signal.name):
             return []
         with self.outside_body():
-            return self.values.find_signal(signal)
+            return self.values.find_signal(signal, self.execution.load_backlog)
 
     def get_signal(self, signal: "Signal[Any]", timeout: Duration | None) -> Any:
         self.require_sync("`signal.get()`", "`await signal`, inside `asyncio.timeout` if needed")

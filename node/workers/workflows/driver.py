@@ -82,6 +82,8 @@ class Driver:
         self.external = ExternalCaller(replay, self.journal)
         self.forces_replay = False
         """Whether to end the attempt without caching as soon as a step has been recorded."""
+        self.wanted_signal = ""
+        """The signal for whose backlog the function waits in the middle of its code, if any."""
         self.final_write: FinalWrite | None = None
         """What the function has left to be written together with its result."""
         self._replay = replay
@@ -137,6 +139,8 @@ class Driver:
     # --- Actions ---
 
     def next_action(self) -> Action:
+        if self.wanted_signal:
+            return self.journal.synchronize() or self.journal.load_backlog(self.wanted_signal) or Proceed()
         return self.complete_work() or self._decide()
 
     def complete_work(self) -> Action | None:

@@ -193,6 +193,18 @@ class Execution:
             self.unwind(Returned("the workflow was evicted from the cache"))
         return Wait()
 
+    def load_backlog(self, name: str) -> None:
+        """Block until the next signal of a name is in the journal, if the workflow's backlog has one.
+
+        Nothing is delivered meanwhile, and an async function blocks too, so a replay that need not wait is the same.
+        """
+        if not self.driver.journal.needs_backlog(name):
+            return
+        self.driver.wanted_signal = name
+        while (wait := self.work()) is not None:
+            self.host.block(wait.timeout_s)
+        self.driver.wanted_signal = ""
+
     def await_driver(self) -> Generator[Wait, None, None]:
         """Like `work`, but return only when the function can proceed."""
         while (wait := self.work()) is not None:

@@ -116,6 +116,19 @@ class JournalClient:
         # The journal has no seed if the claim did not know that the handler is a workflow.
         return None if self._replay.seed else self.write()
 
+    def needs_backlog(self, name: str) -> bool:
+        """Return whether the next signal of a name is not in the journal yet."""
+        return name in self.page.backlog and not self._replay.has_backlog(name)
+
+    def load_backlog(self, name: str) -> Action | None:
+        """Ask for the next signals of a name. Return None once they are in the journal."""
+        if not self.needs_backlog(name):
+            return None
+        self.writes += 1
+        attempt, status = self._context.assignment, WorkflowStatus(len(self._replay.entries))
+        self.request = Request(AppendJournal(attempt.task, attempt.fence, self.writes, status, (), wanted_signal=name))
+        return self._follow(self.request)
+
     def write(self, records: Sequence[Record] = ()) -> Action:
         """Write the outbox followed by `records`, which are omitted until the rest of the outbox fits into a write."""
         return self._follow(self.prepare(records if records and self.fits_outbox else ()))
@@ -198,7 +211,7 @@ class JournalClient:
         self._failure = EndAttempt(Suspend(self.report(), wake_at_ms, rejection.detail[:1_000], hold))
 
     def _on_committed(self, request: Request, page: JournalPage) -> None:
-        if not isinstance(message := request.message, AppendJournal):
+        if not isinstance(message := request.message, AppendJournal) or message.wanted_signal:
             return
         self._replay.on_records_written(request.outbox_length)
         self.must_flush &= bool(self._replay.outbox)

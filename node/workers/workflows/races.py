@@ -67,8 +67,7 @@ class Race:
         return signal
 
     def _find_position(self, signal: "Signal[Any]") -> int:
-        """Return the number of entries before the next value of a signal."""
-        return self._replay.signals[signal.name][0][0]
+        return self._replay.find_arrival(signal.name)
 
     @contextlib.contextmanager
     def watch(self) -> Iterator[Trigger]:

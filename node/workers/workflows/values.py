@@ -106,9 +106,10 @@ class RecordedValues:
             source, codec, lambda: self._store.load(stored), msgspec.json.decode, subject, was_read=was_read
         )
 
-    def find_signal(self, signal: "Signal[Any]") -> list[Any]:
+    def find_signal(self, signal: "Signal[Any]", load_backlog: Callable[[str], None]) -> list[Any]:
         """Return a list with the next value of a signal, or an empty one. Skip new values that do not convert."""
         replay = self._replay
+        load_backlog(signal.name)
         while unread := replay.signals[signal.name]:
             position, stored = unread[0]
             if position not in self._observations.skipped_signals:
@@ -121,6 +122,7 @@ class RecordedValues:
                     self._observations.skip_signal(position, problem)
                     log.warning("Skipped a value of the signal %s: %s", signal.name, problem)
             replay.take_signal(signal.name)
+            load_backlog(signal.name)
         return []
 
     def read_signal(self, signal: "Signal[Any]", position: int, stored: bytes) -> Any:

@@ -328,6 +328,9 @@ def check_journals(machine: StateMachine) -> None:
         is_copy = record.is_closed and record.task in store.archive_copies.records
         assert is_copy or record.task in machine.tasks, "the journal of an ended task is open, or never expires"
         assert all(map(is_pending, record.children))
+        backlog = [each.size_bytes for each in store.backlog_signals.records.values() if each.backlog == record.backlog]
+        assert (record.backlog_signals, record.backlog_bytes) == (len(backlog), sum(backlog))
+    assert sum([record.backlog_signals for record in records]) == len(store.backlog_signals.records)
 
 
 def check_invariants(machine: StateMachine) -> None:

@@ -899,6 +899,8 @@ _ALL = (
     Mutant(keys.skip_lookup_of_submission_keys, checkers=[("keys_remembered", runs.REPEATED_KEYS)]),
     Mutant(keys.skip_lookup_of_updates, checkers=[("keys_remembered", runs.REPEATED_KEYS)]),
     Mutant(keys.trust_outdated_key_lookup, checkers=[("keys_remembered", runs.REPEATED_KEYS)]),
+    Mutant(updates.drop_signals_in_successful_run, checkers=[("start_signals_delivered", runs.NEVER_SERVED)]),
+    Mutant(updates.lose_backlog_of_ended_run, checkers=[("start_signals_delivered", runs.LONG_BACKLOG)]),
     Mutant(
         updates.leave_update_with_ended_run,
         "",

@@ -3,23 +3,43 @@
 from msgspec.structs import replace
 
 from quorate.consensus.fsm.records.workflows import WorkflowRecord
-from quorate.consensus.fsm.store import unread_signals, updates
+from quorate.consensus.fsm.store import backlogs, unread_signals, updates
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import workflows
 from quorate.scheduling.model.journal import FinalWrite, Replied
-from quorate.scheduling.model.task import Task
+from quorate.scheduling.model.task import State, Task
 from tests.mutation.patch import Patcher
 
 
 def lose_signals_with_start(patch: Patcher) -> None:
     """Treat the unread signals with start like plain ones when their workflow ends."""
-    read_backlog = unread_signals.read_backlog
+    read_signals = unread_signals.read_signals
 
-    def mutated(store: Store, record: WorkflowRecord) -> unread_signals.Backlog:
-        backlog = read_backlog(store, record)
-        return backlog._replace(signals={at: replace(signal, start=b"") for at, signal in backlog.signals.items()})
+    def mutated(store: Store, record: WorkflowRecord) -> unread_signals.JournalSignals:
+        found = read_signals(store, record)
+        return found._replace(unread={at: replace(signal, start=b"") for at, signal in found.unread.items()})
 
-    patch.setattr(unread_signals, "read_backlog", mutated)
+    patch.setattr(unread_signals, "read_signals", mutated)
+
+
+def drop_signals_in_successful_run(patch: Patcher) -> None:
+    """Leave the signals that no run has read with a run that has not failed, which nobody can retry."""
+    hand_over = unread_signals.hand_over
+    patch.setattr(
+        unread_signals, "hand_over", lambda store, task, record, _: hand_over(store, task, record, State.FAILED)
+    )
+
+
+def lose_backlog_of_ended_run(patch: Patcher) -> None:
+    """Pass on only the signals that a run has loaded into its journal."""
+    hand_over = unread_signals.hand_over
+
+    def mutated(store: Store, task: Task, record: WorkflowRecord, state: State) -> unread_signals.Handover | None:
+        for number in list(backlogs.list_numbers(store, record)):
+            updates.settle(store, backlogs.remove(store, record, number).signal.update, "unread")
+        return hand_over(store, task, record, state)
+
+    patch.setattr(unread_signals, "hand_over", mutated)
 
 
 def leave_update_with_ended_run(patch: Patcher) -> None:

@@ -236,7 +236,7 @@ def test_restart_keeps_only_unread_signals_and_unlinks_the_children(log: Workflo
     log.run(2)
     log.claim(1)
     *signals, started = log.events()
-    assert signals == [Signalled("other", b"2"), Signalled("go", b"3")]
+    assert signals == [Signalled("other", b"2", backlog_number=2), Signalled("go", b"3", backlog_number=3)]
     assert isinstance(started, Started)
     assert (started != first, log.task(1).args) == (True, b"[12345]")
 

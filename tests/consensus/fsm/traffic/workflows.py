@@ -119,6 +119,8 @@ def _append(
         if isinstance(entry.event, Signalled) and entry.event.update and (position + machine.index) % 2:
             records.append(Replied(position, b"3") if position % 3 else Replied(position, rejection="no"))
     number = rng.choice((machine.index, machine.index, 0))
+    if machine.index % 11 == 0:
+        return AppendJournal(task.id, task.fence, number, status, tuple(records[3:]), wanted_signal="go")
     signal = None if machine.index % 5 else OutgoingSignal(call, task.namespace, "go", b"1")
     stage = StageTasks(tuple(tasks), machine.index)
     return AppendJournal(task.id, task.fence, number, status, tuple(records), stage, signal=signal)

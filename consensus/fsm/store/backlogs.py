@@ -1,0 +1,90 @@
+"""The backlog of a workflow: the unread signals from before its latest restart, or from the run before it.
+
+A journal begins with only the oldest of them, and its attempts load the others as they need them. The cost of a restart
+or of a next run therefore does not depend on the length of the backlog.
+
+Invariants:
+- A signal is either in the backlog or in the journal. It counts towards the same limits in both places.
+- The signals of one name enter the journal in their order of arrival. They are read before those that were sent to the
+  current run, wherever they are in the journal.
+- Only an open journal has a backlog.
+"""
+
+from collections.abc import Iterable
+from itertools import islice
+
+from msgspec.structs import replace
+
+from quorate.consensus.fsm.records.backlogs import BacklogSignal
+from quorate.consensus.fsm.records.workflows import WorkflowRecord
+from quorate.consensus.fsm.store import journals
+from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.store.tables import encode
+from quorate.scheduling.model.journal import JournalEntry, Signalled
+
+FIRST_PAGE_SIGNALS = 16
+MAX_PAGE_SIGNALS = 1_024
+MAX_PAGE_BYTES = 256 * 1024
+
+
+def add(store: Store, record: WorkflowRecord, at_ms: int, signal: Signalled) -> None:
+    """Add a signal to the end of the backlog, or return it to the place that it had there."""
+    record.backlog = record.backlog or store.next_ticket()
+    number = signal.backlog_number
+    while not number or (record.backlog, number) in store.backlog_signals.records:
+        number = store.next_ticket()
+    signal = replace(signal, backlog_number=number)
+    size_bytes = len(encode(JournalEntry(at_ms, signal)))
+    store.backlog_signals.put(BacklogSignal(record.backlog, number, record.task, at_ms, signal, size_bytes))
+    record.backlog_signals += 1
+    record.backlog_bytes += size_bytes
+
+
+def list_numbers(store: Store, record: WorkflowRecord) -> Iterable[int]:
+    return store.backlog_index.numbers.get(record.backlog, ())
+
+
+def list_names(store: Store, record: WorkflowRecord) -> tuple[str, ...]:
+    return tuple(sorted(store.backlog_index.by_name.get(record.backlog, ())))
+
+
+def find_oldest(store: Store, record: WorkflowRecord) -> Signalled:
+    """Return the first signal of a backlog that is not empty."""
+    return store.backlog_signals.records[record.backlog, store.backlog_index.numbers[record.backlog][0]].signal
+
+
+def remove(store: Store, record: WorkflowRecord, number: int) -> BacklogSignal:
+    waiting = store.backlog_signals.drop((record.backlog, number))
+    record.backlog_signals -= 1
+    record.backlog_bytes -= waiting.size_bytes
+    return waiting
+
+
+def move_to_journal(store: Store, record: WorkflowRecord, number: int) -> None:
+    waiting = remove(store, record, number)
+    # Once the journal has started, its timestamps are the workflow's clock, which must not go back.
+    journals.append(store, record, waiting.signal, None if record.version else waiting.at_ms)
+
+
+def load_page(store: Store, record: WorkflowRecord, name: str | None = None) -> None:
+    """Move the oldest signals, or those of one name, to the journal. The pages of a run double in size."""
+    by_name = store.backlog_index.by_name.get(record.backlog)
+    if by_name is None:
+        return
+    numbers = list_numbers(store, record) if name is None else by_name.get(name, ())
+    count = min(max(record.signals, FIRST_PAGE_SIGNALS), MAX_PAGE_SIGNALS)
+    limit_bytes = record.size_bytes + MAX_PAGE_BYTES
+    store.workflows.touch(record.task)
+    for number in list(islice(numbers, count)):
+        move_to_journal(store, record, number)
+        if record.size_bytes >= limit_bytes:
+            break
+
+
+def transfer(store: Store, record: WorkflowRecord, next_run: WorkflowRecord) -> None:
+    """Give the whole backlog of a workflow to a run that has no journal entries yet."""
+    store.workflows.touch(next_run.task)
+    next_run.backlog, record.backlog = record.backlog, 0
+    next_run.backlog_signals, record.backlog_signals = record.backlog_signals, 0
+    next_run.backlog_bytes, record.backlog_bytes = record.backlog_bytes, 0
+    load_page(store, next_run)
