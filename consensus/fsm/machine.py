@@ -271,6 +271,11 @@ class StateMachine:
         """Return whether a peer is neither paused nor held back by its circuit breaker."""
         return ("peer", peer) not in self.pauses and not breakers.blocks(self._store, "peer", peer)
 
+    def count_dropped_signals(self, namespace: str | None = None) -> int:
+        """Count the signals with start that wait in failed runs for a retry, in one namespace or in all."""
+        shares = [share for share in self.history_shares.values() if namespace in (None, share.namespace)]
+        return sum([share.dropped_signals for share in shares if share.is_failure])
+
     def count_parked(self, namespaces: Iterable[str]) -> Counter[str]:
         """Count the tasks of some namespaces that need an operator, by reason."""
         return Counter(reason for name in namespaces for reason in self._store.parked.get(name, {}).values())

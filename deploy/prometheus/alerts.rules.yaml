@@ -133,6 +133,13 @@ groups:
         annotations:
           summary: "Held tasks keep {{ $value }} schedules from starting new runs"
           runbook: stalled-tasks.md#a-schedule-is-blocked
+      - alert: QuorateSignalsDropped
+        expr: max by (cluster) (quorate_dropped_signals) > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $value }} signals wait in failed workflows for a retry"
+          runbook: stalled-tasks.md#signals-wait-for-a-retry
       - alert: QuorateCircuitOpen
         expr: max by (cluster, kind, name) (quorate_breaker_open) == 1
         for: 10m

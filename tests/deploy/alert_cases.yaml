@@ -60,6 +60,21 @@ tests:
               runbook: stalled-tasks.md#a-schedule-is-blocked
       - {eval_time: 18m, alertname: QuorateSchedulesBlocked}
 
+  - name: failed workflows keep three signals for 10 minutes
+    interval: 1m
+    input_series:
+      - {series: 'quorate_dropped_signals{cluster="shop", instance="a"}', values: 0x4 3x9 0x9}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: QuorateSignalsDropped}
+      - eval_time: 11m
+        alertname: QuorateSignalsDropped
+        exp_alerts:
+          - exp_labels: {cluster: shop, severity: ticket}
+            exp_annotations:
+              summary: 3 signals wait in failed workflows for a retry
+              runbook: stalled-tasks.md#signals-wait-for-a-retry
+      - {eval_time: 18m, alertname: QuorateSignalsDropped}
+
   - name: a task waits for 20 minutes
     interval: 1m
     input_series:

@@ -34,8 +34,7 @@ def list_runs(cluster: Cluster) -> list[Any]:
 
 
 def count_dropped(cluster: Cluster) -> int:
-    machine = cluster._world.hosts[cluster.leader].live_peer.machine
-    return sum([share.dropped_signals for share in machine.history_shares.values()])
+    return cluster._world.hosts[cluster.leader].live_peer.machine.count_dropped_signals()
 
 
 # --- Long backlogs ---

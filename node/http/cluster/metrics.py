@@ -338,6 +338,8 @@ class PeerCollector(Collector):
         blocked_count = sum(1 for _ in machine.holds.blocked_schedules(lambda _namespace: True))
         description = "Schedules that cannot start a run, because an earlier run or its descendant is held"
         yield GaugeMetricFamily("quorate_blocked_schedules", description, blocked_count)
+        description = "Signals with start that no run has read, and that wait in a failed run for a retry"
+        yield GaugeMetricFamily("quorate_dropped_signals", description, machine.count_dropped_signals())
 
     def _peers(self) -> Iterator[Metric]:
         machine, loads = self.service.peer.machine, self.service.peer.replica.peer_loads

@@ -160,6 +160,8 @@ def _check_interventions(machine: StateMachine, namespace: str | None) -> Iterat
     if parked := reasons.total():
         causes = "errors, peer failures, a lost value or a full journal"
         yield "needs_intervention", f"The cluster is holding {_count(parked, 'task')} after {causes}."
+    if dropped := machine.count_dropped_signals(namespace):
+        yield "signals_dropped", f"Failed workflows are keeping {_count(dropped, 'signal')} that no run has read."
     if conflicts := sum(namespace in (None, item.namespace) for item in machine.reconciliation.open_conflicts()):
         yield "conflicts_open", f"Network partitions have left {_count(conflicts, 'conflict')} between task results."
 

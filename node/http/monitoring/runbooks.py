@@ -195,6 +195,15 @@ RUNBOOKS: Final = {
         Step("Read why a task was held.", "quorate task why ID"),
         Step("Fix the cause and make the task ready, or cancel it.", "quorate task ready ID"),
     ),
+    "signals_dropped": _warning(
+        "Signals wait for a retry",
+        "stalled-tasks.md",
+        Step("Find out why the workflows have failed.", "quorate task failures"),
+        Step(
+            "Fix the cause and retry them, so that they read their signals.", "quorate task bulk retry --handler NAME"
+        ),
+        Step("To give up the signals of a workflow, purge it.", "quorate task bulk purge --id ID"),
+    ),
     "schedules_blocked": _warning(
         "Schedules are blocked",
         "stalled-tasks.md",

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from quorate.consensus.fsm.queries import holds
-from quorate.consensus.protocol.commands import AppendJournal, Finish, StageTasks
+from quorate.consensus.protocol.commands import AppendJournal, Finish, SetResult, StageTasks
 from quorate.node.http.settings import HttpSettings
 from quorate.node.security.authorization import Permissions
 from quorate.node.security.tokens import hash_token
@@ -49,6 +49,22 @@ async def start_run(site: Site, overlap: str = "skip") -> TaskId:
 
 async def why(site: Site, task: TaskId, principal: str = CALLER) -> Any:
     return await Scene(site, OWN).send("GET", f"/v1/tasks/{task}/why", principal=principal)
+
+
+@pytest.mark.parametrize("namespace", [OWN, FOREIGN])
+async def test_dropped_signal_is_reported_until_its_run_is_retried(site: Site, namespace: str) -> None:
+    scene = Scene(site, namespace)
+    request = {"handler": FLOW, "namespace": namespace, "unique_key": "ada", "signal": {"name": "go", "value": 1}}
+    run = (await scene.send("POST", "/v1/tasks", request))["id"]
+    for _ in range(2):
+        site.peer._apply(Finish(run, site.peer.start(run), (SetResult(b"null"),)))
+        run = (await scene.send("GET", f"/v1/tasks/{run}"))["workflow"]["next_run"]
+    assert "1 signal that" in (await problems(site))["signals_dropped"]
+    assert ("signals_dropped" in await problems(site, as_tenant=True)) == (namespace == OWN)
+    async with site.http.get("/metrics", headers={"Authorization": f"Bearer {CALLER}"}) as response:
+        assert "quorate_dropped_signals 1.0" in await response.text()
+    await scene.send("POST", f"/v1/tasks/{run}/retry", {})
+    assert "signals_dropped" not in await problems(site)
 
 
 @pytest.mark.parametrize("reason", ["diverged", "needs_intervention", "journal_full"])
