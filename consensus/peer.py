@@ -32,6 +32,7 @@ from quorate.consensus.execution.placement import LoadMeter
 from quorate.consensus.execution.plugins import TaskAnnotator
 from quorate.consensus.execution.proctor import Proctor
 from quorate.consensus.fsm import ApplyResult, StateMachine
+from quorate.consensus.fsm.records.history import EarlyExpiry
 from quorate.consensus.intake.keepalive import KeepaliveBatcher
 from quorate.consensus.intake.tasks import Intake
 from quorate.consensus.islands.island_mode import Island
@@ -89,6 +90,7 @@ class Peer:
         self.new_id, self.find, self.read = self.replica.new_id, self.replica.find, self.replica.read
         self.on_retired: Callable[[], None] = lambda: None
         """Called when this peer stops serving for good. See `Replica.retirement`."""
+        self.on_expired_early: Callable[[list[EarlyExpiry]], None] = lambda _expiries: None
         self.on_waiting: Callable[[], None] = lambda: None
         """Called when a client starts to wait on a follower, whose next step asks the leader for deferred entries."""
         self.on_telemetry: Callable[[PeerId, messages.TelemetryMessage], None] = lambda _sender, _message: None
@@ -463,6 +465,8 @@ class Peer:
             replica.backfill.on_rows_appended(index, machine.elapsed)
         if applied.purged:
             replica.backfill.purge(index, applied.purged)
+        if applied.expired_early:
+            self.on_expired_early(applied.expired_early)
         if applied.changed_blobs:
             replica.blobs.on_changed(applied.changed_blobs)
         if applied.changed_peers or applied.changed_clients:

@@ -230,7 +230,10 @@ def _check_other_peers(config: ClusterConfig, peer_id: str | None, local: list[P
         shard, name, responses = config.shard_of(peer.id), f"peer {peer.id}", list[HttpProbe]()
         raft = [_run(f"{name}, Raft at {peer.raft}", prober.probe_raft, peer)] if shard in own_shards else []
         ready = _run(f"{name}, HTTP at {peer.http}", _check_readiness, prober, peer, responses.append)
-        follow_ups = {"clock": lambda: _check_clock(responses[0], config.timeouts.max_skew_s * 1000)}
+        follow_ups = {
+            "clock": lambda: _check_clock(responses[0], config.timeouts.max_skew_s * 1000),
+            "retention": lambda: _check_retention(responses[0]),
+        }
         if shard:
             readiness[shard].append(ready.level)
             follow_ups["shard map"] = partial(_compare_map, prober, peer)
@@ -302,6 +305,13 @@ def _check_readiness(prober: Prober, peer: PeerConfig, on_response: Callable[[Ht
         detail = "not ready: " + ("; ".join(response.failed_checks) or f"status {response.status}")
         raise ProbeError(detail, "see that peer's log", "failed" if response.is_superseded else "warning")
     return "ready"
+
+
+def _check_retention(response: HttpProbe) -> str:
+    if response.warnings:
+        fix = "run `quorate status` to see the namespaces and limits; see docs/operations/monitoring.md"
+        raise ProbeError("; ".join(response.warnings).lower(), fix, "warning")
+    return "the history has room, and has lost nothing recently"
 
 
 def _check_clock(response: HttpProbe, max_skew_ms: float) -> str:

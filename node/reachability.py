@@ -60,6 +60,8 @@ class HttpProbe(msgspec.Struct, frozen=True):
     ahead_ms: float | None
     """The remote wall clock minus the local one, or None if the response has no timestamp."""
     uncertainty_ms: float
+    warnings: tuple[str, ...] = ()
+    """The titles of the peer's problems with retention."""
 
     @property
     def is_superseded(self) -> bool:
@@ -118,7 +120,7 @@ class Prober:
         with self._connect(peer.http, "the HTTP request", fix) as connection:
             connection.close()
             sent_at_ms = time.time() * 1000
-            response = send_request(peer.http, self.http_tls, "GET", "/readyz", timeout_s=TIMEOUT_S)
+            response = send_request(peer.http, self.http_tls, "GET", "/readyz?verbose=true", timeout_s=TIMEOUT_S)
         # The Date header is truncated to whole seconds, so add half a second.
         half_rtt_ms, ahead_ms = (time.time() * 1000 - sent_at_ms) / 2, None
         with suppress(ValueError, TypeError):
@@ -126,7 +128,9 @@ class Prober:
             ahead_ms = remote_ms - sent_at_ms - half_rtt_ms
         lines = response.body.decode(errors="replace").splitlines()
         failed = tuple(line.removeprefix("[-]") for line in lines if line.startswith("[-]"))
-        return HttpProbe(response.status, response.headers.get("Quorate-Peer", ""), failed, ahead_ms, half_rtt_ms + 500)
+        warnings = tuple(line.partition(": ")[2] for line in lines if line.startswith("[!]"))
+        server = response.headers.get("Quorate-Peer", "")
+        return HttpProbe(response.status, server, failed, ahead_ms, half_rtt_ms + 500, warnings)
 
     def fetch(self, peer: PeerConfig, endpoint: Endpoint[T]) -> T:
         """Read an endpoint with `QUORATE_TOKEN` and, if it is on this host, the admin certificate."""

@@ -101,6 +101,7 @@ class StateMachine:
         self.plan_retry = partial(plan_retry, store)
         self.find_obstacle = partial(find_obstacle, store)
         self.is_needed = partial(is_needed, store)
+        self.history_blob_budget = partial(blobs.history_budget, store)
         self.is_purged = partial(is_purged, store)
         self.purged_spans = partial(purged_spans, store)
         self.find_recent = partial(archive.find_recent, store)

@@ -297,6 +297,8 @@ class HistoryReply(msgspec.Struct, frozen=True, array_like=True, tag="hr"):
 
     rows: Annotated[list[bytes], Meta(max_length=MAX_ITEMS)]
     upto_end: Count
+    lost_to: Count = 0
+    """The number up to which the sender has given up on tasks that no peer has, if the page can lack any of them."""
 
 
 PeerNames = Annotated[tuple[PeerName, ...], Meta(max_length=MAX_MEMBERS)]

@@ -7,6 +7,7 @@ Invariants:
 - The peer stops applying log entries while the unwritten rows are too many, too large or too old.
 - After a restart or snapshot install, rows are rewritten from the state and older rows are fetched from another peer.
   Until then, requests that need the full history wait.
+- If no peer has some rows, every peer that gives up on them counts them in `lost_rows`.
 """
 
 from collections import deque
@@ -76,6 +77,10 @@ class HistoryBackfill:
         """Whether the local history has no missing rows."""
         self.vanished: dict[TaskId, None] = {}
         """The awaited tasks that a snapshot has ended. Those that the complete history lacks have been purged."""
+        self.lost_rows = 0
+        """An upper bound of the retained rows that this peer has given up on since it started."""
+        self.lost_at = -inf
+        self._lost_to = 0
         self._complete_to = 0
         """The position, in order of task completion, up to which the local history contains every finished task."""
         self._target = 0
@@ -118,8 +123,30 @@ class HistoryBackfill:
         others = self._replica.raft.config.members.keys() - {self._replica.settings.me}
         now = self._now()
         if all(now - self._incomplete_peers.get(peer, -inf) < INCOMPLETE_TTL_S for peer in others):
-            self._complete_to = max(self._complete_to, self._target)
+            self._give_up()
         self._check_complete()
+
+    def _give_up(self) -> None:
+        missing = range(self._complete_to + 1, self._target + 1)
+        if not missing:
+            return
+        machine = self._replica.machine
+        # The newest rows are still in the replicated state, although they do not follow the stored ones.
+        rows = [row for row in machine.list_recent_rows() if row.end_seq in missing]
+        self._history.fill(rows)
+        self._record_loss(self._target, rows)
+        self._complete_to = self._target
+
+    def _record_loss(self, upto_end: int, found: Sequence[HistoryRow]) -> None:
+        """Count the rows from `_complete_to` up to `upto_end` that are not in `found`, unless they are obsolete."""
+        machine = self._replica.machine
+        firsts = [share.blocks[0].first_seq for share in machine.history_shares.values() if share.blocks]
+        wanted = range(max(self._complete_to + 1, self._lost_to + 1, min(firsts, default=upto_end + 1)), upto_end + 1)
+        purged = [range(max(first, wanted.start), min(last + 1, wanted.stop)) for first, last in machine.purged_spans()]
+        present = [row for row in found if row.end_seq in wanted and not machine.is_purged(row.end_seq)]
+        if count := len(wanted) - sum(map(len, purged)) - len(present):
+            self.lost_rows += count
+            self.lost_at, self._lost_to = self._now(), upto_end
 
     def _check_complete(self) -> None:
         self.complete = self._complete_to >= self._target
@@ -202,7 +229,8 @@ class HistoryBackfill:
             return
         rows = self._history.rows_between(message.after_end, upto, PAGE_BYTES)
         upto = rows[-1].end_seq if rows else upto
-        self._replica.send(peer, HistoryReply([pack(row) for row in rows], upto))
+        lost_to = self._lost_to if self._lost_to > message.after_end else 0
+        self._replica.send(peer, HistoryReply([pack(row) for row in rows], upto, lost_to))
 
     def on_reply(self, peer: PeerId, message: HistoryReply) -> None:
         if self.complete:
@@ -223,6 +251,8 @@ class HistoryBackfill:
                 continue
             if (found := self._find(row.id)) is not None and found.state in TERMINAL_STATES:
                 self._replica.reactor.wake(row.id, found)
+        if message.lost_to:
+            self._record_loss(min(message.lost_to, message.upto_end), rows)
         self._complete_to = message.upto_end
         self._check_complete()
         self._last_source = None

@@ -70,6 +70,34 @@ groups:
         annotations:
           summary: "No peer has an intact copy of {{ $value }} large values"
           runbook: monitoring.md#large-values-are-damaged-or-lost
+      - alert: QuorateHistoryLost
+        expr: max by (cluster) (quorate_history_rows_lost) > 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "No peer has up to {{ $value }} rows of the history"
+          runbook: monitoring.md#part-of-the-history-is-lost
+      - alert: QuorateHistoryAlmostFull
+        expr: max by (cluster, pool, limit) (quorate_retention_usage_ratio) > 0.8
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: "The {{ $labels.pool }} pool uses {{ $value | humanizePercentage }} of limits.{{ $labels.limit }}"
+          runbook: monitoring.md#the-history-is-full
+      - alert: QuorateFailuresExpiredEarly
+        expr: time() - max by (cluster) (quorate_last_early_expiry_timestamp_seconds{pool="failures"}) < 3600
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: Failed tasks have expired before the end of their retention, and can no longer be retried
+          runbook: monitoring.md#the-history-is-full
+      - alert: QuorateHistoryExpiredEarly
+        expr: time() - max by (cluster) (quorate_last_early_expiry_timestamp_seconds{pool="history"}) < 3600
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: Finished tasks and their idempotency keys have expired before the end of their retention
+          runbook: monitoring.md#the-history-is-full
       - alert: QuorateValuesDamaged
         expr: quorate_blobs_damaged + increase(quorate_blobs_corrupt_total[1h]) > 0
         for: 1m

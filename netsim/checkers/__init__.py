@@ -98,7 +98,7 @@ from quorate.netsim.checkers.requests import (
     ReadsSeeAcknowledged,
 )
 from quorate.netsim.checkers.results import AtomicEffects, LineageRecorded, OneResult
-from quorate.netsim.checkers.retention import ErasureCompletes, PermanentPurge, RetentionBounded
+from quorate.netsim.checkers.retention import ErasureCompletes, PermanentPurge, RetentionBounded, RetentionKept
 from quorate.netsim.checkers.schedules import DeclaredSchedules, OccurrenceOnce, RunsDoNotOverlap
 from quorate.netsim.checkers.streams import EveryEventOnce, WaitersWoken, WaitResults
 from quorate.netsim.checkers.submissions import (
@@ -203,6 +203,7 @@ ALL_CHECKERS: tuple[type[Checker], ...] = (
     TasksFinish,
     HistoriesEqual,
     RetentionBounded,
+    RetentionKept,
     EveryEventOnce,
     WaitResults,
     BoundedTimestamps,
@@ -273,6 +274,20 @@ WORKFLOW_CHECKERS: tuple[type[Checker], ...] = (
     LineageRecorded,
 )
 """The checkers for a scenario that has only workflows (`Conditions.workflows_only`)."""
+RETENTION_CHECKERS: tuple[type[Checker], ...] = (
+    *_CORE_CHECKERS,
+    RetentionKept,
+    RetentionBounded,
+    RetriesEnforced,
+    ValidStart,
+    OneResponse,
+    NoFalseAlarm,
+    ReplicasConverge,
+    *_SCRIPT_CHECKERS,
+    TasksFinish,
+    HistoriesEqual,
+)
+"""The checkers for a scenario in which tasks expire early (`Conditions.has_small_history`)."""
 RAFT_CHECKERS: tuple[type[Checker], ...] = (
     *_LOG_CHECKERS,
     DurableClaims,

@@ -1,17 +1,29 @@
-"""Check that finished tasks leave the replicated state in time, and that a purge is permanent."""
+"""Check that finished tasks are kept for their retention and within their limits, and that a purge is permanent."""
 
+from collections import Counter
+from typing import NamedTuple
+
+import msgspec
+
+from quorate.consensus.fsm.store.retention import footprints_of
 from quorate.consensus.fsm.tasks.tombstones import MIN_TOMBSTONE_MS, TOMBSTONE_MS
-from quorate.consensus.protocol.commands import Done
+from quorate.consensus.peer import Peer
+from quorate.consensus.protocol.commands import Done, PurgeTasks
+from quorate.consensus.replica.archives import read_journal
 from quorate.consensus.storage.snapshot import snapshot_index
 from quorate.consensus.storage.wal import segment_number
 from quorate.netsim.checkers.core.checker import Checker, LedgerChecker
 from quorate.netsim.checkers.core.invariant import CheckTrigger
 from quorate.netsim.checkers.core.ledger import LedgerEntry
 from quorate.netsim.world.host import SimHost
-from quorate.scheduling.model.task import TaskId
+from quorate.netsim.world.workflows import WHOLE_JOURNAL_BYTES
+from quorate.scheduling.model.history import ShareId
+from quorate.scheduling.model.task import TERMINAL_STATES, State, Task, TaskId
 
 GRACE_MS = 1_000
 """Housekeeping may spread its work over several log entries."""
+SEARCH_INTERVAL_S = 2.0
+"""The time between two searches of a peer for all finished tasks."""
 
 
 class RetentionBounded(Checker):
@@ -50,6 +62,102 @@ class RetentionBounded(Checker):
             size = sum([len(row.args) + len(row.result or b"") for row in rows])
             if size > limit:
                 raise self.violation(f"peer {host.id} retains {size} bytes of finished tasks (limit {limit})")
+
+
+class EndedTask(NamedTuple):
+    """A task as the log entry with the index `at` has ended it, at the cluster's `age`."""
+
+    at: int
+    age: int
+    share: ShareId
+    key: str
+
+
+class RetentionKept(LedgerChecker):
+    """Checks guarantee 14 against the committed events, without the product's accounting of the history.
+
+    Invariants, on each peer with a complete history, for each finished task that was neither retried nor purged:
+    - Within its retention, the peer finds it by its ID and its idempotency key, and has the journal of a failed
+      workflow. Otherwise, it has reported the missing tasks as lost, or as early expiries of their namespace.
+    - A namespace loses tasks only after it has put more than an equal share into their pool. Failures have their own
+      pool, so successes never expire them.
+    """
+
+    name = "retention_kept"
+    trigger = CheckTrigger.PERIODIC
+    _ended: dict[TaskId, EndedTask] = {}
+    _added_tasks: Counter[ShareId] = msgspec.field(default_factory=Counter)
+    _added_bytes: Counter[ShareId] = msgspec.field(default_factory=Counter)
+    _next_search_at: dict[str, float] = {}
+
+    def read(self, entry: LedgerEntry) -> None:
+        for event in entry.tasks:
+            if event.state not in TERMINAL_STATES:
+                self._ended.pop(event.task, None)
+            elif event.kind == event.state:
+                share = event.state is State.FAILED or event.record.is_failure, event.namespace
+                self._ended[event.task] = EndedTask(entry.at, entry.age, share, event.record.key)
+                self._added_tasks[share] += 1
+                self._added_bytes[share] += sum([rows.size_bytes for rows in footprints_of(event.record)])
+        for command in entry.commands:
+            for purged in command.tasks if isinstance(command, PurgeTasks) else ():
+                self._ended.pop(purged.id, None)
+
+    def step(self, host: SimHost) -> None:
+        if self.world.now >= self._next_search_at.get(host.id, 0.0):
+            self._next_search_at[host.id] = self.world.now + SEARCH_INTERVAL_S
+            self._search(host.live_peer)
+
+    def end(self) -> None:
+        for host in self.world.live():
+            self._search(host.live_peer)
+
+    def _search(self, peer: Peer) -> None:
+        machine, missing = peer.machine, dict[ShareId, list[TaskId]]()
+        if not peer.replica.history_complete or peer.status().quarantined:
+            return
+        age = peer.replica.cluster_time.age()
+        for task, ended in self._ended.items():
+            retention_ms = machine.limits.failure_ms if ended.share[0] else machine.limits.history_ms
+            if ended.at > machine.index or age - ended.age >= retention_ms:
+                continue
+            if (found := peer.find(task)) is None:
+                missing.setdefault(ended.share, []).append(task)
+            elif task not in machine.tombstones:
+                self._check_parts(peer, found, ended.key)
+        if sum(map(len, missing.values())) <= peer.replica.backfill.lost_rows:
+            return  # The peer has reported the damage. `HistoriesEqual` rejects it in every random scenario.
+        for share, tasks in missing.items():
+            self._check_loss(peer, share, tasks)
+
+    def _check_parts(self, peer: Peer, task: Task, key: str) -> None:
+        if key and peer.ports.history.find_key(task.namespace, key) is None:
+            raise self.violation(f"peer {peer.id} has task {task.id}, but has forgotten its idempotency key {key}")
+        if task.state is not State.FAILED or not (journals := self.world.workflows.journals.get(task.id)):
+            return
+        expected = journals[max(journals)]
+        found = [entry.event for entry in read_journal(peer.replica, task, 0, WHOLE_JOURNAL_BYTES).entries]
+        if found != expected:
+            raise self.violation(
+                f"peer {peer.id} has the failed workflow {task.id}, but not the journal that its retry needs "
+                f"({len(found)} entries instead of {len(expected)})"
+            )
+
+    def _check_loss(self, peer: Peer, share: ShareId, tasks: list[TaskId]) -> None:
+        (is_failure, namespace), limits = share, peer.machine.limits
+        kind = "failures" if is_failure else "finished tasks"
+        loss = f"peer {peer.id} has lost {len(tasks)} {kind} of namespace {namespace}, including {tasks[0]}"
+        report = peer.machine.history_shares.get(share)
+        namespaces = sum([pool == is_failure for pool, _ in self._added_tasks])
+        has_many_bytes = namespaces * self._added_bytes[share] > (
+            limits.failure_bytes if is_failure else limits.history_bytes
+        )
+        has_many_tasks = not is_failure and namespaces * self._added_tasks[share] > limits.history_rows
+        has_many_blobs = report is not None and report.expired_early_limit == "blob_bytes"
+        if not (has_many_bytes or has_many_tasks or has_many_blobs):
+            raise self.violation(f"{loss}, although the namespace has stayed within its fair share")
+        if (reported := 0 if report is None else report.expired_early) < len(tasks):
+            raise self.violation(f"{loss}, but has reported only {reported} as expired early")
 
 
 class PermanentPurge(LedgerChecker):

@@ -14,7 +14,7 @@ from contextlib import contextmanager
 import msgspec
 
 from quorate.consensus.protocol.commands import Claim
-from quorate.netsim.checkers import ALL_CHECKERS, RAFT_CHECKERS, WORKFLOW_CHECKERS
+from quorate.netsim.checkers import ALL_CHECKERS, RAFT_CHECKERS, RETENTION_CHECKERS, WORKFLOW_CHECKERS
 from quorate.netsim.checkers.core.checker import Checker
 from quorate.netsim.checkers.core.liveness import SETTLE_WITHIN_S, detect_busy_loop
 from quorate.netsim.checkers.core.monitor import InvariantMonitor
@@ -156,6 +156,8 @@ def play(
 def _select_checkers(conditions: Conditions) -> Sequence[type[Checker]]:
     if conditions.raft_only:
         return RAFT_CHECKERS
+    if conditions.has_small_history:
+        return RETENTION_CHECKERS
     return WORKFLOW_CHECKERS if conditions.workflows_only else ALL_CHECKERS
 
 

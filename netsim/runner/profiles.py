@@ -471,6 +471,16 @@ _RANGES = {
             deadline_s=2.0,
         ),
     ),
+    "retention": Profile(
+        # `small_history.py` generates the operations.
+        faults={"kill": 1.5, "wipe": 1.5, "kill_all": 0.3, "power": 0.5, "partition": 0.7, "kill_at": 1.0},
+        always=("kill", "wipe"),
+        seconds=28.0,
+        fault_interval_s=(1.5, 3.5),
+        snapshot_entries=(10, 40),
+        keep_entries=(2, 6),
+        conditions=Conditions(workflows=True, history_rows=120, failure_bytes=50_000, tombstone_bytes=2_000),
+    ),
     "crossed": Profile(faults={}, parent_count=(2, 5), seconds=20.0, rate=(2.0, 8.0)),
 }
 PROFILES = {name: replace(profile, name=name) for name, profile in _RANGES.items()}
@@ -485,6 +495,7 @@ def pick_parents(rng: SeededEntropy, count: int) -> list[Profile]:
     """
     candidates = [profile for profile in PROFILES.values() if profile.faults and not profile.conditions.sharded]
     candidates.remove(PROFILES["faulty-release"])  # It needs a peer with the previous release to stay available.
+    candidates.remove(PROFILES["retention"])  # The other workloads expect to find every task.
     return [candidates.pop(rng.below(len(candidates))) for _ in range(count)]
 
 

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from quorate.netsim.runner.aimed import add_aimed_episodes
 from quorate.netsim.runner.dense import add_dense_workflows
 from quorate.netsim.runner.profiles import Profile, combine_profiles, pick_parents
+from quorate.netsim.runner.small_history import add_floods
 from quorate.netsim.scenario.scenario import Fault, Load, Operation, Scenario, peer_names
 from quorate.netsim.scenario.streams import PROFILE_STREAMS
 from quorate.netsim.workload.dags import random_flow
@@ -57,6 +58,8 @@ def generate_scenario(seed: int, profile: Profile) -> Scenario:
         return add_aimed_episodes(scenario, profile, rng)
     if conditions.workflows_only:
         return add_dense_workflows(scenario, profile, rng)
+    if conditions.has_small_history:
+        return add_floods(replace(scenario, faults=_faults(rng, profile, peer_names(peers))), rng)
     load = Load(rng.rounded(*profile.rate, 1), profile.reads, None, profile.option_share, profile.controls)
     return replace(scenario, load=load, faults=_faults(rng, profile, peer_names(peers)))
 

@@ -27,6 +27,8 @@ ParamsT = TypeVar("ParamsT", bound=StrictSpec)
 PEER_NAMES = "abcdefghi"
 MAX_PEERS = len(PEER_NAMES)
 MAX_OPERATIONS = 200_000
+HISTORY_ROWS = 1_000_000
+FAILURE_BYTES = 1 << 30
 LOCAL_SHARD = "office"
 """The name of the simulated Raft group if `Conditions.sharded` is set."""
 OTHER_SHARDS = ("north", "south")
@@ -66,6 +68,10 @@ class Conditions(StrictSpec, frozen=True):
     """Number of events that each peer buffers for subscribers that resume."""
     tombstone_bytes: Size = 16 << 20
     """The total payload of recently finished tasks above which the oldest leave the replicated state early."""
+    history_rows: Size = HISTORY_ROWS
+    """The number of finished tasks that the history retains, without failures."""
+    failure_bytes: Size = FAILURE_BYTES
+    """The size of the failures that the history retains."""
     regions: dict[str, tuple[str, ...]] = {}
     """The peers in each region."""
     region_delay_s: dict[str, Delay] = {}
@@ -96,6 +102,11 @@ class Conditions(StrictSpec, frozen=True):
     """Fraction of submissions with large arguments. Their results, checkpoints and workflow steps are large too."""
     raft_only: bool = False
     """Whether to check only Raft and leases, but after every step and message. The scenario cannot contain tasks."""
+
+    @property
+    def has_small_history(self) -> bool:
+        """Whether tasks can expire early, so that the checkers which expect to find every task do not apply."""
+        return self.history_rows < HISTORY_ROWS or self.failure_bytes < FAILURE_BYTES
 
     def region_of(self, peer: str) -> str:
         return next((name for name, peers in self.regions.items() if peer in peers), "")

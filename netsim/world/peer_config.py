@@ -48,7 +48,12 @@ def build_settings(
         events_kept=conditions.events_kept,
         scrub_max_pause_s=SCRUB_PAUSE_S,
         leadership=LeaderConfig(regions=conditions.leader_regions, min_tenure_s=conditions.leader_min_tenure_s),
-        limits=Limits(handler_breaker=conditions.breaker, tombstone_bytes=conditions.tombstone_bytes),
+        limits=Limits(
+            handler_breaker=conditions.breaker,
+            tombstone_bytes=conditions.tombstone_bytes,
+            history_rows=conditions.history_rows,
+            failure_bytes=conditions.failure_bytes,
+        ),
     )
 
 

@@ -162,6 +162,8 @@ class ClusterInfo(msgspec.Struct, omit_defaults=True):
             to some namespaces sees their shards and this one.
         lost_values: Number of large values in the caller's namespaces of which no member of this shard has an intact
             copy. `/v1/health` names the affected tasks.
+        retention_problems: Sentences about the history of the caller's namespaces in this shard, if it is almost
+            full or has recently lost tasks before the end of their retention.
     """
 
     cluster: str
@@ -192,6 +194,7 @@ class ClusterInfo(msgspec.Struct, omit_defaults=True):
     shard: str = ""
     shards: Sequence[ShardStatusInfo] = ()
     lost_values: int = 0
+    retention_problems: Sequence[str] = ()
 
 
 class ClusterEventInfo(msgspec.Struct):
@@ -321,7 +324,7 @@ class HealthCheckQuery(Query, kw_only=True):
     """The options of a health check.
 
     Attributes:
-        verbose: List the result of every readiness check.
+        verbose: List the result of every readiness check, and the warnings about retention, which begin with `[!]`.
         exclude: Name of a readiness check to ignore.
     """
 

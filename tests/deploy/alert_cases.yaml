@@ -216,3 +216,55 @@ tests:
               summary: a has less than 1 GiB of usable disk space
               runbook: monitoring.md#a-disk-is-filling-up
       - {eval_time: 111m, alertname: QuorateDiskSpaceLow}
+
+  - name: the failures fill their pool, some expire early, and the operator raises the limit
+    interval: 1m
+    input_series:
+      - {series: 'quorate_retention_usage_ratio{cluster="shop", instance="a", pool="failures", limit="failure_bytes"}', values: 0.5x69 0.9x19 0.45x70}
+      - {series: 'quorate_last_early_expiry_timestamp_seconds{cluster="shop", instance="a", pool="failures"}', values: 0x79 4800x80}
+      - {series: 'quorate_last_early_expiry_timestamp_seconds{cluster="shop", instance="b", pool="failures"}', values: 0x160}
+      - {series: 'quorate_last_early_expiry_timestamp_seconds{cluster="shop", instance="a", pool="history"}', values: 0x89 5400x70}
+    alert_rule_test:
+      - {eval_time: 69m, alertname: QuorateHistoryAlmostFull}
+      - eval_time: 75m
+        alertname: QuorateHistoryAlmostFull
+        exp_alerts:
+          - exp_labels: {cluster: shop, pool: failures, limit: failure_bytes, severity: ticket}
+            exp_annotations:
+              summary: The failures pool uses 90% of limits.failure_bytes
+              runbook: monitoring.md#the-history-is-full
+      - {eval_time: 75m, alertname: QuorateFailuresExpiredEarly}
+      - eval_time: 85m
+        alertname: QuorateFailuresExpiredEarly
+        exp_alerts:
+          - exp_labels: {cluster: shop, severity: page}
+            exp_annotations:
+              summary: Failed tasks have expired before the end of their retention, and can no longer be retried
+              runbook: monitoring.md#the-history-is-full
+      - {eval_time: 85m, alertname: QuorateHistoryExpiredEarly}
+      - eval_time: 95m
+        alertname: QuorateHistoryExpiredEarly
+        exp_alerts:
+          - exp_labels: {cluster: shop, severity: ticket}
+            exp_annotations:
+              summary: Finished tasks and their idempotency keys have expired before the end of their retention
+              runbook: monitoring.md#the-history-is-full
+      - {eval_time: 95m, alertname: QuorateHistoryAlmostFull}
+      - {eval_time: 155m, alertname: QuorateFailuresExpiredEarly}
+      - {eval_time: 155m, alertname: QuorateHistoryExpiredEarly}
+
+  - name: one peer gives up on rows that no peer has
+    interval: 1m
+    input_series:
+      - {series: 'quorate_history_rows_lost{cluster="shop", instance="a"}', values: 0x9 12x9 0x10}
+      - {series: 'quorate_history_rows_lost{cluster="shop", instance="b"}', values: 0x30}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: QuorateHistoryLost}
+      - eval_time: 15m
+        alertname: QuorateHistoryLost
+        exp_alerts:
+          - exp_labels: {cluster: shop, severity: page}
+            exp_annotations:
+              summary: No peer has up to 12 rows of the history
+              runbook: monitoring.md#part-of-the-history-is-lost
+      - {eval_time: 25m, alertname: QuorateHistoryLost}

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 import msgspec
 import pytest
 
+from quorate.netsim.scenario.violation import Violation
 from tests.consensus.fsm import test_proposal_dedup
 from tests.consensus.fsm.tasks import test_attempts, test_dependencies, test_schedules, test_submit
 from tests.consensus.raft import (
@@ -55,6 +56,7 @@ class Mutant(NamedTuple):
 FLUSHED = test_guarantees.test_submission_is_not_acknowledged_before_majority_has_flushed_it
 POWER_LOSS = test_guarantees.test_acknowledged_task_survives_power_loss_of_all_peers
 SAME_KEY = test_guarantees.test_same_idempotency_key_returns_same_task_after_cluster_restart
+FULL_HISTORY = test_guarantees.test_full_history_keeps_failures_and_fair_shares_and_reports_its_losses
 LEASE_SAFETY = test_guarantees.test_peer_detects_its_lease_expiry_before_its_task_is_reassigned
 
 
@@ -189,6 +191,18 @@ MUTANTS = [
         None,
         msgspec.DecodeError,
     ),
+    Mutant("14", bugs.let_successes_expire_failures, FULL_HISTORY, "failures of namespace .* within its fair share"),
+    Mutant("14", bugs.expire_early_without_a_report, FULL_HISTORY, "has reported only 0"),
+    Mutant("14", bugs.expire_oldest_rows_of_any_namespace, FULL_HISTORY, "within its fair share"),
+    Mutant("14", bugs.archive_workflow_without_its_journal, FULL_HISTORY, "not the journal"),
+    Mutant("14", bugs.backfill_only_tasks, FULL_HISTORY, "not the journal"),
+    Mutant(
+        "14",
+        bugs.give_up_on_history_silently,
+        test_guarantees.test_peers_report_the_rows_that_none_of_them_has,
+        "has lost",
+        Violation,
+    ),
     Mutant(
         "regression",
         bugs.reset_incarnation_after_wipe,
@@ -223,4 +237,4 @@ def test_each_bug_that_breaks_a_guarantee_fails_the_test_paired_with_it(
 
 
 def test_every_guarantee_has_a_mutant() -> None:
-    assert {mutant.guarantee for mutant in MUTANTS} == {"1", "2", "3", "4", "5", "6", "7", "8", "9", "regression"}
+    assert {mutant.guarantee for mutant in MUTANTS} == {"1", "2", "3", "4", "5", "6", "7", "8", "9", "14", "regression"}

@@ -228,14 +228,14 @@ def test_world_writable_data_directory_is_a_warning(tmp_path: Path) -> None:
 
 def test_checks_of_unreachable_peers_are_skipped(tmp_path: Path) -> None:
     findings = doctor.check(plaintext_config(tmp_path), "a")
-    assert [item.level for item in findings if item.subject.startswith("peer ")] == ["skipped"] * 6
+    assert [item.level for item in findings if item.subject.startswith("peer ")] == ["skipped"] * 8
     assert "Connection refused" in found(findings, "peer b, Raft").detail
 
 
 def test_checks_of_reachable_peer_are_skipped_without_a_certificate(tmp_path: Path) -> None:
     with stub_http_server() as address:
         findings = doctor.check(with_address(cluster(tmp_path), 1, raft=address, http=address), "a")
-    assert [item.level for item in findings if item.subject.startswith("peer b")] == ["skipped"] * 3
+    assert [item.level for item in findings if item.subject.startswith("peer b")] == ["skipped"] * 4
 
 
 @pytest.mark.parametrize(
@@ -258,6 +258,15 @@ def test_http_check_passes_only_if_the_expected_peer_is_ready(
         findings = doctor.check(with_address(plaintext_config(tmp_path), 1, http=address), "a")
     assert found(findings, "peer b, HTTP").level == level
     assert peer == "b" or found(findings, "peer b, clock").level == "skipped"
+
+
+@pytest.mark.parametrize(
+    ("body", "level"), [(b"ok", "ok"), (b"[!]retention_at_risk: The history is almost full\nok", "warning")]
+)
+def test_full_history_is_a_warning_although_the_peer_is_ready(tmp_path: Path, body: bytes, level: str) -> None:
+    with stub_http_server(body=body) as address:
+        findings = doctor.check(with_address(plaintext_config(tmp_path), 1, http=address), "a")
+    assert (found(findings, "peer b, HTTP").level, found(findings, "peer b, retention").level) == ("ok", level)
 
 
 @pytest.mark.parametrize(

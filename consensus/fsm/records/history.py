@@ -43,6 +43,8 @@ class HistoryShare(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fie
     """The number of tasks and named records that a lack of capacity has expired."""
     expired_early_age: Instant = 0
     """The cluster's age when that last happened."""
+    expired_early_limit: CapacityLimit | None = None
+    """The limit that caused it."""
 
     @property
     def id(self) -> ShareId:

@@ -223,7 +223,7 @@ def report_early_expiry(store: Store, share: HistoryShare, count: int, limit: Ca
         return
     store.history_shares.touch(share.id)
     share.expired_early += count
-    share.expired_early_age = store.age
+    share.expired_early_age, share.expired_early_limit = store.age, limit
     if share.is_failure:
         store.now.failures_expired_early += count
     else:

@@ -18,6 +18,8 @@ from quorate.api.shards import GROUP_HEADER
 from quorate.consensus.status import MemberStatus, ReadinessCheck
 from quorate.conversion.blobs import namespace_of
 from quorate.node.admission.errors import invalid_field
+from quorate.node.http.monitoring.retention import check_retention, describe_retention
+from quorate.node.http.monitoring.runbooks import RUNBOOKS
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.response import STALE_HEADER, TEXT
 from quorate.node.http.route import route
@@ -74,11 +76,14 @@ async def get_readyz(service: HttpService, request: HttpRequest, query: HealthCh
         if request.caller.is_namespace_scoped and not is_open and service.shards.ownership.problems():
             check = ReadinessCheck(check.ok, "namespace ownership is pending or in conflict; see `quorate status`")
         checks["shard"] = check
-    return _health_response(service, checks, query)
+    # The caller may be anonymous, so the warnings name no namespace.
+    findings = check_retention(service.peer.replica, None) if query.verbose else ()
+    warnings = {kind: RUNBOOKS[kind].title for kind, _ in findings}
+    return _health_response(service, checks, query, [f"[!]{kind}: {title}" for kind, title in warnings.items()])
 
 
 def _health_response(
-    service: HttpService, checks: Mapping[str, ReadinessCheck], query: HealthCheckQuery
+    service: HttpService, checks: Mapping[str, ReadinessCheck], query: HealthCheckQuery, warnings: Sequence[str] = ()
 ) -> web.StreamResponse:
     excluded = query.exclude
     if excluded is not None and excluded not in checks:
@@ -92,7 +97,7 @@ def _health_response(
         for name, check in included.items()
     ]
     verdict = "ok" if healthy else "not ready"
-    output = [*lines, verdict] if query.verbose or not healthy else [verdict]
+    output = [*lines, *warnings, verdict] if query.verbose or not healthy else [verdict]
     return service.responses.build(
         ("\n".join(output) + "\n").encode(), TEXT, status=200 if healthy else 503, headers={"Cache-Control": "no-store"}
     )
@@ -133,6 +138,7 @@ async def get_cluster(service: HttpService, request: HttpRequest, query: Cluster
         shard=service.shards.local or OMITTED,
         shards=shards,
         lost_values=sum(request.caller.allows("read", namespace_of(blob)) for blob in service.peer.blobs.list_lost()),
+        retention_problems=describe_retention(service.peer.replica, request.caller.permissions.namespaces),
     )
 
 

@@ -28,6 +28,7 @@ from quorate.consensus.protocol.events import OccurrenceEvent, TaskEvent
 from quorate.consensus.replica.reactor import IndexedEvent
 from quorate.consensus.status import PeerStatus
 from quorate.node.http.connection_limits import ConnectionLimiter
+from quorate.node.http.monitoring import retention
 from quorate.node.http.monitoring.monitor import describe_clock_problem
 from quorate.node.http.monitoring.statistics import TaskStatistics
 from quorate.node.http.request import HttpRequest
@@ -224,6 +225,7 @@ class PeerCollector(Collector):
         yield self._tickets()
         yield self._breakers()
         yield from self._blocked_tasks()
+        yield from self._retention()
         yield from self._peers()
         yield from self._queues()
 
@@ -340,6 +342,22 @@ class PeerCollector(Collector):
         yield GaugeMetricFamily("quorate_blocked_schedules", description, blocked_count)
         description = "Signals with start that no run has read, and that wait in a failed run for a retry"
         yield GaugeMetricFamily("quorate_dropped_signals", description, machine.count_dropped_signals())
+
+    def _retention(self) -> Iterator[Metric]:
+        peer, machine, pools = self.service.peer, self.service.peer.machine, retention.POOL_NAMES
+        ratios = {(pools[each.is_failure], each.limit): each.ratio for each in retention.list_capacities(machine)}
+        description = "Usage of each limit at which a pool of the history expires tasks early, from 0 to 1"
+        yield build_gauge("quorate_retention_usage_ratio", description, ["pool", "limit"], ratios)
+        counts = {pools[False]: machine.history_expired_early, pools[True]: machine.failures_expired_early}
+        description = "Finished tasks and idempotency keys that a limit has expired before the end of their retention"
+        yield build_counter("quorate_expired_early", description, "pool", counts)
+        times_s, origin_ms = dict.fromkeys(pools.values(), 0.0), peer.wall_ms() - peer.replica.cluster_time.age()
+        for share in reversed(retention.list_early_expiries(machine)):
+            times_s[pools[share.is_failure]] = (origin_ms + share.expired_early_age) / 1000
+        description = "Unix time of the latest early expiry in each pool; 0 if there was none within the retention"
+        yield build_gauge("quorate_last_early_expiry_timestamp_seconds", description, ["pool"], times_s)
+        description = "Upper bound of the rows of the history that no peer has, for a day after this peer noticed"
+        yield GaugeMetricFamily("quorate_history_rows_lost", description, retention.count_lost_rows(peer.replica))
 
     def _peers(self) -> Iterator[Metric]:
         machine, loads = self.service.peer.machine, self.service.peer.replica.peer_loads

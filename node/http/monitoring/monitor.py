@@ -17,6 +17,7 @@ from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.events import SessionEvent
 from quorate.consensus.replica.reactor import IndexedEvent
 from quorate.consensus.status import PeerStatus
+from quorate.node.http.monitoring.retention import RetentionLog
 from quorate.node.http.monitoring.statistics import TaskStatistics
 from quorate.node.http.overload import AdmissionControl
 from quorate.node.http.settings import HostStatus
@@ -46,6 +47,8 @@ class Monitor:
         """The HTTP address that each member last advertised. The state machine drops it with the member's session."""
         self._peer = peer
         self._admission = admission
+        self._retention_log = RetentionLog()
+        peer.on_expired_early = self._retention_log.add
         self._next_sample_at = 0.0
         self._was_clock_wrong = False
         self._incidents = deque([Incidents(0, 0)], maxlen=round(RECENT_S / SAMPLE_INTERVAL_S))
@@ -56,6 +59,7 @@ class Monitor:
             return
         self._next_sample_at = now + SAMPLE_INTERVAL_S * 0.99  # The caller's timer may fire slightly early.
         self._incidents.append(self._count_incidents())
+        self._retention_log.write_if_due(peer.replica)
         problem = describe_clock_problem(peer)
         if problem and not self._was_clock_wrong:
             log.warning("clock_implausible", problem=problem)

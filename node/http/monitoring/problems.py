@@ -1,6 +1,7 @@
 """Detects the health problems that a peer can see.
 
-Invariant: a caller who is restricted to namespaces learns only about the selected one and about a lost quorum.
+Invariant: a caller who is restricted to namespaces learns only about the selected one, a lost quorum and a lost
+history.
 """
 
 from collections import Counter
@@ -14,7 +15,8 @@ from quorate.consensus.fsm import StateMachine
 from quorate.consensus.status import LAG_READY, PeerStatus
 from quorate.conversion.blobs import namespace_of
 from quorate.node.http.monitoring.monitor import RECENT_S, describe_clock_problem
-from quorate.node.http.monitoring.runbooks import DIRECTORY, RUNBOOKS
+from quorate.node.http.monitoring.retention import check_retention
+from quorate.node.http.monitoring.runbooks import DIRECTORY, RUNBOOKS, Finding
 from quorate.node.http.service import HttpService
 from quorate.node.http.task_info import describe_blocking_run
 from quorate.node.security.authorization import Caller
@@ -42,9 +44,6 @@ _KIND_BY_BLOCKING_REASON: Final = {
     "paused": "paused",
 }
 
-Finding = tuple[str, str]
-"""A key of `RUNBOOKS`, and a sentence that describes what is affected."""
-
 
 def find_problems(service: HttpService, caller: Caller, namespace: str | None) -> list[HealthProblemInfo]:
     """Return the problems of a namespace, or of all if it is None, and those of the cluster that the caller may see."""
@@ -55,6 +54,7 @@ def find_problems(service: HttpService, caller: Caller, namespace: str | None) -
         *(() if caller.is_namespace_scoped else _check_cluster(status, machine)),
         *(() if caller.is_namespace_scoped else _check_host(service, status)),
         *_check_lost_values(service, namespace),
+        *check_retention(service.peer.replica, None if namespace is None else [namespace]),
         *_check_pauses(machine, caller, namespace),
         *_check_ready_tasks(machine, namespace),
         *_check_interventions(machine, namespace),

@@ -7,6 +7,9 @@ from quorate.api.overview import Severity
 
 DIRECTORY: Final = "docs/operations"
 
+Finding = tuple[str, str]
+"""A key of `RUNBOOKS`, and a sentence that describes what is affected."""
+
 
 class Runbook(NamedTuple):
     """How to respond to a kind of problem. `document` is the file name of the full runbook in `DIRECTORY`."""
@@ -32,6 +35,11 @@ _ENABLE_NTP: Final = Step(
     "Enable synchronization if it is off. Schedules and deadlines need it.", "timedatectl set-ntp true"
 )
 _LIST_MEMBERS: Final = Step("Find out which peers are reachable and up to date.", "quorate member list")
+_MAKE_ROOM: Final = (
+    Step("Check that every peer has disk space for a larger history.", "df -h DATA_DIRECTORY"),
+    Step("Raise the named limit in the cluster file of every peer, and restart the peers one at a time."),
+    Step("Or purge tasks that you no longer need, or lower `limits.history_days` or `limits.failure_days`."),
+)
 
 RUNBOOKS: Final = {
     # These two come first, because they cause the peer's loss of quorum, and no recovery is needed for them.
@@ -102,6 +110,21 @@ RUNBOOKS: Final = {
         Step("Otherwise, cancel the affected tasks that are unfinished.", "quorate task cancel --force ID"),
         Step("Then purge all affected tasks.", "quorate task bulk purge --id ID"),
     ),
+    "history_lost": _critical(
+        "Part of the history is lost",
+        "monitoring.md",
+        Step("Find out why every peer's history file was damaged or deleted.", _READ_LOG.command),
+        Step("Check the affected work before you repeat a request, because its idempotency key may be lost."),
+        Step("Keep your earlier backups, which have the only copy of the lost tasks."),
+    ),
+    "expired_early": _warning(
+        "Finished tasks have expired early",
+        "monitoring.md",
+        Step("Retry or purge the remaining failures before they expire too.", "quorate task list --state failed"),
+        *_MAKE_ROOM,
+        Step("The expired tasks can no longer be retried, and a repeated request with their keys runs again."),
+    ),
+    "retention_at_risk": _warning("The history is almost full", "monitoring.md", *_MAKE_ROOM),
     "values_damaged": _warning(
         "Large values are damaged",
         "monitoring.md",

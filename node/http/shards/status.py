@@ -17,6 +17,7 @@ from quorate.api import cluster
 from quorate.api import shards as api
 from quorate.api.shards import OwnershipInfo, OwnershipQuery, ShardInfo, ShardMapInfo, ShardStatusInfo
 from quorate.node.admission.errors import ProblemError
+from quorate.node.http.monitoring.retention import describe_retention
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.service import HttpService
@@ -121,6 +122,7 @@ def _describe_local_shard(service: HttpService) -> ShardStatusInfo:
     problems = list(service.shards.ownership.problems())
     if lost := service.peer.blobs.list_lost():
         problems.append(f"no peer has an intact copy of {len(lost):,} of its large values; see its health report")
+    problems += describe_retention(service.peer.replica, None)
     return ShardStatusInfo(
         name=name,
         state="ok" if quorum.ok else "no_quorum",

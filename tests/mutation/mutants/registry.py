@@ -388,6 +388,28 @@ _ALL = (
         checkers=[("retention_bounded", runs.FEW_TOMBSTONES)],
     ),
     Mutant(retention.ignore_history_byte_limit, "", ("large_tasks_exceed_byte_limits",)),
+    Mutant(
+        retention.let_successes_expire_failures,
+        seeds=(("retention", 0),),
+        checkers=[("retention_kept", runs.SMALL_HISTORY)],
+    ),
+    Mutant(
+        retention.expire_early_without_a_report,
+        seeds=(("retention", 0),),
+        checkers=[("retention_kept", runs.SMALL_HISTORY)],
+    ),
+    Mutant(
+        retention.expire_oldest_rows_of_any_namespace,
+        seeds=(("retention", 0),),
+        checkers=[("retention_kept", runs.SMALL_HISTORY)],
+    ),
+    Mutant(
+        retention.archive_workflow_without_its_journal,
+        seeds=(("retention", 0),),
+        checkers=[("retention_kept", runs.SMALL_HISTORY)],
+    ),
+    Mutant(retention.backfill_only_tasks, seeds=(("retention", 0),), checkers=[("retention_kept", runs.SMALL_HISTORY)]),
+    Mutant(retention.give_up_on_history_silently, "", ("every_history_is_deleted",)),
     Mutant(retention.complete_snapshot_before_history_flush, "", ("power_loss_while_history_is_unwritten",)),
     Mutant(handlers.omit_dependency_results, "", (), (("plain", 0),), checkers=[("valid_start", runs.QUIET)]),
     Mutant(handlers.disable_task_retries, "", (), (("plain", 0),), checkers=[("retries_enforced", runs.QUIET)]),

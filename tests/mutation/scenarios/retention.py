@@ -4,7 +4,7 @@ from msgspec.structs import replace
 
 from quorate.consensus.protocol.commands import Limits
 from quorate.scheduling.model.task import TaskId
-from tests.mutation.scenarios.harness import ScenarioCluster, require
+from tests.mutation.scenarios.harness import SETUP, ScenarioCluster, require
 
 LARGE_ARGS = b"{" + b" " * 10_000 + b"}"
 
@@ -52,3 +52,24 @@ def power_loss_while_history_is_unwritten() -> None:
         cluster.host(peer).history.flush_s = 0.02
     cluster.finish()
     require(cluster.ended_everywhere(task), "durability", "the result of the task was lost")
+
+
+def every_history_is_deleted() -> None:
+    """Delete the history of all peers. Each must report the lost tasks, and keep those that are still in its state."""
+    cluster = ScenarioCluster(97, keep_entries=1)
+    old = [_run_large_task(cluster) for _ in range(3)]
+    cluster.run(20.0)
+    recent = _run_large_task(cluster)
+    for peer in cluster.ids:
+        cluster.peer(peer).raft.compaction.request_snapshot()
+    cluster.run(2.0)
+    for peer in cluster.ids:
+        cluster.world.kill(peer)
+        cluster.host(peer).history.wipe()
+    cluster.world.heal_everything()
+    cluster.run(20.0)
+    _run_large_task(cluster)
+    require(all(recent not in cluster.peer(peer).machine.tombstones for peer in cluster.ids), SETUP, "it is recent")
+    require(cluster.ended_everywhere(recent), "retention_kept", "a task that was still in the state was lost")
+    lost = [cluster.peer(peer).replica.backfill.lost_rows for peer in cluster.ids]
+    require(lost == [len(old)] * 3, "retention_kept", f"the peers report {lost} lost rows, expected {len(old)} each")

@@ -55,6 +55,7 @@ SCENARIOS = (
     runs.COORDINATION,
     runs.MULTI_LOCK,
     runs.SHARDED,
+    runs.SMALL_HISTORY,
     runs.WORKFLOWS,
     runs.QUICK_CHILDREN,
     runs.PUBLISHES,

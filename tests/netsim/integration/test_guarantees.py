@@ -6,9 +6,13 @@ Each test creates the situation that is most likely to break one guarantee.
 import pytest
 
 from quorate.consensus.protocol.commands import Cancel, Done, Refused, Unknown
-from quorate.netsim.runner.play import run_until_tombstones_deleted
+from quorate.netsim.runner.play import play, run_until_tombstones_deleted
 from quorate.netsim.world.workers import SimWorkers
+from quorate.netsim.world.world import World
 from quorate.scheduling.model.task import State, TaskId
+from quorate.testing.scripted import serve_scripts
+from tests.mutation import runs
+from tests.mutation.scenarios.retention import every_history_is_deleted
 from tests.netsim.cluster import (
     ReplyRecorder,
     cluster,
@@ -387,3 +391,20 @@ def test_deposed_leader_measures_staleness_from_last_quorum_contact() -> None:
         world.run(10.0)
         assert peer.raft.role != "leader"
         assert 9.0 < peer.status().stale_s < 10.5
+
+
+# --- Guarantee 14: retention
+
+
+@pytest.mark.slow
+def test_full_history_keeps_failures_and_fair_shares_and_reports_its_losses() -> None:
+    worlds: list[World] = []
+    violation = play(runs.SMALL_HISTORY, runtime=serve_scripts, observers=[worlds.append]).violation
+    assert violation is None, violation
+    for host in worlds[0].live():
+        losers = {share.id for share in host.live_peer.machine.history_shares.values() if share.expired_early}
+        assert losers == {(False, "busy"), (True, "failing")}
+
+
+def test_peers_report_the_rows_that_none_of_them_has() -> None:
+    every_history_is_deleted()

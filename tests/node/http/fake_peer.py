@@ -15,6 +15,7 @@ import msgspec
 from quorate.consensus.admin.backup import BackupStream
 from quorate.consensus.fsm import SeqRange, TaskFilter
 from quorate.consensus.fsm.codec import read_command
+from quorate.consensus.fsm.records.history import EarlyExpiry
 from quorate.consensus.fsm.resources.blobs import blobs_in
 from quorate.consensus.intake.keepalive import KeepaliveBatcher
 from quorate.consensus.intake.tasks import Intake
@@ -336,6 +337,8 @@ class FakePeer:
         self.proposer = SimpleNamespace(incarnation=1)
         self.handler_rpc = SimpleNamespace()
         self.cluster_time = ClusterTime(lambda: self.machine, self.now, 2_000)
+        self.backfill = SimpleNamespace(lost_rows=0, lost_at=0.0)
+        self.on_expired_early: Callable[[list[EarlyExpiry]], None] = lambda _expiries: None
         self.renewals = ClientRenewals(lambda: self.machine)
         self.peer_loads: dict[str, PeerLoad] = {}
         self.waiters = CoordinationWaiters(lambda: self.machine, NO_FAILPOINTS.hit)
@@ -573,6 +576,7 @@ class FakePeer:
         self.leases.on_applied(self.machine, change)
         self.history.update((row.id, row) for row in change.ended)
         self.ports.history.fill(change.history_rows)
+        self.on_expired_early(change.expired_early)
         self.reactor.publish(self._index, change.events)
         self.reactor.wake_readers(change.published)
         self.waiters.on_events(change.events)
