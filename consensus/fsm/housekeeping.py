@@ -167,7 +167,7 @@ JOBS: tuple[Job, ...] = (
     _remove_recent("copy_expiry.head", tombstones.next_removal, archive.expire_copy),
     Job("breaker_index.timers.head", _timer, _for_timer("breakers", breakers.on_timer), is_tracked=True),
     Job("lock_index.break_expiry.head", _timer, _for_timer("primitives", locks.record_break), is_cleanup=True),
-    Job("conflict_index.settled.head", conflicts.next_expiry, _drop_from("conflicts"), is_cleanup=True),
+    Job("conflict_index.settled.head", conflicts.next_expiry, conflicts.expire, is_cleanup=True),
     Job("conflict_index.closed_episodes.head", episodes.next_expiry, _drop_from("reconciliations"), is_cleanup=True),
     *_expire_history("failures", is_failure=True),
     *_expire_history("ordinary", is_failure=False),

@@ -186,6 +186,7 @@ class StateMachine:
         self.live_bytes, self.tombstone_bytes = store.live_bytes, store.tombstone_bytes
         self.kv_bytes, self.checkpoint_bytes = store.value_index.size, store.checkpoint_bytes
         self.history_expired_early, self.failures_expired_early = now.history_expired_early, now.failures_expired_early
+        self.conflicts_expired_early = now.conflicts_expired_early
 
     def _adjust_clocks(self, new: ClockAdjustments, stamp: int) -> None:
         now = self._store.now

@@ -9,6 +9,7 @@ from typing import Annotated, TypeVar
 
 from msgspec import Meta
 
+from quorate.consensus.protocol.commands import Limits
 from quorate.netsim.scenario.operations import (
     RATE_BOUND,
     HandlerScript,
@@ -27,8 +28,7 @@ ParamsT = TypeVar("ParamsT", bound=StrictSpec)
 PEER_NAMES = "abcdefghi"
 MAX_PEERS = len(PEER_NAMES)
 MAX_OPERATIONS = 200_000
-HISTORY_ROWS = 1_000_000
-FAILURE_BYTES = 1 << 30
+DEFAULT_LIMITS = Limits()
 LOCAL_SHARD = "office"
 """The name of the simulated Raft group if `Conditions.sharded` is set."""
 OTHER_SHARDS = ("north", "south")
@@ -68,9 +68,9 @@ class Conditions(StrictSpec, frozen=True):
     """Number of events that each peer buffers for subscribers that resume."""
     tombstone_bytes: Size = 16 << 20
     """The total payload of recently finished tasks above which the oldest leave the replicated state early."""
-    history_rows: Size = HISTORY_ROWS
+    history_rows: Size = DEFAULT_LIMITS.history_rows
     """The number of finished tasks that the history retains, without failures."""
-    failure_bytes: Size = FAILURE_BYTES
+    failure_bytes: Size = DEFAULT_LIMITS.failure_bytes
     """The size of the failures that the history retains."""
     regions: dict[str, tuple[str, ...]] = {}
     """The peers in each region."""
@@ -106,7 +106,7 @@ class Conditions(StrictSpec, frozen=True):
     @property
     def has_small_history(self) -> bool:
         """Whether tasks can expire early, so that the checkers which expect to find every task do not apply."""
-        return self.history_rows < HISTORY_ROWS or self.failure_bytes < FAILURE_BYTES
+        return self.history_rows < DEFAULT_LIMITS.history_rows or self.failure_bytes < DEFAULT_LIMITS.failure_bytes
 
     def region_of(self, peer: str) -> str:
         return next((name for name, peers in self.regions.items() if peer in peers), "")

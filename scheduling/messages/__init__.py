@@ -61,8 +61,10 @@ def coded(code: str, /, **arguments: str | int) -> Message:
 
 
 def truncate(detail: Detail, max_chars: int) -> Detail:
-    """Shorten a text. A message is already bounded by the length of its arguments."""
-    return detail[:max_chars] if isinstance(detail, str) else detail
+    """Shorten a text, and mark it with `...`. A message is already bounded by the length of its arguments."""
+    if isinstance(detail, str) and len(detail) > max_chars:
+        return f"{detail[: max_chars - 3]}..."
+    return detail
 
 
 def format_rejection(code: str, arguments: Mapping[str, str]) -> str:

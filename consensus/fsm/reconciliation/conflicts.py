@@ -199,6 +199,12 @@ def next_expiry(store: Store, timer: tuple[int, int]) -> int:
     return 0 if has_too_many else timer[0]
 
 
+def expire(store: Store, timer: tuple[int, int]) -> None:
+    """Delete a settled conflict. An early deletion is counted, because the conflict has the losing side's result."""
+    if store.conflicts.drop(timer[1]).until > store.now.elapsed:
+        store.now.conflicts_expired_early += 1
+
+
 def open_count(store: Store) -> int:
     return len(store.conflicts.records) - len(store.conflict_index.settled)
 

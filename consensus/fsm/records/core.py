@@ -58,6 +58,8 @@ class StateCounters(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fi
     """Number of tasks and named records, other than failures, that a lack of capacity has removed from the history."""
     failures_expired_early: Count = 0
     """The same for failures."""
+    conflicts_expired_early: Count = 0
+    """Number of settled conflicts that were deleted early to make room for others."""
     adjustments: ClockAdjustments = NO_ADJUSTMENTS
     builds: tuple[str, ...] = ()
     """The recent builds of Quorate, in the order in which the cluster first ran them."""

@@ -349,7 +349,8 @@ class PeerCollector(Collector):
         description = "Usage of each limit at which a pool of the history expires tasks early, from 0 to 1"
         yield build_gauge("quorate_retention_usage_ratio", description, ["pool", "limit"], ratios)
         counts = {pools[False]: machine.history_expired_early, pools[True]: machine.failures_expired_early}
-        description = "Finished tasks and idempotency keys that a limit has expired before the end of their retention"
+        counts["conflicts"] = machine.conflicts_expired_early
+        description = "Finished tasks, idempotency keys and resolved conflicts that a limit has expired early"
         yield build_counter("quorate_expired_early", description, "pool", counts)
         times_s, origin_ms = dict.fromkeys(pools.values(), 0.0), peer.wall_ms() - peer.replica.cluster_time.age()
         for share in reversed(retention.list_early_expiries(machine)):

@@ -122,7 +122,7 @@ class RetentionLog:
 
     def __init__(self) -> None:
         self._unlogged: Counter[tuple[bool, str, CapacityLimit]] = Counter()
-        self._logged_lost_rows = 0
+        self._logged_lost_rows = self._logged_conflicts = 0
         self._next_at = 0.0
         self._warned_at: dict[tuple[bool, CapacityLimit], float] = {}
 
@@ -135,14 +135,19 @@ class RetentionLog:
 
     def write_if_due(self, replica: Replica) -> None:
         now, lost_rows = replica.now(), replica.backfill.lost_rows - self._logged_lost_rows
+        conflicts = max(0, replica.machine.conflicts_expired_early - self._logged_conflicts)
         self._warn(replica.machine, now)
-        if not (self._unlogged or lost_rows) or now < self._next_at:
+        if not (self._unlogged or lost_rows or conflicts) or now < self._next_at:
             return
         self._next_at = now + LOG_INTERVAL_S
         if lost_rows:
             self._logged_lost_rows += lost_rows
             hint = "no peer has these finished tasks and idempotency keys; see docs/operations/monitoring.md"
             log.error("history_lost", count=lost_rows, hint=hint)
+        if conflicts:
+            self._logged_conflicts += conflicts
+            hint = "the oldest resolved conflicts have made room for new ones"
+            log.warning("conflicts_expired_early", total=self._logged_conflicts, hint=hint)
         for (is_failure, namespace, limit), count in self._unlogged.items():
             pool, hint = POOL_NAMES[is_failure], f"raise limits.{limit} to keep them for their whole retention"
             log.warning("expired_early", pool=pool, namespace=namespace, count=count, limit=limit, hint=hint)

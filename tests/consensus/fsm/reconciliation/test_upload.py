@@ -279,3 +279,4 @@ def test_records_of_resolved_conflicts_and_network_partitions_expire_by_age_and_
     log.wait(log.machine.limits.history_ms)
     assert not log.machine.reconciliation.conflicts()
     assert not log.machine.reconciliation.episodes()
+    assert log.machine.conflicts_expired_early == 2

@@ -158,3 +158,11 @@ async def test_log_names_a_limited_number_of_namespaces_and_counts_the_others(si
     with capture_logs() as lines:
         retention_log.write_if_due(site.peer.replica)
     assert (len(lines), sum(line["count"] for line in lines)) == (MAX_LOGGED_NAMESPACES + 1, 500)
+
+
+async def test_resolved_conflicts_that_expire_early_are_logged_and_counted(site: Site) -> None:
+    site.peer.machine.conflicts_expired_early = 2
+    with capture_logs() as lines:
+        RetentionLog().write_if_due(site.peer.replica)
+    assert [(line["event"], line["total"]) for line in lines] == [("conflicts_expired_early", 2)]
+    assert (await read_metrics(site))["quorate_expired_early_total", "conflicts"] == 2
