@@ -15,6 +15,7 @@ import pytest
 import quorate
 from quorate.api.tasks import TaskInfo
 from quorate.cli import main
+from quorate.consensus.fsm.store.archive import RECENT_MS
 from quorate.errors import ConflictError
 from quorate.platforms.launcher import QUORATE_COMMAND
 from tests.live import operated_workflows as flows
@@ -385,6 +386,24 @@ def test_backup_keeps_a_sleeping_workflow_and_its_unread_signal(tmp_path: Path) 
         info = sleeping.info()
         assert (info.workflow, list(client.journal(sleeping.id))) == before
         assert (info.state, info.workflow and info.workflow.unread_signals) == ("scheduled", 1)
+
+
+def test_backup_keeps_the_keys_that_have_left_the_replicated_state(tmp_path: Path) -> None:
+    backup = tmp_path / "monday.backup"
+    with LiveCluster(tmp_path, "a", MODULES).running() as cluster, quorate.Client(cluster.url("a")) as client:
+        sleeping = client.submit(flows.nap, 86_400)
+        sleeping.signal(flows.approval, False, key="event")
+        later = client.submit(flows.nap, RECENT_MS / 1000 + 2)  # The entry that wakes it removes the key.
+        later.signal(flows.approval, True)
+        later.result(120)
+        assert main(["--cluster", str(cluster.file), "snapshot", "save", str(backup)]) == 0
+        cluster.kill("a")
+        shutil.rmtree(tmp_path / "data" / "a")
+        assert main(["snapshot", "restore", str(backup), str(cluster.file), "a"]) == 0
+        cluster.start("a")
+        cluster.wait_until_ready()
+        sleeping.signal(flows.approval, False, key="event")
+        assert [entry.event for entry in client.journal(sleeping.id)].count("signalled") == 1
 
 
 @pytest.mark.parametrize("processes", [False, True])
