@@ -190,8 +190,7 @@ def _move_to_blob(
 
 def look_up_retry(replica: Replica, task: Task, *, rerun: bool) -> RetryTask:
     """Return the command that retries a task, with all that the state machine needs from the history."""
-    machine, tombstone = replica.machine, replica.machine.tombstones.get(task.id)
-    is_known = task.id in machine.tasks or (tombstone is not None and tombstone.packed)
+    machine = replica.machine
     reruns: dict[TaskId, TaskId] = {}
     for dependency in filter(None, map(replica.find, task.after)):
         if (latest := find_latest_run(replica, dependency).id) != dependency.id:
@@ -199,7 +198,7 @@ def look_up_retry(replica: Replica, task: Task, *, rerun: bool) -> RetryTask:
     found, _missing = look_up_ended(replica, [*task.after, *reruns.values()])  # `apply` reports missing tasks.
     return RetryTask(
         task.id,
-        b"" if is_known else pack(task),
+        b"" if task.id in machine.tasks else pack(task),  # A tombstone can expire before the command is applied.
         machine.index,
         found,
         rerun,

@@ -5,6 +5,7 @@ from msgspec.json import encode
 
 from quorate.consensus.fsm.store.retention import purge_target
 from quorate.consensus.protocol.commands import Done, PurgeTasks
+from quorate.consensus.replica.lookup import look_up_retry
 from quorate.consensus.replica.settings import PeerSettings
 from quorate.netsim.world.workers import HandlerBehavior
 from quorate.netsim.world.world import World
@@ -125,3 +126,18 @@ def test_purge_removes_all_history_rows_of_retried_task() -> None:
     for peer in world.ids:
         assert finds(world, peer, [first.task]) == [False], peer
         assert world.hosts[peer].history.find_key("default", "once") is None, peer
+
+
+def test_retry_succeeds_although_the_tombstone_expires_after_its_lookup() -> None:
+    world = start_cluster(65)
+    leader = running(world, leader_id(world))
+    first = submit(world, leader.id, args=encode(HandlerBehavior(0.01, failures=1)))
+    assert world.run_until(lambda: first.answered and first.task in leader.machine.tombstones, 10.0)
+    failed = leader.find(first.task)
+    assert failed is not None
+    command, reply = look_up_retry(leader.replica, failed, rerun=False), ReplyRecorder()
+    assert world.run_until(lambda: first.task not in leader.machine.tombstones, 600.0)
+    leader.propose(command, leader.now() + 10.0, reply)
+    world.wake(leader.id)
+    assert world.run_until(lambda: reply.answered, 15.0)
+    assert isinstance(reply.outcome, Done), reply.outcome
