@@ -22,6 +22,7 @@ from bench.cases.group_size import group_size
 from bench.cases.idle_time import idle_time
 from bench.cases.large_tasks import large_tasks
 from bench.cases.million import million
+from bench.cases.neighbours import neighbours
 from bench.cases.rejoin import rejoin
 from bench.cases.rolling_restart import measure_rolling_restart
 from bench.cases.shards import forwarding, shard_cpu, shard_traffic
@@ -35,6 +36,7 @@ CASES: dict[str, Case] = {
     "restart-backlog": restart_backlog,
     "sleeping-workflows": sleeping_workflows,
     "timer-storm": timer_storm,
+    "neighbours": neighbours,
     "slow-disk": slow_disk,
     "slow-link": slow_link,
     "failover": failover,

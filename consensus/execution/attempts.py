@@ -116,7 +116,7 @@ def build_attempt(machine: StateMachine, task: Task, fence: int, now: float) -> 
         on_partition=on_partition(task),
         version="" if runtime is None else runtime.version,
         rollouts=() if runtime is None else runtime.rollouts,
-        isolated=runtime is not None and runtime.isolated,
+        group_size=0 if runtime is None else runtime.group_size,
         clock_offset_ms=clock_offset_ms(machine.scheduling_ms, now),
         id_key=machine.id_key,
         timeline=task.timeline,
@@ -580,7 +580,7 @@ class AttemptManager(Tickable):
         if isinstance(result, Returned):
             if result == NO_ROOM:
                 self.planner.avoid(task, self._replica.now())
-            return (Requeue(result.reason, result.isolate, result.only_if_repeated),)
+            return (Requeue(result.reason, result.group_size),)
         if isinstance(result, Snoozed):
             return (SnoozeAttempt(result.delay_ms, result.reason),)
         if isinstance(result, WorkflowOutcome):

@@ -355,7 +355,7 @@ class Planner:
             # Without a free worker for its handler, the task would start sooner on another peer.
             # A claim ends a task's expiry, so such a task is not prefetched.
             has_worker = taken[kind] < slots_for(handler) and (not task.can_expire or slots.has_idle_worker(me))
-            if has_worker and task.runtime and task.runtime.isolated and taken[kind] >= slots_for(ISOLATED_TASK):
+            if has_worker and _is_isolated(task) and taken[kind] >= slots_for(ISOLATED_TASK):
                 seen[task.id] = observed
                 continue  # There are far fewer isolated workers than slots, which the tasks behind this one can use.
             if has_worker:
@@ -660,3 +660,7 @@ def may_wake_at_once(machine: StateMachine, task: TaskId, outcome: Suspend) -> b
 
 def _has_failure_handler(task: Task | NewTask) -> bool:
     return task.options is not None and task.options.on_failure is not None
+
+
+def _is_isolated(task: Task) -> bool:
+    return task.runtime is not None and task.runtime.group_size == 1

@@ -9,8 +9,8 @@ Invariants:
 - While a handler runs and its peer keeps its session, its task is not claimed again, no task with its unique key is
   claimed, and it counts against its throttle.
 - Handlers are notified when their peer considers its session lost.
-- An attempt runs isolated if, and only if, its task was requeued because its shared worker was lost. That takes two
-  losses for an async workflow, and a workflow's losses count only until it suspends.
+- An attempt has a group size if, and only if, its task was requeued as a suspect, and it has the latest such size. A
+  workflow is a suspect only until it suspends.
 """
 
 from typing import NamedTuple
@@ -168,10 +168,11 @@ class SuspectsIsolated(TaskEventChecker):
         for start in self.world.started_attempts:
             attempt = start.attempt
             losses = self._losses_before.get((attempt.task, attempt.fence), 0)
-            if attempt.isolated != (losses >= (2 if attempt.handler == ASYNC_WORKFLOW else 1)):
+            sizes = (0, 2, 1) if attempt.handler == ASYNC_WORKFLOW else (0, 1)  # See `SimWorkers.start`.
+            if attempt.group_size != sizes[min(losses, len(sizes) - 1)]:
                 raise self.violation(
-                    f"peer {start.peer} ran task {attempt.task} (fencing token {attempt.fence}) in "
-                    f"{'an isolated' if attempt.isolated else 'a shared'} worker after {losses} lost workers"
+                    f"peer {start.peer} ran task {attempt.task} (fencing token {attempt.fence}) with "
+                    f"group size {attempt.group_size} after {losses} lost workers"
                 )
 
 

@@ -138,8 +138,8 @@ CUSTOM_EVENT = "staged"
 
 def _outcome_of(attempt: Attempt, behavior: HandlerBehavior) -> tuple[str, AttemptOutcome]:
     """Return the outcome of a scripted attempt, with its label in the trace."""
-    if behavior.loses_worker and not attempt.isolated and attempt.fence:
-        return "lost", Returned(WORKER_LOST, isolate=True)
+    if behavior.loses_worker and attempt.group_size != 1 and attempt.fence:
+        return "lost", Returned(WORKER_LOST, group_size=1)
     if attempt.attempt <= behavior.stalls:
         changed = Suspend(WorkflowStatus(0), None, "injected by scenario", "diverged")
         return "stalled", changed if attempt.attempt % 2 else Failed(REMOVED)
@@ -203,8 +203,10 @@ class SimWorkers:
     running: dict[tuple[TaskId, int], Attempt] = field(default_factory=dict)
 
     def start(self, attempt: Attempt) -> None:
-        if attempt.handler in WORKFLOWS and b'"loses_worker":true' in attempt.args and not attempt.isolated:
-            lost = Returned(WORKER_LOST, isolate=True, only_if_repeated=attempt.handler == ASYNC_WORKFLOW)
+        if attempt.handler in WORKFLOWS and b'"loses_worker":true' in attempt.args and attempt.group_size != 1:
+            # An async workflow stands for a suspect that is found by bisection.
+            is_in_group = attempt.handler == ASYNC_WORKFLOW and not attempt.group_size
+            lost = Returned(WORKER_LOST, group_size=2 if is_in_group else 1)
             self.observer.on_start(attempt)
             self.schedule(0.0, self._report, attempt, "lost", lost)
             return

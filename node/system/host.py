@@ -6,6 +6,7 @@ are ignored instead of raising.
 
 import ctypes
 import os
+import re
 import site
 import time
 from pathlib import Path, PurePosixPath
@@ -41,7 +42,8 @@ class WorkersConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     max: Threads | None = None
     """Maximum number of synchronous attempts that the peer runs at once, over all of its workers.
 
-    Defaults to 8 per CPU and at least 16, limited by the available memory.
+    Defaults to 8 per CPU and at least 16, limited by the available memory. The default rises by one for each
+    synchronous step that has run for `unresponsive_s`, up to twice its value.
     """
     max_async: AsyncAttempts = 1_000
     """Maximum number of attempts of `async def` tasks and workflows that the peer runs at once."""
@@ -61,7 +63,7 @@ class WorkersConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     recycle_above_bytes: Bytes | None = None
     """Replace a worker process when its resident memory exceeds this size. By default, there is no limit."""
     unresponsive_s: Annotated[float, Meta(ge=1, le=86_400, description="seconds from 1 to 86,400")] = 5.0
-    """Replace a shared worker process in which a handler holds the GIL or blocks the event loop for this long."""
+    """Replace a shared worker in which a handler holds the GIL, blocks the event loop or spins for this long."""
 
 
 class HostResources(msgspec.Struct, frozen=True):
@@ -117,6 +119,24 @@ def process_cpu_s(pid: int) -> float:
         return 0.0 if _get_cpu_clock(pid, ctypes.byref(clock)) else time.clock_gettime(clock.value)
     except OSError:
         return 0.0
+
+
+class ThreadUsage(msgspec.Struct, frozen=True):
+    cpu_s: float
+    waits: int
+    """How often the thread has begun to wait."""
+
+
+def thread_usage(pid: int, native_id: int) -> ThreadUsage:
+    """Return what a thread has used. Without `/proc`, or if it has ended, return the CPU time of its process."""
+    try:
+        directory = Path(f"/proc/{pid}/task/{native_id}")
+        fields = (directory / "stat").read_bytes().rpartition(b")")[2].split()
+        waits = re.search(rb"^voluntary_ctxt_switches:\s*(\d+)", (directory / "status").read_bytes(), re.MULTILINE)
+        ticks = int(fields[11]) + int(fields[12])
+    except (OSError, IndexError):
+        return ThreadUsage(process_cpu_s(pid), 0)
+    return ThreadUsage(ticks / os.sysconf("SC_CLK_TCK"), 0 if waits is None else int(waits[1]))
 
 
 def process_memory_bytes(pid: int) -> int:

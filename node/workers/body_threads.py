@@ -5,7 +5,8 @@ long, or block for months in a synchronous function. One more thread therefore s
 
 Invariant: a queued turn waits a limited time for each turn ahead of it, and not at all for one that blocks. The limit
 is `PATIENCE_S` times the square of the number of running turns. Hundreds of long replays would otherwise get a thread
-each, and the worker's heartbeat would wait behind all of them for the GIL.
+each, and the worker's heartbeat would wait behind all of them for the GIL. A turn that has used no CPU time for
+`PATIENCE_S` is in a blocking call of the application, and no longer counts as running.
 """
 
 import threading
@@ -25,7 +26,8 @@ Turn = Callable[[], None]
 class BodyThreads:
     """Runs turns in order."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, has_greenlets: bool = False) -> None:
+        self._has_thread_clocks = hasattr(time, "pthread_getcpuclockid") and not has_greenlets
         self._lock = threading.Lock()
         self._idle = threading.Condition(self._lock)
         self._standby = threading.Condition(self._lock)
@@ -115,9 +117,20 @@ class BodyThreads:
             left_s = self._latest[1] + PATIENCE_S * len(self._running) ** 2 - time.monotonic()
             if left_s <= 0:
                 break
-            self._standby.wait(left_s)
+            latest, used = self._latest, self._read_cpu_times()
+            wait_until = time.monotonic() + PATIENCE_S
+            self._standby.wait(min(left_s, PATIENCE_S))
+            if self._latest == latest and time.monotonic() >= wait_until:
+                self._running -= {thread for thread, _ in used.items() & self._read_cpu_times().items()}
+                self._latest = latest if latest[0] in self._running else None
         self._has_standby = False
         return bool(self._queue)
+
+    def _read_cpu_times(self) -> dict[int, float]:
+        """Return the CPU time of each running turn's thread. Without such clocks, return that of the process."""
+        if not self._has_thread_clocks:
+            return dict.fromkeys(self._running, time.process_time() // (PATIENCE_S / 2))
+        return {thread: time.clock_gettime(time.pthread_getcpuclockid(thread)) for thread in self._running}
 
     def _begin_turn(self) -> Turn:
         self._running.add(threading.get_ident())

@@ -34,9 +34,9 @@ from quorate.node.admission import decode, ready_made, tasks  # noqa: F401
 from quorate.node.handlers.registry import HandlerModuleError, HandlerRegistry
 from quorate.node.system.logs import configure_worker_logging
 from quorate.node.system.tuning import start_heap_trimmer
+from quorate.node.workers.attribution import record_crashes, record_exits
 from quorate.node.workers.import_log import IMPORT_LOG_VARIABLE, ImportLog
 from quorate.node.workers.ipc import (
-    DUMP_OFFSET,
     GREETING_PREFIX,
     FrameReader,
     FromWorker,
@@ -175,7 +175,7 @@ def main(socket_fd: int, memory_fd: int) -> None:
     init = connection.read_init()
     state = SharedState(memory_fd)
     os.set_inheritable(memory_fd, False)
-    os.lseek(memory_fd, DUMP_OFFSET, os.SEEK_SET)
+    record_exits(memory_fd)
     faulthandler.register(signal.SIGWINCH, memory_fd, all_threads=True)
     sys.path[:] = init.import_path
     del sys.argv[1:]
@@ -201,6 +201,7 @@ def main(socket_fd: int, memory_fd: int) -> None:
     stop_signals.install()  # An imported library may have replaced the signal handlers.
     if init.isolated:
         signal.signal(signal.SIGURG, lambda _signum, frame: runner.on_interrupt_signal(frame))
+    record_crashes(memory_fd)  # An earlier crash is reported on standard error.
     connection.start_threads(runner)
     start_heap_trimmer()
     connection.send(WorkerReady(os.getpid(), registry.manifest()), False)

@@ -10,14 +10,16 @@ import logging
 import selectors
 import threading
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import CancelledError, Future, ThreadPoolExecutor
 from functools import partial
 from typing import Any, ParamSpec, TypeVar
 
-from quorate.node.handlers.context import Context, current_or_none
+from quorate.node.handlers.context import Context, current_or_none, set_current
 from quorate.node.handlers.threads import start_worker_thread
+from quorate.node.workers.attribution import Attributable, NotingTaskFactory, find_owner
 from quorate.node.workers.event_loops import switch_loop
 from quorate.node.workers.interruption import call_interruptibly
+from quorate.node.workers.ipc import ABANDONED, NO_SLOT, ActivityKind, SharedState
 
 MIN_EXECUTOR_THREADS = 32
 """Lower bound for the size of the executor behind `asyncio.to_thread`. asyncio's default is too small to share."""
@@ -31,17 +33,29 @@ log = logging.getLogger("quorate.worker")
 class AttemptExecutor(ThreadPoolExecutor):
     """The executor behind `asyncio.to_thread`, which records the attempt that made each unfinished call."""
 
-    def __init__(self, threads: int) -> None:
+    def __init__(self, threads: int, state: SharedState) -> None:
         super().__init__(threads, "quorate-async")
+        self._state = state
         self._calls: dict[Future[Any], Context] = {}
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         if (context := current_or_none()) is None:
             return super().submit(fn, *args, **kwargs)
-        future = super().submit(call_interruptibly, context, fn, args, kwargs)
+        future = super().submit(
+            self._run_noted, find_owner(context), partial(call_interruptibly, context, fn, args, kwargs)
+        )
         self._calls[future] = context.origin or context
         future.add_done_callback(self._calls.pop)
         return future
+
+    def _run_noted(self, owner: Attributable | None, call: Callable[[], T]) -> T:
+        note = self._state.enter(NO_SLOT if owner is None else owner.slot, ActivityKind.CALL)
+        if note == ABANDONED:
+            raise CancelledError
+        try:
+            return call()
+        finally:
+            self._state.leave(note)
 
     def has_leaked_threads(self, running: Iterable[Context]) -> bool:
         """Return whether half of the executor's threads run calls of attempts that are no longer `running`.
@@ -78,8 +92,9 @@ def _create_greenlet_loop() -> asyncio.AbstractEventLoop:
 class HandlerLoop:
     """An event loop that starts on first use. Any thread except the loop's own may call these methods."""
 
-    def __init__(self, executor_threads: int, *, uses_greenlets: bool = False) -> None:
-        self.executor = AttemptExecutor(max(MIN_EXECUTOR_THREADS, executor_threads))
+    def __init__(self, executor_threads: int, state: SharedState, *, uses_greenlets: bool = False) -> None:
+        self.executor = AttemptExecutor(max(MIN_EXECUTOR_THREADS, executor_threads), state)
+        self._state = state
         self._lock = threading.Lock()
         self._create_loop = _create_greenlet_loop if uses_greenlets else asyncio.new_event_loop
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -99,15 +114,30 @@ class HandlerLoop:
             if not self._is_closed:
                 self._ensure_started().call_soon_threadsafe(callback, context=contextvars.Context())
 
-    def spawn(self, function: Callable[[], Coroutine[Any, Any, None]], variables: contextvars.Context) -> None:
-        """Run `function()` as an asyncio task with the given context variables."""
+    def call_for(self, owner: Context, callback: Callable[[], object]) -> None:
+        """Like `call_soon`, but attribute the asyncio tasks that the callback creates to an attempt."""
+        self.call_soon(partial(self._run_for, owner, callback))
+
+    def _run_for(self, owner: Context, callback: Callable[[], object]) -> None:
+        self._install_task_factory(asyncio.get_running_loop())  # A hook or a handler may have replaced it.
+        set_current(owner)
+        callback()
+
+    def _install_task_factory(self, loop: asyncio.AbstractEventLoop) -> None:
+        if not isinstance(factory := loop.get_task_factory(), NotingTaskFactory):
+            loop.set_task_factory(NotingTaskFactory(self._state, factory))
+
+    def spawn(
+        self, function: Callable[[], Coroutine[Any, Any, None]], variables: contextvars.Context, owner: Context
+    ) -> None:
+        """Run `function()` as an asyncio task of an attempt, with the given context variables."""
 
         def create_task() -> None:
             task = asyncio.create_task(function(), context=variables)
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
 
-        self.call_soon(create_task)
+        self.call_for(owner, create_task)
 
     def run(self, awaitable: Awaitable[T]) -> T:
         """Await an object on the loop, with the caller's context variables, and return its result."""
@@ -144,6 +174,7 @@ class HandlerLoop:
             # A loop keeps the context variables of its creator, which may be a workflow.
             self._loop = contextvars.Context().run(self._create_loop)
             self._loop.set_default_executor(self.executor)
+            self._install_task_factory(self._loop)
         self._thread = self._thread or start_worker_thread(partial(self._serve, self._loop), "quorate-loop")
         return self._loop
 

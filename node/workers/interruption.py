@@ -20,7 +20,7 @@ import subprocess
 import sys
 import threading
 import traceback
-from collections.abc import Awaitable, Callable, Container, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Mapping, Sequence
 from itertools import compress, dropwhile
 from types import FrameType
 from typing import Any, TypeVar
@@ -40,7 +40,9 @@ CLEANUP_S = 6.0
 """A handler is stuck if it still runs this long after it was asked to stop, and after it was interrupted."""
 STACK_FRAMES = 30
 STACK_HEADER = "Stack of the handler when it was asked to stop (most recent call last):\n"
+FAULT_STACK_HEADER = "Stack of the handler (most recent call last):\n"
 _FORWARDERS = {
+    "quorate.node.workers.attribution": ("send", "throw", "_resume"),
     "quorate.tasks": ("__call__",),
     "quorate.workflows": ("__call__",),
     "quorate.node.workers.invocation": ("_call_async",),
@@ -128,7 +130,18 @@ def find_child_frames(context: Context, loop_thread: int | None) -> list[FrameTy
     with _without_collection():
         top = sys._current_frames().get(loop_thread or 0)
     owner, frames = _find_stack(top, in_child_task=True)
-    return frames if owner is context else []
+    return list(dropwhile(_is_forwarder, frames)) if owner is context else []
+
+
+def format_thread_stacks(threads: Iterable[int]) -> dict[int, str]:
+    """Return the stack of the handler or asyncio task that each thread is running."""
+    with _without_collection():
+        tops = sys._current_frames()
+    stacks = {}
+    for thread in threads:
+        frames = _find_stack(tops.get(thread))[1] or _find_stack(tops.get(thread), in_child_task=True)[1]
+        stacks[thread] = format_stack(frames, FAULT_STACK_HEADER)
+    return stacks
 
 
 def find_threads(context: Context, greenlet: Any = None, ignored: Container[int] = ()) -> dict[int, list[FrameType]]:
@@ -148,16 +161,16 @@ def awaiting_frames(coroutine: Any) -> list[FrameType]:
     return list(dropwhile(lambda frame: _module_of(frame).startswith("quorate.node.workers."), frames))
 
 
-def format_stack(frames: Sequence[FrameType]) -> str:
+def format_stack(frames: Sequence[FrameType], header: str = STACK_HEADER) -> str:
     shown = [(frame, frame.f_lineno or 0) for frame in frames if not _is_forwarder(frame)]
     if len(shown) > STACK_FRAMES:
         del shown[STACK_FRAMES // 2 : -STACK_FRAMES // 2]
-    return join_stack(traceback.StackSummary.extract(iter(shown)).format())
+    return join_stack(traceback.StackSummary.extract(iter(shown)).format(), header)
 
 
-def join_stack(entries: Sequence[str]) -> str:
+def join_stack(entries: Sequence[str], header: str = STACK_HEADER) -> str:
     """Join formatted frames, and keep the innermost ones if the text is too long."""
-    text = sanitize(STACK_HEADER + "".join(entries)[-TRACEBACK_MAX:], 2 * TRACEBACK_MAX)
+    text = sanitize(header + "".join(entries)[-TRACEBACK_MAX:], 2 * TRACEBACK_MAX)
     return text[-TRACEBACK_MAX - 100 :] if entries else ""
 
 

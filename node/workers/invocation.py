@@ -97,8 +97,8 @@ async def invoke_async_handler(handler: Handler, context: Context) -> AttemptOut
         raise
     # Also catch cancellation and SystemExit, because they are outcomes of the attempt.
     except BaseException as exception:  # noqa: BLE001
-        if _is_foreign_cancellation(exception, context) and context.fence and not context.assignment.isolated:
-            return Returned("another handler cancelled the attempt's asyncio task", isolate=True)
+        if _is_foreign_cancellation(exception, context) and context.fence and context.assignment.group_size != 1:
+            return Returned("another handler cancelled the attempt's asyncio task", group_size=1)
         return _outcome_from_exception(exception, context)
     finally:
         finish_printed_lines(context)

@@ -8,15 +8,18 @@ Invariants:
 - Messages contain only data, never code, and a frame's length is checked before the frame is buffered.
 - Each shared field has one writer while its attempt is with the worker.
 - If `revoke` succeeds, the attempt never starts. Each side writes its own field before it reads the other side's, so at
-  least one of them sees the conflict.
+  least one of them sees the conflict. `abandon` and `enter` follow the same protocol.
 """
 
+import enum
 import mmap
 import os
 import re
+import struct
 import threading
 import time
-from typing import Generic, TypeVar
+from itertools import takewhile
+from typing import Generic, NamedTuple, TypeVar
 
 import msgspec
 
@@ -39,6 +42,8 @@ DELIVERIES_MAX = 10_000
 """Maximum number of outbox deliveries that wait for their hooks, in the peer and in a worker. Others are logged."""
 NAMESPACE_WORKERS = 4
 """The number of shared workers beyond `max_processes` that may be started to keep namespaces apart."""
+SUSPECT_WORKERS = 4
+"""The lowest value of `WorkerSettings.max_suspect_workers`."""
 DRAINING_WORKERS = 4
 """The lowest value of `WorkerSettings.max_draining`."""
 
@@ -71,9 +76,15 @@ class WorkerSettings(WorkersConfig, frozen=True):
         return max(DRAINING_WORKERS, self.max_processes)
 
     @property
+    def max_suspect_workers(self) -> int:
+        """The limit on the shared workers that run only suspects."""
+        return max(SUSPECT_WORKERS, self.max_processes)
+
+    @property
     def max_workers(self) -> int:
         """The limit on all workers: an isolated one for each thread, the shared ones and their replacements."""
-        return self.max_threads + 2 * self.max_processes + NAMESPACE_WORKERS + self.max_draining
+        shared = 2 * self.max_processes + NAMESPACE_WORKERS + self.max_draining
+        return self.max_threads + shared + self.max_suspect_workers
 
 
 class _Message(msgspec.Struct, array_like=True, tag=True):
@@ -215,6 +226,12 @@ class AttemptStack(_Message):
     stack: str
 
 
+class ThreadStacks(_Message):
+    """Where the threads are that have been in one activity for a while, by thread ID. It replaces earlier reports."""
+
+    stacks: dict[int, str]
+
+
 class AttemptInterrupted(_Message):
     """The worker is about to raise `Interrupted` in a handler. A worker process starts no attempts afterwards."""
 
@@ -243,7 +260,7 @@ class ProgressUpdate(_Message):
     progress: Progress
 
 
-_WorkerReport = WorkerStarting | WorkerReady | WorkerFailed | RetireWorker | ThreadRefused
+_WorkerReport = WorkerStarting | WorkerReady | WorkerFailed | RetireWorker | ThreadRefused | ThreadStacks
 _AttemptReport = AttemptStack | AttemptInterrupted | HandlerRequest | LogGrown | ProgressUpdate
 FromWorker = _WorkerReport | _AttemptReport | AttemptFinished
 _AttemptOrder = RunAttempt | SignalAttempt | HandlerResponse | JournalNews
@@ -284,12 +301,52 @@ class FrameReader(Generic[T]):
 
 SLOTS = 16_384
 """The number of attempts that one worker can hold. Pages that are never used take no memory."""
-_HEARTBEAT, _LEASE, _THREAD_BEAT, _FIRST_SLOT = 0, 1, 2, 3
-_FIRST_THREAD = _FIRST_SLOT + 2 * SLOTS
-DUMP_OFFSET = 8 * (_FIRST_THREAD + SLOTS)
-"""The position at which `faulthandler` writes the stacks of a worker in which a handler holds the GIL."""
-_SIZE_BYTES = DUMP_OFFSET + 256 * 1024
+NO_SLOT = -1
+"""Stands for code that belongs to no running attempt, such as a background task."""
+ABANDONED = -1
+"""Returned by `SharedState.enter` instead of a note."""
+NOTES = 4_096
+"""The number of threads whose activity can be noted at once. Further threads run without a note."""
+CRASH_HEADER = "Fatal Python error: "
+_HEARTBEAT, _LEASE, _THREAD_BEAT, _NOTES_USED, _FIRST_SLOT = 0, 1, 2, 3, 4
+_REVOKED, _ABANDONED = 1.0, 2.0
+_NOTE = struct.Struct("qQQdq")
+"""An `Activity`. Its kind is written last, and is 0 while the note is unused."""
+_FIRST_NOTE = _FIRST_SLOT + 2 * SLOTS
+_NOTE_VALUES = _NOTE.size // 8
+_SINCE, _KIND = 3, 4
+DUMP_OFFSET = 8 * _FIRST_NOTE + _NOTE.size * NOTES
+"""The position from which `faulthandler` appends the stacks of a worker that crashes or whose GIL is held."""
+_SIZE_BYTES = DUMP_OFFSET + 4 * 1024 * 1024
+_OUTERMOST_FRAMES = (" in call_interruptibly\n", " in await_interruptibly\n", " in _resume\n")
+_OWN_DIRECTORY = os.path.dirname(__file__)
 _MEMORY_DIRECTORY = "/dev/shm"
+
+
+class ActivityKind(enum.IntEnum):
+    LOOP = 1
+    """An asyncio task, until it next awaits."""
+    BODY = 2
+    """The body of a workflow, until it next waits or receives a journal entry."""
+    STEP = 3
+    """A synchronous step."""
+    CALL = 4
+    """A synchronous handler, or a call of `asyncio.to_thread`."""
+
+    @property
+    def must_yield(self) -> bool:
+        """Whether the code is at fault if it runs for long."""
+        return self in (ActivityKind.LOOP, ActivityKind.BODY)
+
+
+class Activity(NamedTuple):
+    """A thread's execution of the application's code."""
+
+    slot: int
+    thread: int
+    native_id: int
+    since: float
+    kind: ActivityKind
 
 
 def create_memory_file() -> int:
@@ -312,6 +369,7 @@ class SharedState:
         """Map a file from `create_memory_file`, or anonymous memory for a worker in this process."""
         self._memory = mmap.mmap(fd, _SIZE_BYTES)
         self._values = memoryview(self._memory).cast("d")
+        self._free_notes = list(range(NOTES))[::-1]
 
     def close(self) -> None:
         """Release the memory and its descriptor, which would otherwise stay open until a full garbage collection."""
@@ -335,22 +393,68 @@ class SharedState:
     def thread_beat_at(self) -> float:
         return self._values[_THREAD_BEAT]
 
-    def dumped_frames(self, slot: int) -> list[str]:
-        """Return the formatted frames of an attempt's handler in the dump of `faulthandler`, outermost first."""
-        dump = self._memory[DUMP_OFFSET:].rstrip(b"\0").decode("utf-8", "replace")
-        thread = int(self._values[_FIRST_THREAD + slot])
-        found = re.search(rf"hread 0x0*{thread:x} .*\n((?:  .*\n)+?).* in (?:call|await)_interruptibly\n", dump)
-        return [] if found is None else found[1].replace(" in ", ", in ").splitlines(keepends=True)[::-1]
-
     def begin(self, slot: int) -> bool:
         """Record that an attempt starts now. Return False if the peer has revoked it."""
         self._values[_FIRST_SLOT + 2 * slot] = time.monotonic()
-        self.note_thread(slot)
         return not self._values[_FIRST_SLOT + 2 * slot + 1]
 
-    def note_thread(self, slot: int) -> None:
-        """Record that the calling thread now runs an attempt's code."""
-        self._values[_FIRST_THREAD + slot] = threading.get_ident()
+    def enter(self, slot: int, kind: ActivityKind) -> int:
+        """Note that the calling thread runs code of an attempt. Return the note, or `ABANDONED` if it must not."""
+        try:
+            note = self._free_notes.pop()
+        except IndexError:
+            note = NOTES
+        else:
+            if note >= self._values[_NOTES_USED]:
+                self._values[_NOTES_USED] = max(note + 1, NOTES - len(self._free_notes))
+            offset = 8 * _FIRST_NOTE + _NOTE.size * note
+            _NOTE.pack_into(
+                self._memory, offset, slot, threading.get_ident(), threading.get_native_id(), time.monotonic(), kind
+            )
+        if slot != NO_SLOT and self._values[_FIRST_SLOT + 2 * slot + 1] == _ABANDONED:
+            self.leave(note)
+            return ABANDONED
+        return note
+
+    def leave(self, note: int) -> None:
+        if 0 <= note < NOTES:
+            self._values[_FIRST_NOTE + _NOTE_VALUES * note + _KIND] = 0.0
+            self._free_notes.append(note)
+
+    def renew(self, activity: Activity) -> None:
+        """Record that an activity has made progress, so that its age begins anew."""
+        for note, each in self._read_notes().items():
+            if each == activity:
+                self._values[_FIRST_NOTE + _NOTE_VALUES * note + _SINCE] = time.monotonic()
+
+    def activities(self) -> list[Activity]:
+        return list(self._read_notes().values())
+
+    def _read_notes(self) -> dict[int, Activity]:
+        start = 8 * _FIRST_NOTE
+        notes = _NOTE.iter_unpack(self._memory[start : start + _NOTE.size * min(NOTES, int(self._values[_NOTES_USED]))])
+        return {
+            note: Activity(slot, thread, native_id, since, ActivityKind(kind))
+            for note, (slot, thread, native_id, since, kind) in enumerate(notes)
+            if ActivityKind.LOOP <= kind <= ActivityKind.CALL
+        }
+
+    def dumped_frames(self, thread: int) -> list[str]:
+        """Return the formatted frames of the application in the latest dump of a thread, outermost first."""
+        stacks = re.findall(rf"hread 0x0*{thread:x} .*\n((?:  .*\n)*)", self._read_dump())
+        frames = stacks[-1].splitlines(keepends=True) if stacks else []
+        inside = takewhile(lambda frame: not frame.endswith(_OUTERMOST_FRAMES), frames)
+        return [frame.replace(" in ", ", in ") for frame in inside if _OWN_DIRECTORY not in frame][::-1]
+
+    def crashed_thread(self) -> int | None:
+        """Return the thread in which the worker has crashed, or None if it could not record that."""
+        crash = self._read_dump().partition(CRASH_HEADER)[2]
+        found = re.search(r"Current thread 0x([0-9a-f]+)", crash)
+        return None if found is None else int(found[1], 16)
+
+    def _read_dump(self) -> str:
+        end = self._memory.find(b"\0", DUMP_OFFSET)
+        return self._memory[DUMP_OFFSET : end if end >= 0 else None].decode("utf-8", "replace")
 
     def started_at(self, slot: int) -> float:
         """Return the monotonic time at which an attempt started, or 0 if it has not started."""
@@ -365,8 +469,12 @@ class SharedState:
         """Prevent an attempt from starting. Return False if it may have started."""
         if self.started_at(slot):
             return False
-        self._values[_FIRST_SLOT + 2 * slot + 1] = 1.0
+        self._values[_FIRST_SLOT + 2 * slot + 1] = _REVOKED
         return not self.started_at(slot)
+
+    def abandon(self, slot: int) -> None:
+        """Prevent an attempt from executing any more code. It has stopped if it has no activity afterwards."""
+        self._values[_FIRST_SLOT + 2 * slot + 1] = _ABANDONED
 
     def set_lease(self, valid_until: float) -> None:
         """Publish the time, on the host's boot clock, until which the peer can rely on its lease."""

@@ -6,8 +6,10 @@ Invariants:
 - Every started attempt is reported exactly once, on the event-loop thread and never from inside `start`.
 - At most `max_threads` synchronous or isolated attempts and `max_async` async attempts run at once, over all workers.
   For a synchronous workflow, this counts its steps. Those of async workflows share the threads that are left.
+  `Containment.extra_threads` raises the limit.
 - The end of a worker fails an attempt only if the attempt was isolated. Attempts that ran in a shared worker are
-  requeued without using a retry, and run isolated from then on. An async workflow does so only after a second loss.
+  requeued without using a retry. `Containment` decides which of them are suspects.
+- Suspects that wait for a worker take no slot from other attempts. Those that are isolated get half of the threads.
 - An outcome is reported only when the handler has stopped, except for an in-process handler at shutdown. Before that, a
   timeout or cancellation is reported as `Stopping`. After a timeout, the handler's own outcome is discarded.
 """
@@ -43,6 +45,8 @@ from quorate.node.handlers.registry import HandlerManifest, HandlerSources, Hand
 from quorate.node.system.clock import RunningClock
 from quorate.node.system.housekeeping import IDLE_INTERVAL_S, idle_delay_s
 from quorate.node.task_logs.files import LogId
+from quorate.node.workers.containment import MAX_EXTENSION_S, Containment, requeue_lost
+from quorate.node.workers.culprits import describe_location
 from quorate.node.workers.interruption import CLEANUP_S, join_stack, timeout_error
 from quorate.node.workers.ipc import (
     DELIVERIES_MAX,
@@ -60,6 +64,7 @@ from quorate.node.workers.ipc import (
     WorkerSettings,
 )
 from quorate.node.workers.supervisor import EXIT_WAIT_S, WorkerSupervisor, wait_until
+from quorate.node.workers.suspects import SuspectPlacement, may_isolate_suspect
 from quorate.node.workers.worker import SATURATED_CPU, STALL_S, RegistryLoader, Worker, WorkerJob
 from quorate.node.workers.workflow_cache import CachedWorkflows
 from quorate.scheduling.model.hooks import OutboxDelivery
@@ -175,6 +180,7 @@ class WorkerPool:
         self.clock = RunningClock()
         """Measures the time that handlers and workers have to stop."""
         self.supervisor = WorkerSupervisor(self)
+        self.containment = Containment(self)
         self.workflows = CachedWorkflows(self.settings)
         self._loop = asyncio.get_running_loop()
         self._jobs: dict[tuple[TaskId, int], WorkerJob] = {}
@@ -186,6 +192,8 @@ class WorkerPool:
         self._failures: deque[LogFailure] = deque()
         """Failures that wait for a responsive worker to log them."""
         self._async_jobs = 0
+        self._waiting_suspects = 0
+        """The number of attempts in the queue that wait for a worker for suspects."""
         self._estimates: defaultdict[str, HandlerEstimate] = defaultdict(HandlerEstimate)
         self._overall = HandlerEstimate()
         self._progress_at = self._checked_at = time.monotonic()
@@ -206,10 +214,11 @@ class WorkerPool:
         if traits is None or self._unavailable_reason():
             self._loop.call_soon(self.on_done, attempt.task, attempt.fence, self._reject(attempt, traits))
             return
-        isolated = traits.isolated or (attempt.isolated and self.load_local is None)
+        isolated = traits.isolated or (attempt.group_size == 1 and self.load_local is None)
         shares_threads = not (isolated or traits.is_async)
         may_need_core = shares_threads and self._estimates.get(attempt.handler, NO_ESTIMATE).may_need_core
         job = WorkerJob(attempt, traits.is_async, isolated, may_need_core, traits.is_workflow)
+        job.is_isolated_suspect = isolated and not traits.isolated
         if self._thread_jobs < self.settings.max_threads:
             self._progress_at = job.queued_at
         self._jobs[job.key] = job
@@ -275,7 +284,7 @@ class WorkerPool:
         if self._unavailable_reason():
             return 0
         async_slots = self.settings.max_async if self.manifest.has_async else 0
-        return self.settings.max_threads + self._prefetch(self._overall) + async_slots
+        return self._max_threads + self._prefetch(self._overall) + async_slots + self._waiting_suspects
 
     def slots_for(self, handler: str) -> int:
         """Return how many attempts the pool may hold in total if the next one has this handler."""
@@ -284,10 +293,12 @@ class WorkerPool:
         traits = self.manifest.find(handler) or HandlerTraits(isolated=handler == ISOLATED_TASK)
         if traits.isolated and not self.supervisor.can_isolate:
             return 0
+        if handler == ISOLATED_TASK and not may_isolate_suspect(self._jobs.values(), self.settings):
+            return 0
         if traits.is_async and not traits.isolated:
-            return self._thread_jobs + self.settings.max_async
+            return self._thread_jobs + self.settings.max_async + self._waiting_suspects
         prefetch = 0 if traits.isolated else self._prefetch(self._estimates.get(handler, NO_ESTIMATE))
-        return self._async_jobs + self.settings.max_threads + prefetch
+        return self._async_jobs + self._max_threads + prefetch + self._waiting_suspects
 
     def short_slots_for(self, handler: str) -> int:
         """Return how many attempts of a handler count as short. None does once an attempt here has proved long."""
@@ -296,6 +307,10 @@ class WorkerPool:
             if (time.monotonic() - oldest.progress_at) * 1000 > min(SHORT_WORK_MS, expected_ms + OVERDUE_MS):
                 return 0
         return min(self._estimates.get(handler, NO_ESTIMATE).short_count, self.slots_for(handler))
+
+    @property
+    def _max_threads(self) -> int:
+        return self.settings.max_threads + self.containment.extra_threads
 
     @property
     def _thread_jobs(self) -> int:
@@ -329,12 +344,13 @@ class WorkerPool:
     def _dispatch(self) -> None:
         self._dispatch_scheduled = False
         workers = self.supervisor.workers
-        free_threads = self.settings.max_threads - sum([worker.thread_limit for worker in workers])
+        free_threads = max(0, self._max_threads - sum([worker.thread_limit for worker in workers]))
         for worker in workers:
             # Prefetched attempts have waited longer than those in the queue.
             granted = min(free_threads, worker.thread_jobs - worker.thread_limit)
             worker.thread_limit += granted
             free_threads -= granted
+        self._waiting_suspects = 0
         if self._queue:
             self._assign_queue(free_threads)
         if self._deliveries and (receiver := _choose_shared(self.supervisor.serving(isolated=False))):
@@ -343,7 +359,7 @@ class WorkerPool:
         if self._failures:
             self._send_failures()
         hosts = [worker for worker in workers if worker.async_workflows and not worker.isolated]
-        spare_threads = self.settings.max_threads - sum([worker.thread_limit for worker in workers]) if hosts else 0
+        spare_threads = self._max_threads - sum([worker.thread_limit for worker in workers]) if hosts else 0
         for worker in hosts:
             worker.step_limit = max(1, worker.thread_limit + spare_threads // len(hosts))
         for worker in workers:
@@ -355,20 +371,24 @@ class WorkerPool:
         may_prefetch, waiting_for_isolated = True, 0
         serving = self.supervisor.serving(isolated=False)
         waiting_namespaces: set[str] = set()
+        waiting_suspects: list[WorkerJob] = []
+        suspects = SuspectPlacement(self.supervisor, self.settings, filter(self.containment.is_suspect, queue))
         for job in queue:
             if job.stop_reason:
                 self._report(job, Returned(job.stop_reason))
                 continue
             worker = None
-            holder = self.workflows.find_worker(job) if job.is_workflow else None
-            shared = self.supervisor.select_shared(job, serving) if holder is None else [holder]
-            if serving and not shared and not job.isolated:
+            is_suspect = self.containment.is_suspect(job)
+            shared, is_fixed = self._select_shared(job, serving, suspects if is_suspect else None)
+            if (is_suspect and not shared) or (job.is_isolated_suspect and not suspects.has_isolated_worker(job)):
+                waiting_suspects.append(job)
+            elif serving and not shared and not job.isolated:
                 waiting_namespaces.add(job.attempt.namespace)
             elif not job.needs_thread:
                 worker = _choose_shared(shared) if free_async > 0 else None
                 free_async -= 1
             elif free_threads > 0:
-                wants_own_core = job.may_need_core and holder is None and self.supervisor.can_grow(len(shared))
+                wants_own_core = job.may_need_core and not is_fixed and self.supervisor.can_grow(len(shared))
                 worker = self.supervisor.find_isolated(job) if job.isolated else _choose_shared(shared, wants_own_core)
                 # An attempt that waits for an isolated worker keeps its thread, so that others cannot starve it.
                 free_threads -= worker is not None or job.isolated
@@ -377,19 +397,35 @@ class WorkerPool:
                     worker.thread_limit += 1
             elif may_prefetch:
                 if not job.isolated and not job.may_need_core:
-                    worker = _choose_shared([each for each in shared if each.thread_limit or each is holder])
+                    worker = _choose_shared([each for each in shared if each.thread_limit or is_fixed])
                 # Later attempts must not overtake one that waits for a thread.
                 may_prefetch = worker is not None and not waiting_for_isolated
             if worker is None:
                 self._queue.append(job)
             else:
-                if job.is_workflow:
-                    self.workflows.on_assigned(job, worker)
-                worker.assign(job)
-                self.supervisor.recycle_if_used_up(worker)
+                self._assign(job, worker)
         self.supervisor.request_isolated(waiting_for_isolated)
+        self._waiting_suspects = len(waiting_suspects)
+        suspects.request_workers(waiting_suspects)
         if waiting_namespaces:
             self.supervisor.request_shared(len(waiting_namespaces))
+
+    def _select_shared(
+        self, job: WorkerJob, serving: list[Worker], suspects: SuspectPlacement | None
+    ) -> tuple[list[Worker], bool]:
+        """Return the shared workers that may take an attempt, and whether a particular one has been chosen."""
+        holder = self.workflows.find_worker(job) if job.is_workflow else None
+        if suspects is not None:
+            return suspects.select_shared(job, holder), True
+        if holder is not None and not holder.for_suspects:
+            return [holder], True
+        return self.supervisor.select_shared(job, serving), False
+
+    def _assign(self, job: WorkerJob, worker: Worker) -> None:
+        if job.is_workflow:
+            self.workflows.on_assigned(job, worker)
+        worker.assign(job)
+        self.supervisor.recycle_if_used_up(worker)
 
     def _take_back(self, job: WorkerJob) -> bool:
         """Move an attempt that has not started from its worker to the queue. Return False if it has started."""
@@ -426,7 +462,9 @@ class WorkerPool:
             return
         if message.workflow is not None:
             self.workflows.on_finished(job, worker, message.workflow)
-        outcome = self._time_out(job) if job.cancelled == "timeout" else message.outcome
+        outcome = self._end_at_timeout(job) if job.cancelled == "timeout" else message.outcome
+        if isinstance(outcome, Returned) and outcome.group_size and worker.is_process:
+            outcome = Returned(outcome.reason, worker.half_size)  # Any attempt may have cancelled this one.
         if message.ran_ms:
             self._record_timing(worker, job, message.ran_ms, message.cpu_ms)
         if isinstance(outcome, Succeeded) and (outcome.staged or outcome.effects):
@@ -446,7 +484,7 @@ class WorkerPool:
         """Treat a signal that was not a shutdown like a crash, because the handler itself may send it every time."""
         if self._jobs.get(job.key) is job:
             is_suspect = job.attempt.fence and not job.isolated
-            self._report(job, _suspect(job, "the worker process received a signal") if is_suspect else failure)
+            self._report(job, Returned("the worker process received a signal", group_size=1) if is_suspect else failure)
 
     def _record_timing(self, worker: Worker, job: WorkerJob, ran_ms: float, cpu_ms: float) -> None:
         handler = job.attempt.handler
@@ -511,32 +549,39 @@ class WorkerPool:
                     self._take_back(waiting)
 
     def on_worker_lost(self, worker: Worker, description: str) -> None:
-        reason = f"the worker process {description}"
         self.workflows.on_worker_lost(worker)
+        self.containment.on_worker_lost(worker)
         self._release_stopping(worker)
         for job in list(worker.jobs.values()):
-            if self._take_back(job):
-                continue
-            ran_ms = round((time.monotonic() - job.started_at) * 1000)
-            worker.detach(job)
-            if job.cancelled == "timeout" and (job.isolated or not job.attempt.fence):
-                self._report(job, self._time_out(job))
-            elif (is_stopped := job.stop_reason not in ("", "timeout")) or self.is_stopping:
-                self._report(job, Returned(job.stop_reason if is_stopped else "draining"))
-            elif job.isolated:
-                self._report(job, self._fail(job.attempt, TaskError("ProcessDied", reason), ran_ms))
-            elif job.attempt.fence:
-                self._report(job, _suspect(job, reason))
-            else:
-                # The attempt runs without a quorum, so the cluster cannot record that it is a suspect.
-                self._async_jobs -= not job.needs_thread
-                job.isolated, job.may_need_core, job.queued_at = True, False, time.monotonic()
-                self._queue.append(job)
+            if not self._take_back(job):
+                self.on_attempt_lost(job, f"the worker process {description}")
+
+    def on_attempt_lost(self, job: WorkerJob, reason: str) -> None:
+        """Report a started attempt that can execute no more code, because its worker has ended or abandoned it."""
+        assert job.worker is not None
+        ran_ms = round((time.monotonic() - job.started_at) * 1000)
+        job.worker.detach(job)
+        if job.cancelled == "timeout" and not job.was_cut_short and (job.isolated or not job.attempt.fence):
+            self._report(job, self._time_out(job))
+        elif (is_stopped := job.stop_reason not in ("", "timeout")) or self.is_stopping:
+            self._report(job, Returned(job.stop_reason if is_stopped else "draining"))
+        elif job.isolated:
+            error = TaskError("ProcessDied", reason + describe_location(job.fault_stack), traceback=job.fault_stack)
+            self._report(job, self._fail(job.attempt, error, ran_ms))
+        elif job.attempt.fence:
+            self._report(job, requeue_lost(job, reason))
+        else:
+            # The attempt runs without a quorum, so the cluster can neither requeue it nor record a suspicion.
+            self._forget(job)
+            group_size = job.next_group_size or job.attempt.group_size
+            self.start(msgspec.structs.replace(job.attempt, group_size=group_size))
 
     def _release_stopping(self, worker: Worker) -> None:
         while worker.stopping:
             _, job = worker.stopping.popitem()
-            self._report(job, job.timeout or Returned(job.stop_reason))
+            self._report(
+                job, job.timeout or (self._end_at_timeout(job) if job.was_cut_short else Returned(job.stop_reason))
+            )
 
     # --- Reporting ---
 
@@ -556,9 +601,14 @@ class WorkerPool:
         worker.detach(job)
         worker.stopping[job.slot] = job
         self._forget(job)
-        if job.cancelled == "timeout":
+        if job.cancelled == "timeout" and not job.was_cut_short:
             job.timeout = self._time_out(job)
         self.on_done(job.attempt.task, job.attempt.fence, Stopping(job.stack, job.timeout))
+
+    def _end_at_timeout(self, job: WorkerJob) -> Failed | Returned:
+        if job.was_cut_short:
+            return Returned(f"other attempts blocked the worker for {job.delayed_s:.0f} s", job.next_group_size)
+        return self._time_out(job)
 
     def _time_out(self, job: WorkerJob) -> Failed:
         return job.timeout or self._fail(job.attempt, timeout_error(job.attempt, job.stack), job.attempt.timeout_ms)
@@ -625,44 +675,62 @@ class WorkerPool:
         elapsed_s, self._checked_at = min(now - self._checked_at, RECOVERY_CHECK_S), now
         self.workflows.cache.evict_idle(now - self.settings.cache_idle_s)
         self.supervisor.check(now, elapsed_s, sum([job.may_need_core for job in self._queue]))
+        self.containment.check(now, elapsed_s)
         for worker in self.supervisor.workers:
             self._check_jobs(worker, now)
         if self.problem or self.supervisor.is_backed_up:
             self._return_waiting(self._jobs.values(), "no_worker")
-        elif self._thread_jobs > self.settings.max_threads and now - self._progress_at >= NO_PROGRESS_S:
+        elif (
+            self._thread_jobs > self._max_threads + self._waiting_suspects and now - self._progress_at >= NO_PROGRESS_S
+        ):
             waiting = [job for job in self._jobs.values() if job.needs_thread and not job.started_at]
-            self._return_waiting(waiting[self.settings.max_threads - self._thread_jobs :], "no_free_thread")
+            self._return_waiting(
+                waiting[self._max_threads + self._waiting_suspects - self._thread_jobs :], "no_free_thread"
+            )
         self._return_waiting([job for job in self._queue if _has_waited_too_long(job, now)], "no_worker")
         self.on_workers_changed()
 
     def _check_jobs(self, worker: Worker, now: float) -> None:
-        is_stalled = worker.silent_s >= STALL_S
         for job in list(worker.jobs.values()):
             started_at = job.started_at
             if not started_at:
-                if is_stalled or worker.is_draining:
+                if worker.is_stalled or worker.is_draining or worker.evacuation_reason:
                     self._take_back(job)
                 elif _has_waited_too_long(job, now):
                     self._return_waiting([job], "no_free_thread")
             elif job.cancelled:
                 if self.clock.now() - job.stopped_at >= STACK_WAIT_S:
                     self._stop_without_answer(worker, job, now)
-            elif job.attempt.timeout_ms and (now - started_at) * 1000 >= job.attempt.timeout_ms:
-                self._signal(job, cancelled="timeout")
+            elif job.is_due(now, min(job.delayed_s, MAX_EXTENSION_S)):
+                self._stop_at_timeout(worker, job)
             elif job.may_need_core and not worker.saturated and started_at <= worker.cpu_window[0]:
                 # The worker was mostly idle while the attempt ran, so the handler waits for I/O.
                 job.may_need_core = False
                 worker.core_jobs -= 1
                 self._stop_waiting_for_core(job.attempt.handler)
 
+    def _stop_at_timeout(self, worker: Worker, job: WorkerJob) -> None:
+        job.was_cut_short = job.delayed_s >= MAX_EXTENSION_S
+        is_held_up = job.was_cut_short and worker.watch.is_delaying
+        if is_held_up and worker.is_process and not worker.evacuation_reason:
+            return  # The attempt cannot stop now. Within `STALL_S`, the worker either recovers or is evacuated.
+        if job.was_cut_short and not is_held_up:
+            job.next_group_size = worker.half_size  # An attempt that hangs must eventually be alone, and time out.
+        self._signal(job, cancelled="timeout")
+        if is_held_up and not worker.is_process and job.executed_at < self._checked_at:
+            # The loop may stay blocked until the cluster fails the attempt. It is cancelled when the loop resumes.
+            worker.detach(job)
+            self._report(job, self._end_at_timeout(job))
+
     def _stop_without_answer(self, worker: Worker, job: WorkerJob, now: float) -> None:
         """Report a stopping attempt whose worker has not sent its stack, because a handler holds the GIL."""
-        if not worker.dumped_at and now - worker.state.thread_beat_at >= STACK_WAIT_S:
+        if worker.dumped_at < worker.state.thread_beat_at <= now - STACK_WAIT_S:
             worker.dump_stacks(now)
         # An attempt that timed out beside others may have been starved by one of them.
-        is_suspect = job.cancelled == "timeout" and len(worker.running_jobs) + len(worker.stopping) > 1
+        is_suspect = job.cancelled == "timeout" and worker.has_neighbours
         if now - worker.dumped_at >= BUSY_CHECK_S and not is_suspect:
-            job.stack = join_stack(worker.state.dumped_frames(job.slot))
+            threads = [activity.thread for activity in worker.state.activities() if activity.slot == job.slot]
+            job.stack = join_stack(worker.state.dumped_frames(threads[0]) if threads else [])
             self._report_stopping(worker, job)
 
     # --- Shutdown ---
@@ -701,15 +769,6 @@ class WorkerPool:
 
     def _is_drained(self) -> bool:
         return not self._jobs and not any(worker.stopping for worker in self.supervisor.workers)
-
-
-def _suspect(job: WorkerJob, reason: str) -> Returned:
-    """Return the outcome of an attempt that may have caused the loss of its shared worker.
-
-    A worker holds hundreds of async workflows, which would take minutes to pass through the few isolated workers. Each
-    gets another attempt in a shared worker first, which risks repeating only the steps that are running at the time.
-    """
-    return Returned(reason, isolate=True, only_if_repeated=job.is_workflow and job.is_async)
 
 
 def _choose_shared(workers: list[Worker], wants_own_core: bool = False) -> Worker | None:

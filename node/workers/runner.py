@@ -3,7 +3,7 @@
 The same class runs in a worker process and, for an embedded peer, in the application's process.
 
 Invariants:
-- Every `RunAttempt` is answered by exactly one `AttemptFinished`.
+- Every `RunAttempt` is answered by exactly one `AttemptFinished`, unless the peer abandons the attempt.
 - Every attempt starts from its own copy of the context variables that the imports and the start hooks have set.
 - An attempt learns of an expired lease from this host's clock, without a message from the peer.
 - A thread or asyncio task that a handler starts inherits its context, but may serve other attempts. What it logs
@@ -58,6 +58,7 @@ from quorate.node.handlers.signals import LOST_GRACE_S, LeaseSignal
 from quorate.node.handlers.threads import find_submitting_context, start_worker_thread, track_handler_threads
 from quorate.node.system.clock import RunningClock
 from quorate.node.task_logs.files import OFFLINE, LogId, LogWriter
+from quorate.node.workers.attribution import wait_forever
 from quorate.node.workers.event_loop import HandlerLoop
 from quorate.node.workers.interruption import (
     Interruption,
@@ -65,6 +66,7 @@ from quorate.node.workers.interruption import (
     find_child_frames,
     find_threads,
     format_stack,
+    format_thread_stacks,
     grace_s,
 )
 from quorate.node.workers.invocation import (
@@ -76,7 +78,11 @@ from quorate.node.workers.invocation import (
     log_failure,
 )
 from quorate.node.workers.ipc import (
+    ABANDONED,
     DELIVERIES_MAX,
+    NO_SLOT,
+    Activity,
+    ActivityKind,
     AttemptFinished,
     AttemptInterrupted,
     AttemptStack,
@@ -95,6 +101,7 @@ from quorate.node.workers.ipc import (
     SignalAttempt,
     StopWorker,
     ThreadRefused,
+    ThreadStacks,
     ToWorker,
     WorkerSettings,
     WorkerStarting,
@@ -114,6 +121,9 @@ IDLE_HEARTBEAT_S = 0.8
 STOP_POLL_S = 0.02
 """Interval between tries to interrupt a handler that was asked to stop."""
 BLOCKED_LOOP_S = 0.5
+LONG_ACTIVITY_S = 0.4
+STACKS_S = 2.0
+"""The stack of an activity is sent when it has lasted `LONG_ACTIVITY_S`, and then at this interval."""
 DEFAULTS_MAX = 256
 RPC_GRACE_S = 2.0
 """Seconds that a handler keeps waiting after its request's timeout, so that the peer can report the timeout itself."""
@@ -153,10 +163,14 @@ class AttemptChannel:
     interruption: Interruption | None = None
     """Set when the handler has had its time to stop by itself."""
     is_announced = False
+    note = ABANDONED
+    """The note of `thread`."""
     _writer: LogWriter | None = None
     _has_withheld = False
 
-    def __init__(self, runner: "AttemptRunner", attempt: Attempt) -> None:
+    def __init__(self, runner: "AttemptRunner", attempt: Attempt, slot: int) -> None:
+        self.slot = slot
+        """The attempt's slot, or `NO_SLOT` when it has ended."""
         self._runner = runner
         self._attempt = attempt
         self.step_tasks: dict[asyncio.Task[Any], None] = {}
@@ -205,17 +219,16 @@ class AttemptChannel:
             return Refused("forked", "the context cannot reach the cluster from a forked process; use it in the parent")
         number = self.send(request, response.set_result)
         runner.workflows.threads.hand_over()
-        holds_loop = threading.get_ident() == runner.loop.thread and _is_transfer(request)
+        thread = threading.get_ident()
         try:
-            if holds_loop:
-                runner.loop_awaits_transfer = True
+            if thread != runner.loop.thread or _is_transfer(request):
+                runner.awaiting_peer.add(thread)
             return response.result(RPC_TIMEOUT_S + RPC_GRACE_S)
         except TimeoutError:
             runner.requests.pop(number, None)
             return Unknown("the peer did not respond in time to the handler's request, which may still be applied")
         finally:
-            if holds_loop:
-                runner.loop_awaits_transfer = False
+            runner.awaiting_peer.discard(thread)
             self.interrupt_on_return()
 
     def interrupt_on_return(self) -> None:
@@ -317,8 +330,16 @@ class AttemptRunner:
         self.is_draining = False
         self.clock = RunningClock()
         """Measures the grace periods. The monitor makes it tick."""
-        self.loop_awaits_transfer = False
-        """Whether a blocking call of an async handler waits for a large value. A new worker would be no faster."""
+        self.awaiting_peer: set[int] = set()
+        """The threads that wait for a response, which a new worker would get no sooner.
+
+        The event loop is among them only while it waits for a large value.
+        """
+        self._replay_positions: dict[int, int] = {}
+        """How many entries each running body had received at the previous heartbeat, by slot."""
+        self._long_activities: set[Activity] = set()
+        """The activities whose stacks the peer has."""
+        self._stacks_sent_at = -math.inf
         self._stopping: dict[int, ActiveAttempt] = {}
         """The attempts that are still to be interrupted, by slot."""
         self._wake_monitor = threading.Event()
@@ -330,9 +351,11 @@ class AttemptRunner:
         monkey = sys.modules.get("gevent.monkey")
         self._gevent = sys.modules["gevent"] if monkey is not None and monkey.is_module_patched("threading") else None
         self._pid = os.getpid()
-        self.workflows = WorkflowHosts(self.clock, may_interrupt=self._may_interrupt)
+        self.workflows = WorkflowHosts(
+            self.clock, may_interrupt=self._may_interrupt, has_greenlets=self._gevent is not None
+        )
         self.threads = ThreadPool[Callable[[], None]](operator.call, settings.min, start_threads=not self.isolated)
-        self.loop = HandlerLoop(settings.max_threads, uses_greenlets=self._gevent is not None)
+        self.loop = HandlerLoop(settings.max_threads, self.state, uses_greenlets=self._gevent is not None)
         self._active: dict[int, ActiveAttempt] = {}
         self._async_slots: set[int] = set()
         self.requests: dict[int, Callable[[RpcResponse], None]] = {}
@@ -457,7 +480,7 @@ class AttemptRunner:
             (context := parked.execution.context).begin_attempt(attempt)
         if len(_namespaces) < 2:
             _namespaces.add(attempt.namespace)
-        context.channel = context.recorder = channel = AttemptChannel(self, attempt)
+        context.channel = context.recorder = channel = AttemptChannel(self, attempt, slot)
         context.blob_files = AttemptFiles(self._blob_files, attempt.task)
         context.hooks = self.registry.hooks
         context.find_handler = self.registry.get
@@ -473,7 +496,7 @@ class AttemptRunner:
         if handler.is_workflow:
             self._start_workflow(active, parked)
         elif handler.is_async:
-            self.loop.spawn(partial(self._run_async, active), self.copy_variables())
+            self.loop.spawn(partial(self._run_async, active), self.copy_variables(), context)
         else:
             self.threads.put(partial(self._run, active), attempt.priority)
 
@@ -492,31 +515,41 @@ class AttemptRunner:
             parked.resume(active)
 
     def _run(self, active: ActiveAttempt) -> None:
-        slot, handler, context, _ = active
+        slot, handler, context, channel = active
         if not self._begin(active):
             return
-        self.note_thread(active, is_step=True)
+        if self.enter(active, ActivityKind.CALL) == ABANDONED:
+            return
         cpu_s = time.thread_time()
         outcome = self.copy_variables().run(invoke_handler, handler, context, partial(self.run_on_loop, active))
         ran_ms, cpu_ms = (time.monotonic() - context.started_at) * 1000, (time.thread_time() - cpu_s) * 1000
         self.finish(AttemptFinished(slot, outcome, ran_ms, cpu_ms), self.threads.has_queued)
+        self.state.leave(channel.note)
 
     def copy_variables(self) -> contextvars.Context:
         return copy_variables(self._variables)
 
     def run_on_loop(self, active: ActiveAttempt, awaitable: Awaitable[Any]) -> Any:
-        return self.loop.run(active.channel.adopt(awaitable))
-
-    def note_thread(self, active: ActiveAttempt, *, is_step: bool = False) -> None:
-        """Record which thread runs an attempt's code. A workflow's function yields to its synchronous step."""
+        """Await the coroutine that a synchronous handler or step has returned. Its thread is at rest meanwhile."""
         channel = active.channel
-        if is_step:
-            channel.thread = threading.get_ident()
-        elif channel.thread is not None or self._active.get(active.slot) is not active:
-            return
-        self.state.note_thread(active.slot)
+        self.state.leave(channel.note)
+        try:
+            return self.loop.run(channel.adopt(awaitable))
+        finally:
+            if self.enter(active, ActivityKind.CALL) == ABANDONED:
+                wait_forever()
+
+    def enter(self, active: ActiveAttempt, kind: ActivityKind) -> int:
+        """Note that the calling thread runs an attempt's code. Return the note, or `ABANDONED` if it must not."""
+        channel = active.channel
+        note = self.state.enter(channel.slot, kind)
+        if kind != ActivityKind.BODY:
+            channel.thread, channel.note = threading.get_ident(), note
+        elif channel.thread is not None or channel.slot == NO_SLOT:
+            return note  # A workflow's function yields to its synchronous step.
         if self._gevent is not None:
             channel.greenlet = self._gevent.getcurrent()
+        return note
 
     async def _run_async(self, active: ActiveAttempt) -> None:
         slot, handler, context, channel = active
@@ -555,6 +588,7 @@ class AttemptRunner:
         self.exit_if_forked()
         message.signalled = self._is_signalled()
         active = self._active.pop(message.slot)
+        active.channel.slot = NO_SLOT
         active.context.recorder = active.channel.task = active.channel.workflow = None
         if isinstance(files := active.context.blob_files, AttemptFiles):
             files.close()
@@ -654,8 +688,9 @@ class AttemptRunner:
             self._interrupt_overdue()
             self._retry_refused_threads()
             self.workflows.check(is_idle=self._monitor_is_idle and self._is_idle)  # An attempt may have just arrived.
+            self._check_activities()
             self.state.beat_from_thread()
-            if not self._async_slots or self.loop_awaits_transfer:
+            if not self._async_slots or self.loop.thread in self.awaiting_peer:
                 self.state.beat()
             elif self._loop_beat_at == math.inf:
                 self._loop_beat_at = time.monotonic()
@@ -664,6 +699,26 @@ class AttemptRunner:
             self.clock.tick(wait_s)
             if not self._stopped.is_set():
                 self._wake_monitor.wait(remaining_s if 0 < remaining_s < wait_s else wait_s)
+
+    def _check_activities(self) -> None:
+        """Renew the activities that are making progress, and send the stacks of others that have lasted a while."""
+        now, positions, long_activities = time.monotonic(), {}, set()
+        for activity in self.state.activities():
+            has_advanced = False
+            active = self._active.get(activity.slot)
+            if activity.kind == ActivityKind.BODY and active and (host := active.channel.workflow):
+                position = positions[activity.slot] = host.execution.replay.cursor
+                has_advanced = position != self._replay_positions.get(activity.slot, position)
+            if activity.kind.must_yield and (has_advanced or activity.thread in self.awaiting_peer):
+                self.state.renew(activity)
+            elif activity.kind != ActivityKind.CALL and now - activity.since > LONG_ACTIVITY_S:
+                long_activities.add(activity)
+        self._replay_positions = positions
+        # A step is reported once. The stack of a body or an asyncio task is kept current, because they rarely last.
+        is_news = any(each.kind.must_yield for each in long_activities) and now - self._stacks_sent_at >= STACKS_S
+        if (is_news or long_activities - self._long_activities) and self.state.has_lease() and not self.isolated:
+            self._long_activities, self._stacks_sent_at = long_activities, now
+            self.send(ThreadStacks(format_thread_stacks({each.thread for each in long_activities})), True)
 
     def _signal_lost_lease(self, *, is_overdue: bool) -> None:
         for active in list(self._active.values()):

@@ -1,6 +1,7 @@
 """Start, replace and stop a peer's workers, and decide when another shared worker is worth starting.
 
 A shared worker runs many attempts at once. An isolated worker runs one attempt at a time. Both are the same program.
+Suspects have shared workers of their own, which the other methods leave out unless they are asked for them.
 
 A new worker imports the application, and it adds throughput only if a core is free for it. On a host without idle
 cores, it merely gives this peer a larger share of the CPU, which pays off only if the load lasts.
@@ -24,6 +25,7 @@ import structlog
 
 from quorate.node.handlers.registry import HandlerModuleError
 from quorate.node.system.host import host_idle_s, is_process_stopped, process_memory_bytes
+from quorate.node.workers.culprits import read_stack
 from quorate.node.workers.ipc import (
     NAMESPACE_WORKERS,
     AttemptFinished,
@@ -35,11 +37,12 @@ from quorate.node.workers.ipc import (
     ProgressUpdate,
     RetireWorker,
     ThreadRefused,
+    ThreadStacks,
     WorkerFailed,
     WorkerReady,
     WorkerStarting,
 )
-from quorate.node.workers.worker import STALL_S, LocalWorker, ProcessWorker, Worker, WorkerJob
+from quorate.node.workers.worker import LocalWorker, ProcessWorker, Worker, WorkerJob
 
 if TYPE_CHECKING:
     from quorate.node.workers.pool import WorkerPool
@@ -155,7 +158,7 @@ class WorkerSupervisor:
                 worker.stop(self._clock.now() + timeout_s)
         await wait_until(self._changed, lambda: not self.workers, timeout_s)
         for worker in self.workers:
-            self._kill(worker, "its stop hooks or other threads did not finish in time")
+            self.kill(worker, "its stop hooks or other threads did not finish in time")
         await wait_until(self._changed, lambda: not self.workers, EXIT_WAIT_S)
 
     def set_lease(self, valid_until: float) -> None:
@@ -175,7 +178,7 @@ class WorkerSupervisor:
                 stuck = sum([self._clock.now() >= job.stuck_at for job in worker.stopping.values()])
                 if stuck > MAX_STUCK_THREADS:
                     return f"{stuck} handlers are still running after a timeout or cancellation"
-            if worker.serving and not worker.isolated:
+            if worker.serving and not (worker.isolated or worker.for_suspects):
                 return ""
         if self._start_problem:
             return f"a worker failed to start: {self._start_problem}"
@@ -190,7 +193,7 @@ class WorkerSupervisor:
     @property
     def draining(self) -> int:
         """The number of shared workers that wait for their attempts after a handler was interrupted or got stuck."""
-        return sum([worker.is_draining and not worker.isolated for worker in self.workers])
+        return sum([worker.is_draining and not (worker.isolated or worker.for_suspects) for worker in self.workers])
 
     @property
     def is_backed_up(self) -> bool:
@@ -203,8 +206,9 @@ class WorkerSupervisor:
         """Whether an isolated worker exists or can be expected to start."""
         return not self._isolated_start_failed or bool(self.serving(isolated=True))
 
-    def serving(self, *, isolated: bool) -> list[Worker]:
-        return [worker for worker in self.workers if worker.serving and worker.isolated == isolated]
+    def serving(self, *, isolated: bool, for_suspects: bool = False) -> list[Worker]:
+        kind = isolated, for_suspects
+        return [worker for worker in self.workers if worker.serving and (worker.isolated, worker.for_suspects) == kind]
 
     def can_grow(self, suitable: int) -> bool:
         """Return whether another shared worker is starting or could be started for an attempt that `suitable` suit."""
@@ -240,6 +244,20 @@ class WorkerSupervisor:
         for _ in range(min(count, self._settings.max_processes) - self._count_starting(isolated=True)):
             self._spawn(isolated=True)
 
+    def request_for_suspects(self, *, shared: bool, isolated: bool) -> None:
+        """Start a worker for waiting suspects. They may crash one after another, so starts get half of the cores."""
+        starting = sum([not worker.ready for worker in self.workers])
+        has_place = len(self.workers) < self._settings.max_workers - 1  # The last one is for the innocent.
+        if starting >= max(1, self._settings.max_processes // 2) or not has_place:
+            return
+        # A worker that is retired but keeps a step running counts toward `max_threads` instead.
+        existing = sum([worker.for_suspects and not worker.retired for worker in self.workers])
+        if shared and existing < self._settings.max_suspect_workers:
+            if (worker := self._spawn(isolated=False)) is not None:
+                worker.for_suspects = True
+        elif isolated:
+            self._spawn(isolated=True)
+
     def _ensure_shared(self) -> None:
         if not self.serving(isolated=False) and not self._count_starting(isolated=False):
             self._spawn(isolated=False)
@@ -260,7 +278,7 @@ class WorkerSupervisor:
                 self._spawn(isolated=False)
 
     def _count_starting(self, *, isolated: bool) -> int:
-        return sum([not worker.ready and worker.isolated == isolated for worker in self.workers])
+        return sum([not each.ready and each.isolated == isolated and not each.for_suspects for each in self.workers])
 
     def _spawn(self, *, isolated: bool) -> Worker | None:
         if (
@@ -297,11 +315,11 @@ class WorkerSupervisor:
             elif worker.is_process and worker.stop_deadline is None:
                 self._check_process(worker, now, elapsed_s)
             elif worker.is_process and self._clock.now() >= (worker.stop_deadline or 0.0):
-                self._kill(worker, "its stop hooks or other threads did not finish in time")
+                self.kill(worker, "its stop hooks or other threads did not finish in time")
         shared = self.serving(isolated=False)
         if shared or self.is_backed_up:
             self._served_at = now
-        for worker in (*shared[1:], *self.serving(isolated=True)):
+        for worker in (*shared[1:], *self.serving(isolated=True), *self.serving(isolated=False, for_suspects=True)):
             if not worker.jobs and not worker.stopping and now - worker.active_at >= worker.idle_timeout_s:
                 worker.retired = True
         self._ensure_shared()
@@ -335,24 +353,17 @@ class WorkerSupervisor:
         if stuck := [job for job in worker.stopping.values() if self._clock.now() >= job.stuck_at]:
             self.drain(worker, reason := f"the handler of task {stuck[0].attempt.task} did not stop")
             if not worker.jobs and len(stuck) == len(worker.stopping):
-                self._kill(worker, reason)
+                self.kill(worker, reason)
         if self._is_unresponsive(worker):
-            self._kill(worker, f"it did not respond for {worker.silent_s:.0f} s")
-        elif worker.retired and not worker.jobs and not worker.stopping:
+            self.kill(worker, f"it did not respond for {worker.silent_s:.0f} s")
+        elif worker.retired and not (worker.jobs or worker.stopping or worker.has_victims):
             worker.stop(self._clock.now() + STOP_TIMEOUT_S)
 
     def _is_unresponsive(self, worker: Worker) -> bool:
-        """Return whether the worker has been silent for so long that it must be killed.
-
-        An attempt that runs alone delays no other attempt, so it may hold the GIL until it times out or is cancelled.
-        """
+        """Return whether the worker is silent although no attempt can be at fault. `Containment` judges the others."""
         if worker.silent_s < self._settings.unresponsive_s:
             return False
-        running = worker.running_jobs
-        threads_silent_s = time.monotonic() - max(worker.state.thread_beat_at, self._clock.resumed_at)
-        if threads_silent_s < STALL_S and any(not job.is_async for job in running):
-            return False  # Only the event loop is blocked, which does not affect synchronous handlers.
-        return len(running) != 1 or bool(worker.stopping) or is_process_stopped(worker.pid)
+        return not worker.running_jobs or (worker.isolated and bool(worker.stopping)) or is_process_stopped(worker.pid)
 
     def _check_memory(self, worker: Worker) -> None:
         limit = self._settings.recycle_above_bytes
@@ -360,19 +371,19 @@ class WorkerSupervisor:
         if limit is not None and worker.is_process and worker.assigned_count and not worker.retired:
             used = process_memory_bytes(worker.pid)
             if used > limit:
-                self._retire(worker, f"it uses {used:,} bytes of memory")
+                self.retire(worker, f"it uses {used:,} bytes of memory")
 
     def recycle_if_used_up(self, worker: Worker) -> None:
         if worker.is_process and worker.assigned_count == self._settings.recycle_after_tasks:
-            self._retire(worker, f"it has run {worker.assigned_count:,} attempts")
+            self.retire(worker, f"it has run {worker.assigned_count:,} attempts")
 
-    def _retire(self, worker: Worker, reason: str) -> None:
+    def retire(self, worker: Worker, reason: str) -> None:
         if not worker.retired:
             worker.retired = True
             self.restarts["recycled"] += 1
             log.info("worker_recycled", pid=worker.pid, reason=reason)
 
-    def _kill(self, worker: Worker, reason: str) -> None:
+    def kill(self, worker: Worker, reason: str) -> None:
         if not worker.kill_reason:
             self.restarts["killed"] += 1
             log.warning("worker_killed", pid=worker.pid, reason=reason)
@@ -382,7 +393,7 @@ class WorkerSupervisor:
         """Replace a worker process whose state cannot be trusted, once its other attempts have finished."""
         if worker.is_process and not worker.is_draining:
             worker.is_draining = True
-            self._retire(worker, reason)
+            self.retire(worker, reason)
             if self.is_backed_up:
                 log.warning("too_many_draining_workers", count=self.draining)
 
@@ -399,7 +410,9 @@ class WorkerSupervisor:
     def on_messages(self, worker: Worker, messages: list[FromWorker]) -> None:
         for message in messages:
             # A handler that blocks the event loop can still cause these messages, so they are no heartbeats.
-            if not isinstance(message, (LogGrown, ProgressUpdate, AttemptStack, AttemptInterrupted, ThreadRefused)):
+            if not isinstance(
+                message, (LogGrown, ProgressUpdate, AttemptStack, AttemptInterrupted, ThreadRefused, ThreadStacks)
+            ):
                 worker.silent_s = 0.0
             match message:
                 case AttemptFinished():
@@ -413,7 +426,9 @@ class WorkerSupervisor:
                 case WorkerFailed(problem):
                     self._abort_start(worker, problem)
                 case RetireWorker(reason) if worker.is_process:
-                    self._retire(worker, reason)
+                    self.retire(worker, reason)
+                case ThreadStacks(stacks):
+                    worker.watch.stacks = stacks
                 case ThreadRefused():
                     self._pool.workflows.on_thread_refused(worker)
                 case _:
@@ -437,7 +452,7 @@ class WorkerSupervisor:
         if message.manifest != self._pool.manifest:
             for other in self.workers:
                 if other.ready and other is not worker:
-                    self._retire(other, "the handler modules have changed")
+                    self.retire(other, "the handler modules have changed")
             self._pool.on_manifest(message.manifest)
 
     def on_exit(self, worker: Worker, description: str) -> None:
@@ -449,7 +464,8 @@ class WorkerSupervisor:
                 self._on_start_failed(f"the worker process {description} during startup", isolated=worker.isolated)
             elif not worker.kill_reason:
                 self.restarts["crashed"] += 1
-                log.warning("worker_died", pid=worker.pid, reason=f"the worker process {description}")
+                stack = read_stack(worker, worker.state.crashed_thread())
+                log.warning("worker_died", pid=worker.pid, reason=f"the worker process {description}", stack=stack)
                 # A second worker that dies before it has run anything counts as a failed start.
                 self._restart_delay_s = 0.0 if worker.assigned_count else RESTART_DELAY_S[0]
         self._pool.on_worker_lost(worker, description)

@@ -29,6 +29,7 @@ from quorate.node.handlers.registry import HandlerRegistry
 from quorate.node.system.build import BUILD
 from quorate.node.system.host import child_environment, process_cpu_s
 from quorate.node.workers import reaper
+from quorate.node.workers.culprits import ActivityWatch
 from quorate.node.workers.invocation import copy_variables
 from quorate.node.workers.ipc import (
     GREETING_MAX_BYTES,
@@ -59,6 +60,8 @@ if TYPE_CHECKING:
 
 STALL_S = 1.0
 """A worker without a heartbeat for this long receives no attempts until it responds again."""
+DELAYED_AFTER_S = 0.35
+"""A worker without a heartbeat for this long, which is more than their interval, is delaying its attempts."""
 SATURATED_CPU = 0.5
 """A worker that uses this share of a core is limited by the GIL. It is below 1 because the host may be busy too."""
 CPU_SAMPLE_S = 0.04
@@ -86,6 +89,8 @@ class WorkerJob:
     may_need_core: bool
     """Whether the attempt is known or presumed to be CPU-bound."""
     is_workflow: bool = False
+    is_isolated_suspect: bool = False
+    """Whether the attempt is isolated although its handler does not ask for that."""
     queued_at: float = field(default_factory=time.monotonic)
     progress_at: float = field(default_factory=time.monotonic)
     """When the attempt was queued or its latest journal write was answered. It is infinite during a write."""
@@ -101,6 +106,24 @@ class WorkerJob:
     timeout: Failed | None = None
     stack: str = ""
     """Where the handler was when it was asked to stop."""
+    executed_at: float = -math.inf
+    """When a thread was last seen executing the attempt's code."""
+    delayed_s: float = 0.0
+    """How long its neighbours have held up the attempt."""
+    was_cut_short: bool = False
+    """Whether the attempt was stopped at its timeout although it was owed time, so that it must run again."""
+    fault: str = ""
+    """What the attempt has done to its worker. It continues the sentence "this attempt"."""
+    fault_stack: str = ""
+    logged_faults: frozenset[str] = frozenset()
+    is_culprit: bool = False
+    next_group_size: int = 0
+    """The `Attempt.group_size` with which the task is requeued if the attempt is lost."""
+
+    def is_due(self, now: float, extension_s: float) -> bool:
+        """Return whether the attempt has run for its timeout and `extension_s`."""
+        timeout_s = self.attempt.timeout_ms / 1000
+        return timeout_s > 0 and now - self.started_at >= timeout_s + extension_s
 
     @property
     def key(self) -> tuple[TaskId, int]:
@@ -125,10 +148,20 @@ class Worker(ABC):
     """A worker is starting until it is `ready`, and serves attempts until it is `retired`."""
 
     is_process: bool
+    for_suspects = False
+    """Whether the worker is a shared one that runs only suspects."""
+    evacuation_reason = ""
+    has_victims = False
+    """Whether the worker held innocent attempts when its evacuation began. It is then killed instead of stopped."""
+    threads_silent_s = 0.0
+    """Like `silent_s`, but a blocked event loop does not count."""
+    cpu_share = 0.0
+    dumped_at = 0.0
 
     def __init__(self, state: SharedState, supervisor: "WorkerSupervisor", *, isolated: bool) -> None:
         self.state = state
         self.isolated = isolated
+        self.watch = ActivityWatch(state)
         self.pid = 0
         self.ready = False
         self.start_step = "starting its interpreter"
@@ -148,7 +181,6 @@ class Worker(ABC):
         """The attempts that were reported as stopping and whose handlers are still running, by slot."""
         self.is_draining = False
         """Whether the worker is retired because a handler was interrupted or is stuck."""
-        self.dumped_at = 0.0
         self.namespace: str | None = ""
         """The namespace of all attempts so far. It is "" before the first attempt, and None if there were several."""
         self.is_reserved = False
@@ -176,11 +208,29 @@ class Worker(ABC):
         """The number of slots that the worker has not reported on. With the free ones, they form a range from 0."""
         self._outbox: list[ToWorker] = []
         self._sent_limit = self._sent_step_limit = 1
-        self._heartbeats = self._cpu_s = 0.0
+        self._heartbeats = self._thread_beat_at = self._cpu_s = 0.0
 
     @property
     def serving(self) -> bool:
-        return self.ready and not self.retired and self.silent_s < STALL_S
+        return self.ready and not self.retired and not self.is_stalled
+
+    @property
+    def is_stalled(self) -> bool:
+        return self.is_process and max(self.silent_s, self.watch.loop_blocked_s) >= STALL_S
+
+    @property
+    def is_gil_held(self) -> bool:
+        """Whether no thread of the worker has been able to run for a while."""
+        return self.threads_silent_s >= STALL_S
+
+    @property
+    def half_size(self) -> int:
+        """The group size for an attempt of this worker if any of its attempts may be at fault."""
+        return max(1, len(self.jobs) // 2)
+
+    @property
+    def has_neighbours(self) -> bool:
+        return len(self.running_jobs) + len(self.stopping) > 1
 
     @property
     def has_room(self) -> bool:
@@ -259,10 +309,15 @@ class Worker(ABC):
         heartbeats = self.state.heartbeats
         self.silent_s = self.silent_s + elapsed_s if heartbeats == self._heartbeats else 0.0
         self._heartbeats = heartbeats
+        thread_beat_at = self.state.thread_beat_at
+        is_silent = self.silent_s > 0 and thread_beat_at == self._thread_beat_at
+        self.threads_silent_s = min(self.silent_s, self.threads_silent_s + elapsed_s) if is_silent else 0.0
+        self._thread_beat_at = thread_beat_at
         since = self.cpu_window[1]
         if now - since >= CPU_SAMPLE_S:
             cpu_s = process_cpu_s(self.pid)
-            self.saturated = cpu_s - self._cpu_s >= SATURATED_CPU * (now - since)
+            self.cpu_share = (cpu_s - self._cpu_s) / (now - since)
+            self.saturated = self.cpu_share >= SATURATED_CPU
             self.cpu_window, self._cpu_s = (since, now), cpu_s
 
     def sample_start(self, elapsed_s: float) -> None:
@@ -273,7 +328,7 @@ class Worker(ABC):
         self._cpu_s = cpu_s
 
     def dump_stacks(self, now: float) -> None:
-        """Make a worker process write its stacks to the shared memory, which needs no GIL. This works only once."""
+        """Make a worker process write its stacks to the shared memory, which needs no GIL."""
         self.dumped_at = now
         if self.is_process:
             with contextlib.suppress(OSError):

@@ -19,9 +19,10 @@ from typing import TYPE_CHECKING, Any
 
 from quorate.consensus.protocol.handler_rpc import RpcRequest, RpcResponse
 from quorate.node.system.clock import RunningClock
+from quorate.node.workers.attribution import wait_forever
 from quorate.node.workers.body_threads import MAX_IDLE_THREADS, BodyThreads
 from quorate.node.workers.interruption import Interruption, find_threads, format_stack
-from quorate.node.workers.ipc import AttemptFinished, WorkflowReport
+from quorate.node.workers.ipc import ABANDONED, ActivityKind, AttemptFinished, WorkflowReport
 from quorate.node.workers.turns import Turn, Wakeup
 from quorate.node.workers.workflows.body import Body
 from quorate.node.workers.workflows.run import create_execution
@@ -63,9 +64,9 @@ log = logging.getLogger("quorate.worker")
 class WorkflowHosts:
     """The workflows in the memory of one worker."""
 
-    def __init__(self, clock: RunningClock, *, may_interrupt: bool) -> None:
+    def __init__(self, clock: RunningClock, *, may_interrupt: bool, has_greenlets: bool = False) -> None:
         self.clock = clock
-        self.threads = BodyThreads()
+        self.threads = BodyThreads(has_greenlets=has_greenlets)
         self.blocked_threads: set[int] = set()
         """The threads of the functions that wait in a synchronous call. A search for running code skips them."""
         self.parked: dict[TaskId, WorkflowHost] = {}
@@ -161,6 +162,8 @@ class WorkflowHost:
         self._was_cached = False
         self._interruption: Interruption | None = None
         self._turn = Turn()
+        self._note = ABANDONED
+        """The note of the function's thread."""
         self._unblocked = threading.Lock()
         """Held except while the function's thread is being released from `block`."""
         self._unblocked.acquire()
@@ -216,8 +219,11 @@ class WorkflowHost:
 
     def _take_turn(self) -> None:
         self._turn.begin()
-        self._runner.note_thread(self._active)
+        self._note = self._runner.enter(self._active, ActivityKind.BODY)
+        if self._note == ABANDONED:
+            return
         wait = self.execution.run()
+        self._runner.state.leave(self._note)
         if wait is None:
             was_evicted = self in self._hosts.unwinding
             self._hosts.unwinding.discard(self)
@@ -231,13 +237,16 @@ class WorkflowHost:
     def block(self, timeout_s: float | None) -> None:
         if not self._turn.block():
             return
+        self._runner.state.leave(self._note)
         self._hosts.threads.hand_over()
         self._hosts.blocked_threads.add(thread := threading.get_ident())
         if not self._unblocked.acquire(timeout=-1 if timeout_s is None else timeout_s):
             self.notify()
             self._unblocked.acquire()
+        self._note = self._runner.enter(self._active, ActivityKind.BODY)
+        if self._note == ABANDONED:
+            wait_forever()
         self._hosts.blocked_threads.discard(thread)
-        self._runner.note_thread(self._active)
 
     def _set_timer(self, delay_s: float | None) -> None:
         if self._timer is not None:
@@ -257,7 +266,7 @@ class WorkflowHost:
     def start_step(self, step: StepRun) -> None:
         active = self._active
         if step.is_async:
-            self._runner.loop.call_soon(partial(self._start_task, active, step))
+            self._runner.loop.call_for(active.context, partial(self._start_task, active, step))
         else:
             # A synchronous workflow has a share of the threads for its whole attempt.
             job, priority = partial(self._run_step, active, step), active.context.assignment.priority
@@ -278,16 +287,16 @@ class WorkflowHost:
         self._runner.loop.call_soon(step.cancel_task)
 
     def _run_step(self, active: "ActiveAttempt", step: StepRun) -> None:
-        if not step.take():
+        if not step.take() or self._runner.enter(active, ActivityKind.STEP) == ABANDONED:
             return
         started_at, cpu_s = time.monotonic(), time.thread_time()
-        self._runner.note_thread(active, is_step=True)
         outcome = step.invoke(partial(self._runner.run_on_loop, active))
         self._runner.exit_if_forked()
-        active.channel.thread = None
+        active.channel.thread, note = None, active.channel.note
         self._busy_s += time.monotonic() - started_at
         self._cpu_s += time.thread_time() - cpu_s
         self._report_step(step, outcome)
+        self._runner.state.leave(note)
 
     def _report_step(self, step: StepRun, outcome: AttemptOutcome) -> None:
         """Report an outcome and, if possible, write it from this thread, which saves waking the function."""

@@ -225,10 +225,8 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False, forbid_unknown_f
     """The handler version that a rollout selected for the latest attempt, or "" if no rollout applied."""
     rollouts: tuple[str, ...] = ()
     """Names of the rollouts that assigned this task to their new variant instead of the old one."""
-    has_lost_worker: bool = False
-    """Whether the task was running when a shared worker was lost. It is always set if `isolated` is."""
-    isolated: bool = False
-    """Whether the task is suspected of crashing workers, so that its later attempts each get a worker of their own."""
+    group_size: Count = 0
+    """If the task is suspected of blocking or ending workers, the most attempts that its worker may hold, or else 0."""
     debounce_limit_age: Instant = 0
     """The cluster's age beyond which a debounced task is not postponed, or 0 for no limit."""
     debounced_age: Instant = 0

@@ -459,8 +459,8 @@ class Attempt(msgspec.Struct, frozen=True):
     """The handler version. If empty, the peer uses its oldest version."""
     rollouts: tuple[str, ...] = ()
     """Names of the rollouts that assign this attempt to their new variant, including feature flags that are on."""
-    isolated: bool = False
-    """Whether the attempt needs a worker process to itself, because the task was running when a worker was lost."""
+    group_size: int = 0
+    """If the task is suspected of blocking or ending workers, the most attempts that its worker may hold, or else 0."""
     clock_offset_ms: int | None = None
     """The cluster's Unix time minus the monotonic clock of the peer's host, or None if no peer started the attempt."""
     producers: dict[TaskId, tuple[str, str]] = {}
@@ -533,13 +533,12 @@ class Returned(msgspec.Struct, frozen=True, array_like=True, tag=True):
     """The outcome of an attempt that ended without a result or an error. It does not count as a failure.
 
     Either the handler never started, or it was stopped because the task was cancelled, the peer lost its session or the
-    peer is being drained. `isolate` is true if the attempt was lost with a worker that it shared with other attempts.
-    With `only_if_repeated`, the task is isolated only if it has lost a worker before.
+    peer is being drained. `group_size` is set if the attempt may have blocked or ended its shared worker, and becomes
+    the `Attempt.group_size` of the next ones.
     """
 
     reason: str
-    isolate: bool = False
-    only_if_repeated: bool = False
+    group_size: int = 0
 
 
 NO_ROOM = Returned("the peer's disk has no room for a large value that the task needs")

@@ -154,10 +154,8 @@ def snooze(store: Store, task: Task, outcome: SnoozeAttempt) -> None:
 def hand_back(store: Store, task: Task, op: Requeue) -> None:
     """Make a running task ready again without using a retry."""
     transitions.requeue(store, task, "handed_back", op.reason)
-    if op.isolate:
-        runtime = runtime_of(task)
-        runtime.isolated = runtime.has_lost_worker or not op.only_if_repeated
-        runtime.has_lost_worker = True
+    if op.group_size:
+        runtime_of(task).group_size = op.group_size
 
 
 def is_in_failure_handler(task: Task) -> bool:

@@ -177,7 +177,7 @@ def suspend(store: Store, task: Task, outcome: Suspend) -> None:
     record_status(store, task, record, outcome.status, advanced=True)
     transitions.stop(store, task)
     if task.runtime is not None:
-        task.runtime.has_lost_worker = task.runtime.isolated = False
+        task.runtime.group_size = 0
     is_due = outcome.wake_at_ms is not None and outcome.wake_at_ms <= store.scheduling_ms
     if outcome.wake_at_ms and journals.read(store, record, record.length - 1, 1)[0].at_ms >= (
         store.scheduling_ms + CLOCK_RESET_MS

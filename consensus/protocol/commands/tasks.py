@@ -134,14 +134,12 @@ class SnoozeAttempt(LogStruct, frozen=True, tag="snooze"):
 class Requeue(LogStruct, frozen=True, tag="requeue"):
     """Make the task ready again without counting a failure, because its attempt never started or was interrupted.
 
-    With `isolate`, every later attempt of the task gets a worker process of its own, on whichever peer it runs.
-    With `only_if_repeated`, that happens only if the task has lost a worker before. When a workflow suspends, its
-    isolation ends and its earlier losses no longer count.
+    If `group_size` is not 0, the task is suspected of blocking or ending a worker. Its later attempts run in a worker
+    that holds at most this many attempts, on whichever peer. The suspicion ends when a workflow suspends.
     """
 
     reason: str
-    isolate: bool = False
-    only_if_repeated: bool = False
+    group_size: Count = 0
 
 
 class StageTasks(Submission, frozen=True, tag="stage"):

@@ -170,7 +170,7 @@ def test_peer_claims_no_more_suspects_than_it_can_isolate_and_fills_its_other_sl
     planner = Planner("a", PATIENCE_S, PlacementPolicy(), {"h": 10, ISOLATED_TASK: 2}.__getitem__, {})
     tasks = submit(log, 8)
     for number in range(1, 7):
-        log.task(number).runtime = TaskRuntime(isolated=True)
+        log.task(number).runtime = TaskRuntime(group_size=1)
     assert [task.id for task in planner.choose(log.machine, (), 10, 0.0)] == tasks[:2] + tasks[6:]
 
 

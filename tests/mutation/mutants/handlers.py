@@ -43,14 +43,16 @@ def start_attempt_with_expired_session(patch: Patcher) -> None:
 def forget_suspects(patch: Patcher) -> None:
     """Requeue a task that was lost with its worker without recording that it must run isolated."""
     hand_back = failures.hand_back
-    patch.setattr(failures, "hand_back", lambda store, task, op: hand_back(store, task, replace(op, isolate=False)))
+    patch.setattr(failures, "hand_back", lambda store, task, op: hand_back(store, task, replace(op, group_size=0)))
 
 
-def isolate_workflows_at_once(patch: Patcher) -> None:
-    """Isolate an async workflow after the first loss of its worker."""
+def isolate_every_suspect(patch: Patcher) -> None:
+    """Isolate a task that is only one of a group of suspects."""
     hand_back = failures.hand_back
     patch.setattr(
-        failures, "hand_back", lambda store, task, op: hand_back(store, task, replace(op, only_if_repeated=False))
+        failures,
+        "hand_back",
+        lambda store, task, op: hand_back(store, task, replace(op, group_size=min(1, op.group_size))),
     )
 
 

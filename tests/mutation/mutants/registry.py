@@ -361,7 +361,7 @@ _ALL = (
         checkers=[("suspects_isolated", runs.TASK_OPTIONS)],
     ),
     Mutant(
-        handlers.isolate_workflows_at_once,
+        handlers.isolate_every_suspect,
         "",
         ("workflows_lose_their_workers",),
         checkers=[("suspects_isolated", LOST_WORKERS)],

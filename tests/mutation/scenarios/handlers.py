@@ -71,7 +71,7 @@ LOST_WORKERS = Scenario(
 
 
 def workflows_lose_their_workers() -> None:
-    """Lose every attempt that shares a worker. An async workflow must be isolated only after two losses in a row."""
+    """Lose every attempt that shares a worker. Each next attempt must have the group size that the loss gave it."""
     play_or_raise(LOST_WORKERS)
 
 

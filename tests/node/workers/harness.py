@@ -121,6 +121,7 @@ def make_attempt(
     version: str = "",
     clock_offset_ms: int | None = None,
     isolated: bool = False,
+    group_size: int = 0,
     fence: int | None = None,
     namespace: str = "shop",
 ) -> Attempt:
@@ -131,7 +132,7 @@ def make_attempt(
         args=msgspec.json.encode({} if args is None else args),
         attempt=attempt,
         fence=number if fence is None else fence,
-        isolated=isolated,
+        group_size=1 if isolated else group_size,
         timeout_ms=round(timeout_s * 1000),
         deadline_ms=deadline_ms,
         results={TaskId(name): msgspec.json.encode(value) for name, value in (results or {}).items()},

@@ -7,6 +7,7 @@ import weakref
 from contextlib import closing
 
 from quorate.node.workers.event_loop import HandlerLoop
+from quorate.node.workers.ipc import SharedState
 
 _attempt = contextvars.ContextVar[object]("attempt")
 
@@ -24,7 +25,7 @@ def test_loop_does_not_keep_the_context_variables_of_its_first_user() -> None:
         loop.call_soon(has_run.set)
         return weakref.ref(attempt)
 
-    with closing(HandlerLoop(1)) as loop:
+    with closing(HandlerLoop(1, SharedState())) as loop:
         reference = contextvars.Context().run(use, loop)
         assert has_run.wait(30)
         gc.collect()

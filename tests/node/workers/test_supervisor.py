@@ -22,7 +22,13 @@ ROOT = Path(__file__).resolve().parents[3]
 
 def suspect_reason(outcome: AttemptOutcome) -> str:
     assert isinstance(outcome, Returned), outcome
-    assert outcome.isolate, outcome
+    assert outcome.group_size, outcome
+    return outcome.reason
+
+
+def innocent_reason(outcome: AttemptOutcome) -> str:
+    assert isinstance(outcome, Returned), outcome
+    assert not outcome.group_size, outcome
     return outcome.reason
 
 
@@ -31,17 +37,20 @@ async def read_pids(harness: PoolHarness, path: Path) -> list[int]:
     return [int(pid) for pid in (await asyncio.to_thread(path.read_text, "ascii")).split()]
 
 
-async def test_crash_requeues_running_attempts_as_suspects_and_only_the_guilty_one_fails() -> None:
+async def test_crash_requeues_running_attempts_and_only_the_guilty_one_is_isolated_and_fails() -> None:
     async with pool_harness(processes=True) as harness:
         bystanders = [harness.start_gated(), harness.start_gated(handler="t.async_gate")]
         await harness.wait_until_started(*bystanders)
-        for attempt in (harness.start("t.crash"), *bystanders):
-            assert suspect_reason(await harness.outcome(attempt)) == "the worker process was killed by SIGSEGV"
+        assert "this attempt was running when the worker ended in " in suspect_reason(await harness.run("t.crash"))
+        for attempt in bystanders:
+            assert innocent_reason(await harness.outcome(attempt)) == "the worker process was killed by SIGSEGV"
         bystander = harness.start_gated(isolated=True)
         await harness.wait_until_started(bystander)
         guilty = await harness.run("t.crash", isolated=True)
         assert isinstance(guilty, Failed)
-        assert (guilty.error.type, guilty.error.message) == ("ProcessDied", "the worker process was killed by SIGSEGV")
+        assert guilty.error.type == "ProcessDied"
+        assert guilty.error.message.startswith("the worker process was killed by SIGSEGV in ")
+        assert "in crash" in guilty.error.traceback
         harness.open_gates()
         assert value_of(await harness.outcome(bystander))
 
@@ -82,8 +91,8 @@ async def test_unresponsive_worker_is_replaced(handler: str, args: dict[str, int
         waiting = harness.start_gated(handler=bystander)
         await harness.wait_until_started(waiting)
         pid = harness.pid_of(waiting)
-        for attempt in (harness.start(handler, args), waiting):
-            assert "did not respond" in suspect_reason(await harness.outcome(attempt))
+        assert f" in {handler.removeprefix('t.')} (handlers.py:" in suspect_reason(await harness.run(handler, args))
+        assert "was killed because" in innocent_reason(await harness.outcome(waiting))
         assert value_of(await harness.run("t.pid")) != pid
         assert not is_alive(pid)
 
@@ -103,7 +112,7 @@ async def test_attempt_does_not_time_out_because_another_holds_the_gil() -> None
         innocent = harness.start_gated(timeout_s=3)
         await harness.wait_until_started(innocent)
         harness.start("t.hold_gil", {"seconds": 600})
-        assert "did not respond" in suspect_reason(await harness.outcome(innocent))
+        assert "did not respond" in innocent_reason(await harness.outcome(innocent))
 
 
 @pytest.mark.slow

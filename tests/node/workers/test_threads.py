@@ -70,23 +70,30 @@ def test_turn_does_not_wait_for_one_that_blocks(
     assert [jobs.next_started() for _ in range(30)] == ["blocked"] * 30
 
 
-def test_long_turns_get_their_threads_ever_more_slowly(
-    threads: BodyThreads, jobs: Jobs, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize(("computes", "expected"), [(True, [0, 1, 5, 14, 30]), (False, [0, 1, 2, 3, 4])])
+def test_long_turns_get_their_threads_ever_more_slowly_only_if_they_compute(
+    threads: BodyThreads, jobs: Jobs, monkeypatch: pytest.MonkeyPatch, computes: bool, expected: list[int]
 ) -> None:
-    waits = SimpleQueue[float]()
+    starts = SimpleQueue[float]()
     now = 0.0
+    begin_turn = threads._begin_turn
 
     def wait(timeout_s: float) -> None:
         nonlocal now
         now += timeout_s
-        waits.put(timeout_s)
+
+    def record_start() -> Callable[[], None]:
+        starts.put(now)
+        return begin_turn()
 
     monkeypatch.setattr(body_threads, "PATIENCE_S", 1.0)
     monkeypatch.setattr(body_threads, "time", type("Clock", (), {"monotonic": staticmethod(lambda: now)}))
     monkeypatch.setattr(threads._standby, "wait", wait)
+    monkeypatch.setattr(threads, "_begin_turn", record_start)
+    monkeypatch.setattr(threads, "_read_cpu_times", lambda: dict.fromkeys(threads._running, now if computes else 0.0))
     for _ in range(5):
         threads.put(partial(jobs.run, "long"))
-    assert [waits.get(timeout=20) for _ in range(4)] == [1, 4, 9, 16]
+    assert [starts.get(timeout=20) for _ in range(5)] == expected
 
 
 def test_refused_threads_are_started_later(

@@ -126,7 +126,7 @@ async def test_attempt_that_another_handler_cancels_is_requeued_as_a_suspect() -
         assert value_of(await harness.run("u.cancel_others")) is None
         outcome = await harness.outcome(bystander)
         assert isinstance(outcome, Returned)
-        assert outcome.isolate
+        assert outcome.group_size == 1
         assert error_type(await harness.run("u.raise_cancelled")) == "CancelledError"
 
 

@@ -655,19 +655,18 @@ def test_peer_without_the_pinned_version_is_not_offered_the_workflow(log: Workfl
     assert machine.peer_eligibility(log.task(1))[0].missing == ("version 1 of flow: the peer has 2",)
 
 
-def test_workflow_is_isolated_only_if_it_loses_two_workers_before_it_suspends() -> None:
+def test_workflow_keeps_its_latest_group_size_until_it_suspends() -> None:
     log = WorkflowHarness()
 
-    def lose_worker() -> bool:
-        log.end(1, Requeue("lost", isolate=True, only_if_repeated=True))
+    def lose_worker(group_size: int) -> int:
+        log.end(1, Requeue("lost", group_size))
         log.claim(1)
         runtime = log.task(1).runtime
-        assert runtime is not None
-        return runtime.isolated
+        return 0 if runtime is None else runtime.group_size
 
     log.start()
     for _ in range(2):
-        assert [lose_worker() for _ in range(3)] == [False, True, True]
+        assert [lose_worker(size) for size in (0, 8, 0, 1)] == [0, 8, 8, 1]
         log.suspend()
         log.signal()
         log.claim(1)

@@ -250,7 +250,7 @@ class Traffic:
                 (SetError(TaskError("Broken", "it broke"), rng.choice((None, 0, 400))),),
                 (failures.failed(rng),),
                 (failures.failed(rng),),
-                (Requeue("full"),),
+                (Requeue("full", len(self.log.machine.tasks) % 3),),
                 (StageTasks(self.tasks(), self.log.machine.index, self.found()), SetResult(b"2")),
                 (*staged_effects(rng, self.log.machine), SetResult(b"3")),
             )

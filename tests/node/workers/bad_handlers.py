@@ -1,0 +1,50 @@
+"""Async tasks that block or end their worker, and their neighbours."""
+
+import asyncio
+import os
+import time
+from pathlib import Path
+
+from bench.culprits import FAULTS
+from quorate.tasks import task
+from tests.polling import eventually
+
+
+async def misbehave(fault: str) -> None:
+    FAULTS[fault]()
+
+
+@task("b.on_loop")
+async def on_loop(fault: str) -> None:
+    await asyncio.sleep(0)
+    await misbehave(fault)
+
+
+@task("b.in_child_task")
+async def in_child_task(fault: str) -> None:
+    await asyncio.gather(misbehave(fault))
+
+
+@task("b.block_until")
+async def block_until(path: str) -> None:
+    eventually(Path(path).exists, 60, "the gate opens")
+
+
+@task("b.block_then_wait")
+async def block_then_wait(seconds: float) -> None:
+    time.sleep(seconds)  # noqa: ASYNC251
+    await asyncio.Event().wait()
+
+
+@task("b.wait_forever")
+async def wait_forever() -> None:
+    await asyncio.Event().wait()
+
+
+@task("b.touch_after")
+async def touch_after(gate: str, path: str) -> None:
+    try:
+        while not os.access(gate, os.F_OK):  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+    finally:
+        Path(path).touch()  # noqa: ASYNC240
