@@ -12,7 +12,7 @@ from typing import Any, Final
 import msgspec
 import structlog
 
-from quorate.api.bulk import BulkRequest, TaskFilterRequest
+from quorate.api.bulk import BulkRequest, BulkResultInfo, TaskFilterRequest
 from quorate.api.cluster import FeatureLevelRequest, LeaderTransferRequest, MemberRequest
 from quorate.api.endpoint import Endpoint
 from quorate.api.parameters import Query
@@ -87,9 +87,11 @@ class BulkAudit:
         self._counts.update(count=size, unknown=size)
         self._record.details |= self._counts
 
-    def finish_batch(self, outcomes: Sequence[str]) -> None:
-        self._counts["unknown"] -= len(outcomes)
-        self._counts.update(outcomes)
+    def finish_batch(self, results: Sequence[BulkResultInfo]) -> None:
+        self._counts["unknown"] -= len(results)
+        self._counts.update([result.outcome for result in results])
+        if descendants := sum([result.descendants for result in results]):
+            self._counts["descendants"] += descendants
         self._record.details |= self._counts
 
     def withdraw(self, count: int) -> None:

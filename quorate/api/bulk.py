@@ -41,6 +41,8 @@ REASON_DESCRIPTIONS: Final = {
     "unique_key_taken": "a task with the same unique key depends on it",
     "namespace_closed": "the namespace is closed",
     "needed": "an unfinished task depends on it",
+    "descendant_not_ended": "a descendant of the workflow has not ended",
+    "forbidden": "a descendant of the workflow is outside your namespaces",
 }
 """What the CLI and the dashboard say about the usual reasons for which an action leaves a task."""
 
@@ -107,7 +109,7 @@ class BulkRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_
     """An action to apply to all matching tasks.
 
     Attributes:
-        action: The action. `purge` deletes finished tasks from history.
+        action: The action. `purge` deletes finished tasks from history, and with a workflow all its descendants.
         filter: Tasks to act on.
         all: Must be true if the filter is empty, to confirm that all tasks are meant.
         dry_run: Whether to return only the numbers that the action would give and a sample, without changing anything.
@@ -144,6 +146,7 @@ class BulkResultInfo(msgspec.Struct, omit_defaults=True, rename={"kind": "type"}
         detail: Explanation of the problem.
         rerun: If a retry runs the workflow or one of its children again from the start, the ID of the task that now
             runs.
+        descendants: How many descendants a purge has deleted with the workflow, apart from those that match the filter.
     """
 
     id: str
@@ -153,6 +156,7 @@ class BulkResultInfo(msgspec.Struct, omit_defaults=True, rename={"kind": "type"}
     kind: str = ""
     detail: str = ""
     rerun: str = ""
+    descendants: int = 0
 
     @property
     def reason(self) -> str:
@@ -172,6 +176,7 @@ class BulkSummaryInfo(msgspec.Struct):
         stopped: Reason for stopping early, such as `limit`, `quota` or `no_quorum`. Otherwise empty.
         rerun: How many of `done` run again from the start. A retry has resumed the others.
         reasons: The number of rejected tasks for each reason, such as `not_retryable`.
+        descendants: How many descendants of workflows a purge has deleted in addition to `done`.
     """
 
     matched: int
@@ -182,6 +187,7 @@ class BulkSummaryInfo(msgspec.Struct):
     stopped: str
     rerun: int = 0
     reasons: dict[str, int] = {}
+    descendants: int = 0
 
 
 class BulkTrailerInfo(msgspec.Struct):
@@ -221,6 +227,7 @@ class BulkPreviewInfo(msgspec.Struct):
         rerun: How many of `done` would run again from the start. A retry would resume the others.
         refused: Number of matching tasks that the action would leave.
         reasons: The number of those tasks for each reason, such as `not_retryable`.
+        descendants: How many descendants of workflows a purge would delete in addition to `done`.
     """
 
     action: str
@@ -231,6 +238,7 @@ class BulkPreviewInfo(msgspec.Struct):
     rerun: int = 0
     refused: int = 0
     reasons: dict[str, int] = {}
+    descendants: int = 0
 
 
 APPLY: Final = post(

@@ -60,8 +60,7 @@ def test_erasure_removes_purged_values_from_every_peer_including_one_that_return
         (cluster.directory / "data/b/blobs/inbox/abandoned.partial").write_text(f"result-{PURGED}")
         cluster.kill("c")
 
-        client.bulk.purge(root=purged)
-        assert client.bulk.purge(ids=[purged]).done == 1
+        assert client.bulk.purge(ids=[purged]).descendants == 3
         eventually(lambda: "c" in client.cluster().unreachable, 30)
         info = client.operations.erase()
         assert (info.erased, info.pending) == (["a", "b"], ["c"])

@@ -1,7 +1,6 @@
 """Operator actions on tasks: purging ended tasks and changing the priority of unfinished ones.
 
-Invariant: each task in a purge is handled independently. An unfinished task, or one on which an unfinished task
-depends, is never purged.
+Invariant: an unfinished task, or one on which an unfinished task depends, is never purged.
 """
 
 from msgspec.structs import replace
@@ -21,7 +20,21 @@ from quorate.scheduling.model.task import TaskId
 
 def purge(store: Store, command: PurgeTasks) -> Done:
     store.check_lookup(command.lookup_index)
-    return Done([_purge_one(store, target) for target in command.tasks])
+    reasons = []
+    for target in command.tasks:
+        reasons.append(_purge_one(store, target))
+        if command.stops_at_obstacle and reasons[-1] not in ("", "not_found"):
+            break
+    _clear_conflicts(store, {target.id for target, reason in zip(command.tasks, reasons, strict=False) if not reason})
+    return Done(reasons)
+
+
+def _clear_conflicts(store: Store, purged: set[TaskId]) -> None:
+    """Remove the results and errors of purged tasks from the settled conflicts about them."""
+    for conflict in [each for each in store.conflicts.records.values() if each.task in purged and each.until]:
+        with store.conflicts.edit(conflict):
+            conflict.island = replace(conflict.island, result=None, error=None)
+            conflict.cluster, conflict.detail = None, ""
 
 
 def is_needed(store: Store, task: TaskId) -> bool:

@@ -42,6 +42,8 @@ class PurgeTasks(LogStruct, frozen=True, tag="purge"):
 
     tasks: Annotated[tuple[PurgedTask, ...], msgspec.Meta(max_length=MAX_PURGE)]
     lookup_index: Count
+    stops_at_obstacle: bool = False
+    """Whether the first task that has to stay ends the command and its result, so that its ancestors stay too."""
 
 
 class FinishedDependency(LogStruct, frozen=True):

@@ -32,18 +32,13 @@ from quorate.api.bulk import (
 )
 from quorate.api.endpoint import NDJSON
 from quorate.consensus.fsm import SeqRange, TaskFilter
-from quorate.consensus.fsm.store.retention import purge_target
 from quorate.consensus.protocol.commands import (
     Cancel,
-    Done,
     MakeReady,
-    PurgeTasks,
     Refused,
     SetPriority,
-    Unknown,
 )
 from quorate.consensus.protocol.commands.tasks import RERUN
-from quorate.consensus.replica.keys import build_record_purges
 from quorate.consensus.replica.lookup import find_latest_run, preview_retry
 from quorate.node.admission.errors import ProblemError, invalid_field, no_quorum, problem_from_outcome
 from quorate.node.http.audit import BulkAudit
@@ -52,25 +47,13 @@ from quorate.node.http.route import prepare_read, route
 from quorate.node.http.serialization import copy_fields, encode
 from quorate.node.http.service import HttpService
 from quorate.node.http.tasks.actions import check_accepted_name
+from quorate.node.http.tasks.purge import Purge
 from quorate.node.http.tasks.search import build_filter, find_ended_tasks, find_live_tasks, matches_filter
 from quorate.scheduling.model.lifecycle import DIVERGED, WAITING, is_held
 from quorate.scheduling.model.task import TERMINAL_STATES, State, Task, TaskId, UniqueKey, unique_key_of
 
-MAX_LOOKUPS: Final = 3
-"""Maximum tries to purge a batch.
-
-The cluster rejects a purge if the task history changed after the batch was read.
-"""
-STALE_LOOKUP: Final = "stale_lookup"
-
 ActionResult = ProblemError | None
 """The result for one task. None means success."""
-_PURGE_MESSAGES: Final = {
-    "not_ended": "cannot purge task {}: it has not ended; cancel it first",
-    "needed": "cannot purge task {}: an unfinished task depends on it",
-    "changed": "task {} was retried during the purge; repeat the request",
-    "not_found": "task {} has already been removed from the task history",
-}
 _CURSOR: Final = re.compile(r"([a-z]+)\.([0-9]{1,18})\.([0-9]{1,18})")
 BATCH_SIZE: Final = 200
 WORK_PER_TASK: Final = 4
@@ -130,7 +113,8 @@ async def post_bulk(service: HttpService, request: HttpRequest, body: BulkReques
     with service.reserve_task_stream():
         index = await prepare_read(service, request)
         window = _parse_cursor(body, service.peer.machine.last_seq)
-        bulk = _BulkAction(service, body, task_filter, window, request.timeout_s(), BulkAudit(request.audit))
+        purge = Purge(service, request.caller, task_filter, request.timeout_s())
+        bulk = _BulkAction(service, body, task_filter, window, request.timeout_s(), BulkAudit(request.audit), purge)
         if body.dry_run:
             preview = await bulk.preview()
             request.audit.details["count"] = preview.matched
@@ -174,12 +158,15 @@ class _BulkAction:
     """The sequence numbers of the tasks that have not been processed yet."""
     timeout_s: float
     audit: BulkAudit
+    purge: Purge
     obstacle: str = ""
     """The problem that stops the action, such as one that kept a workflow from being cancelled before its children."""
     retried_early: set[TaskId] = field(default_factory=set)
     """The tasks that a retry has processed before their turn."""
     reruns: dict[TaskId, str] = field(default_factory=dict)
     """For each workflow of the current batch that runs again from the start, the task that now runs."""
+    descendants: dict[TaskId, int] = field(default_factory=dict)
+    """For each task of the current batch, how many of its descendants a purge has deleted with it."""
 
     @property
     def _cursor(self) -> str:
@@ -194,6 +181,7 @@ class _BulkAction:
             info.matched += len(found)
             info.sample += [self._summarize(task) for task in found[: SAMPLE_SIZE - len(info.sample)]]
             reasons.update(filter(None, [await self._predict(task) for task in found]))
+            info.descendants += sum([self.descendants.pop(task.id, 0) for task in found])
             self.window = self.window.after(found[-1].seq)
             await self.service.admission.background.yield_to_others()
         info.rerun = reasons.pop(RERUN, 0)
@@ -202,12 +190,14 @@ class _BulkAction:
 
     async def _predict(self, task: Task) -> str:
         """Return the reason for which the action would be rejected for a task, `RERUN`, or else ""."""
-        peer, body = self.service.peer, self.body
+        body = self.body
         if body.action == "retry":
             verdict = self._preview_retry(task)
             return verdict.reason if isinstance(verdict, Refused) else RERUN if verdict else ""
-        if body.action == "purge" and peer.machine.is_needed(task.id):
-            return "needed"
+        if body.action == "purge":
+            if isinstance(result := await self.purge.predict(task), ProblemError):
+                return result.kind
+            self.descendants[task.id] = result
         if body.accept:
             try:
                 await check_accepted_name(self.service, task.id, body.accept)
@@ -226,7 +216,7 @@ class _BulkAction:
         stream = await request.start_response(response)
         self.audit.start(request.principal)
         counts, stopped = Counter(done=0, refused=0, unknown=0), ""
-        reruns, reasons = 0, Counter[str]()
+        reruns, descendants, reasons = 0, 0, Counter[str]()
         while not stopped:
             try:
                 lines = await self._run_batch(min(BATCH_SIZE, self.body.limit - counts.total()))
@@ -235,15 +225,16 @@ class _BulkAction:
             if not lines:
                 stopped = stopped or self.obstacle
                 break
-            self.audit.finish_batch([line.outcome for line in lines])
+            self.audit.finish_batch(lines)
             await stream.write(b"".join(encode(line) + b"\n" for line in lines))
             counts.update(line.outcome for line in lines)
             reruns += sum([bool(line.rerun) for line in lines])
+            descendants += sum([line.descendants for line in lines])
             reasons.update(line.reason for line in lines if line.outcome == "refused")
             stopped = self._stop_reason(lines, counts.total())
         self.audit.finish(stopped)
         info = BulkSummaryInfo(counts.total(), **counts, cursor=self._cursor if stopped else None, stopped=stopped)
-        info.rerun, info.reasons = reruns, dict(reasons)
+        info.rerun, info.descendants, info.reasons = reruns, descendants, dict(reasons)
         await stream.write(encode(BulkTrailerInfo(info)) + b"\n")
         await stream.write_eof()
         return response
@@ -317,8 +308,9 @@ class _BulkAction:
 
     def _describe_result(self, task: Task, problem: ActionResult) -> BulkResultInfo:
         if problem is None:
-            return BulkResultInfo(task.id, 200, "done", self._cursor, rerun=self.reruns.pop(task.id, ""))
-        return copy_fields(BulkResultInfo, problem.to_info(), id=task.id, cursor=self._cursor, rerun="")
+            rerun, descendants = self.reruns.pop(task.id, ""), self.descendants.pop(task.id, 0)
+            return BulkResultInfo(task.id, 200, "done", self._cursor, rerun=rerun, descendants=descendants)
+        return copy_fields(BulkResultInfo, problem.to_info(), id=task.id, cursor=self._cursor, rerun="", descendants=0)
 
     async def _retry_batch(self, tasks: Sequence[Task], limit: int) -> list[BulkResultInfo]:
         early = self._find_early_retries(tasks)[:limit]
@@ -443,33 +435,10 @@ class _BulkAction:
         return None
 
     async def _purge(self, tasks: Sequence[Task], index: int) -> Sequence[ActionResult]:
-        """Purge tasks that were read at a log index, with the replies to their updates."""
-        try:
-            # The replies go first, because a repetition of an interrupted purge would not find the task.
-            await self._purge_records(tasks)
-            results = await self._purge_rows(tasks, index)
-            # A task may have become free to purge between the two steps.
-            await self._purge_records([task for task, problem in zip(tasks, results, strict=True) if problem is None])
-        except ProblemError as problem:
-            return [problem] * len(tasks)
-        return results
-
-    async def _purge_records(self, tasks: Sequence[Task]) -> None:
-        for command in build_record_purges(self.service.peer.replica, tasks):
-            await self.service.gateway.propose(command, self.timeout_s)
-
-    async def _purge_rows(self, tasks: Sequence[Task], index: int) -> Sequence[ActionResult]:
-        for _ in range(MAX_LOOKUPS):
-            targets = tuple([purge_target(task) for task in tasks])
-            outcome = await self.service.gateway.try_propose(PurgeTasks(targets, index), self.timeout_s)
-            if isinstance(outcome, Done):
-                return [_purge_problem(task, reason) for task, reason in zip(tasks, outcome.value, strict=True)]
-            if isinstance(outcome, Unknown) or outcome.reason != STALE_LOOKUP:
-                return [problem_from_outcome(outcome)] * len(tasks)
-            index = await self.service.gateway.read_index(self.timeout_s)
-            tasks = [self.service.peer.find(task.id) or task for task in tasks]
-        outcome = Refused(STALE_LOOKUP, "the task history changed repeatedly during the purge; retry the request")
-        return [problem_from_outcome(outcome)] * len(tasks)
+        results = await self.purge.apply(tasks, index)
+        pairs = zip(tasks, results, strict=True)
+        self.descendants = {task.id: result for task, result in pairs if not isinstance(result, ProblemError)}
+        return [result if isinstance(result, ProblemError) else None for result in results]
 
 
 def _is_transient(problem: ActionResult) -> bool:
@@ -485,8 +454,3 @@ def _select_independent(tasks: Sequence[Task]) -> list[Task]:
             selected.append(task)
         earlier.update((task.id, key or task.id))
     return selected
-
-
-def _purge_problem(task: Task, reason: str) -> ActionResult:
-    status = 404 if reason == "not_found" else 409
-    return ProblemError(status, reason, _PURGE_MESSAGES[reason].format(task.id)) if reason else None

@@ -66,6 +66,8 @@ def _print_preview(preview: BulkPreviewInfo, *, err: bool = False) -> None:
     lines = [f"{preview.matched}{' and more' if preview.more else ''} tasks match"]
     if preview.action == "retry" and preview.matched:
         lines.append(f"  {preview.done - preview.rerun} would be resumed, and {preview.rerun} run again from the start")
+    if preview.descendants:
+        lines.append(f"  {preview.descendants} descendants of workflows would be purged too")
     lines += _list_reasons(preview.reasons, "would be left")
     click.echo("\n".join(lines), err=err)
 
@@ -94,6 +96,8 @@ def _print_report(connection: CliConnection, action: BulkAction, report: BulkRep
         click.echo(f"{report.matched} matched: {report.done} done, {report.refused} rejected, {report.unknown} unknown")
         if action == "retry" and report.done:
             click.echo(f"  {report.done - report.rerun} resumed, {report.rerun} run again from the start")
+        if report.descendants:
+            click.echo(f"  {report.descendants} descendants of workflows were purged too")
         for text in _list_reasons(report.reasons, "left"):
             click.echo(text)
         for line in report.problems:
@@ -161,6 +165,7 @@ def set_priority(connection: CliConnection, priority: int, **options: Any) -> No
 def purge(connection: CliConnection, **options: Any) -> None:
     """Delete matching finished tasks from history.
 
-    The tasks are deleted on every peer, and their idempotency keys can be used again.
+    The tasks are deleted on every peer, and their idempotency keys can be used again. A workflow is purged with all its
+    descendants. To remove the values from the disks too, run `quorate cluster erase` afterwards.
     """
     _execute(connection, "purge", options)

@@ -44,6 +44,7 @@ class BulkReport(msgspec.Struct, frozen=True):
         stopped: Reason for stopping early, such as "limit". Otherwise empty.
         rerun: How many of `done` run again from the start. A retry has resumed the others.
         reasons: The number of rejected tasks for each reason, such as "not_retryable".
+        descendants: How many descendants of workflows a purge has deleted in addition to `done`.
     """
 
     matched: int
@@ -55,6 +56,7 @@ class BulkReport(msgspec.Struct, frozen=True):
     stopped: str = ""
     rerun: int = 0
     reasons: dict[str, int] = {}
+    descendants: int = 0
 
 
 def build_bulk_request(action: BulkAction, filters: Mapping[str, Any], **arguments: Any) -> dict[str, Any]:

@@ -134,10 +134,10 @@ class AsyncBulk(AsyncResource):
         counts, problems = Counter[str](), list[BulkResultInfo]()
         limit, cursor, progress_at = int(body["limit"]), body.get("cursor"), self._backend.now()
         stopped, is_finished = "", False
-        reruns, reasons = 0, Counter[str]()
+        reruns, descendants, reasons = 0, 0, Counter[str]()
 
         def on_lines(lines: list[bytes]) -> None:
-            nonlocal cursor, progress_at, stopped, is_finished, reruns
+            nonlocal cursor, progress_at, stopped, is_finished, reruns, descendants
             for line in filter(None, map(decode_bulk_line, lines)):
                 cursor = line.cursor
                 if isinstance(line, BulkSummaryInfo):
@@ -145,6 +145,7 @@ class AsyncBulk(AsyncResource):
                     continue
                 counts[line.outcome] += 1
                 reruns += bool(line.rerun)
+                descendants += line.descendants
                 if line.outcome == "refused":
                     reasons[line.reason] += 1
                 progress_at = self._backend.now()
@@ -161,7 +162,9 @@ class AsyncBulk(AsyncResource):
         else:
             stopped = "limit"
         outcomes = counts["done"], counts["refused"], counts.total() - counts["done"] - counts["refused"]
-        return BulkReport(counts.total(), *outcomes, tuple(problems), cursor, stopped, reruns, dict(reasons))
+        return BulkReport(
+            counts.total(), *outcomes, tuple(problems), cursor, stopped, reruns, dict(reasons), descendants
+        )
 
 
 def _build_request(endpoint: Endpoint[Any], body: Mapping[str, Any]) -> ClientRequest:

@@ -118,7 +118,7 @@ def keep_key_of_purged_task(patch: Patcher) -> None:
 
 def acknowledge_purge_without_purging(patch: Patcher) -> None:
     """Report a purge as successful without removing the task."""
-    patch.setattr(actions, "_purge_one", lambda _store, _task, _end_seq: "")
+    patch.setattr(actions, "_purge_one", lambda _store, _target: "")
 
 
 def report_erasure_without_compacting(patch: Patcher) -> None:

@@ -72,6 +72,11 @@ def chain() -> None:
     context.submit(identity, context.submit(identity, 1))
 
 
+@quorate.workflow(name="tenants.cross")
+def cross() -> None:
+    secret.options(namespace="bank").submit().result()
+
+
 class Reply(NamedTuple):
     status: int
     text: str
@@ -122,7 +127,7 @@ def tenants(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Tenants]:
     directory: Path = tmp_path_factory.mktemp("tenants")
     cluster = LiveCluster(directory, "a", PRINCIPALS)
     secrets = {name: tokens.create(directory / "tokens.yaml", name) for name in NAMES}
-    with quorate.Peer(cluster.file, "a", [secret, leak, identity, whoami, follow, chain]):
+    with quorate.Peer(cluster.file, "a", [secret, leak, identity, whoami, follow, chain, cross]):
         eventually(lambda: cluster.is_ready("a"), 30, "the peer is ready")
         yield Tenants(cluster.http_port["a"], secrets)
 
@@ -249,6 +254,16 @@ def test_operate_permission_alone_reveals_no_task_data(tenants: Tenants) -> None
     preview = {"action": "purge", "all": True, "dry_run": True}
     assert tenants.post("janitor", "/v1/tasks/bulk", preview).status == 403
     assert tenants.post("operator", "/v1/tasks/bulk", preview).status == 200
+
+
+def test_purge_of_a_workflow_needs_access_to_all_its_descendants(tenants: Tenants) -> None:
+    workflow = tenants.run("both", "tenants.cross", "shop")["id"]
+    request = {"action": "purge", "filter": {"namespace": "shop", "ids": [workflow]}}
+    reply = tenants.post("shop", "/v1/tasks/bulk", request)
+    assert (json.loads(reply.text.splitlines()[0])["status"], "bank" in reply.text) == (403, False)
+    assert len(tenants.get("root", f"/v1/tasks?root={workflow}").json["tasks"]) == 1
+    tenants.post("both", "/v1/tasks/bulk", request)
+    assert tenants.get("root", f"/v1/tasks?root={workflow}").json["tasks"] == []
 
 
 def test_denial_does_not_name_the_namespace_of_a_foreign_task(tenants: Tenants, foreign: str) -> None:

@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 
 from quorate.consensus.fsm.reconciliation import conflicts
 from quorate.consensus.fsm.records.conflicts import ConflictRecord
+from quorate.consensus.fsm.store.retention import purge_target
 from quorate.consensus.protocol.commands import (
     Claim,
     Finish,
@@ -120,6 +121,15 @@ def test_task_outcome_is_purged_from_history_when_minority_partition_result_repl
     heal(log, options)
     assert log.changes[-1].purged == [first]
     assert log.changes[-1].ended[0].end_seq > first
+
+
+def test_purge_removes_both_results_from_a_settled_conflict() -> None:
+    options = with_rule("keep_first")
+    log = with_task(options, "succeeded")
+    assert heal(log, options).island.result is not None
+    log.done(PurgeTasks((purge_target(log.changes[-1].ended[0]),), log.machine.index))
+    assert (only_conflict(log).island.result, only_conflict(log).cluster) == (None, None)
+    check_invariants(log.machine)
 
 
 def test_merge_handler_combines_both_results() -> None:

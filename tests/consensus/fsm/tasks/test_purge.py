@@ -162,3 +162,11 @@ def test_merging_numbers_into_ranges_covers_exactly_those_numbers(numbers: set[i
     spans = list(spans_of(sorted(numbers)))
     assert [n for first, last in spans for n in range(first, last + 1)] == sorted(numbers)
     assert all(after[0] > before[1] + 1 for before, after in itertools.pairwise(spans))
+
+
+def test_ordered_purge_stops_at_the_first_task_that_has_to_stay() -> None:
+    log = started()
+    ends = ended(log, 1, 2, 3)
+    targets = (target(1, ends[1]), target(2, ends[3]), target(3, ends[3]))
+    assert log.done(PurgeTasks(targets, log.machine.index, stops_at_obstacle=True)) == ["", "changed"]
+    assert list(log.machine.tombstones) == [id_of(2), id_of(3)]

@@ -33,7 +33,7 @@ async def test_bulk_cancel_affects_only_matching_tasks(site: Site) -> None:
     assert [(line["id"], line["status"], line["outcome"]) for line in lines] == [
         (task, 200, "done") for task in reversed(slow)
     ]
-    counts = {"matched": 3, "done": 3, "refused": 0, "unknown": 0, "rerun": 0, "reasons": {}}
+    counts = {"matched": 3, "done": 3, "refused": 0, "unknown": 0, "rerun": 0, "reasons": {}, "descendants": 0}
     assert summary == {**counts, "cursor": None, "stopped": ""}
     assert states(site, [*slow, fast]) == ["cancelled"] * 3 + ["ready"]
     assert all(isinstance(command, Cancel) and command.reason == "not wanted" for command in site.peer.called)

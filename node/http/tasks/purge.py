@@ -1,0 +1,173 @@
+"""The bulk action `purge`, which deletes finished tasks, and with a workflow all of its descendants.
+
+Invariants:
+- Nothing below a workflow is deleted with it unless all of its descendants have finished and the caller may purge them.
+- A task is deleted after its descendants, so the repetition of an interrupted purge finds all that are left.
+- A descendant is counted once, and only if the filter does not select it itself.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Sequence
+from typing import Final
+
+from quorate.consensus.fsm import LAST_SEQ, TaskFilter
+from quorate.consensus.fsm.store.retention import purge_target
+from quorate.consensus.protocol.commands import Done, PurgeTasks, Refused, Unknown
+from quorate.consensus.replica.keys import build_record_purges
+from quorate.node.admission.errors import ProblemError, problem_from_outcome
+from quorate.node.http.service import HttpService
+from quorate.node.http.tasks.search import find_tasks, matches_filter
+from quorate.node.security.authorization import Caller
+from quorate.scheduling.model.task import TERMINAL_STATES, Task, TaskId
+
+PAGE_SIZE: Final = 200
+CONCURRENT_WORKFLOWS: Final = 16
+MAX_LOOKUPS: Final = 3
+"""Maximum tries for one command, which the cluster rejects if the task history changed after the tasks were read."""
+STALE_LOOKUP: Final = "stale_lookup"
+
+_PROBLEMS: Final = {
+    "not_ended": (409, "cannot purge task {}: it has not ended; cancel it first"),
+    "needed": (409, "cannot purge task {}: an unfinished task depends on it"),
+    "changed": (409, "task {} was retried during the purge; repeat the request"),
+    "not_found": (404, "task {} has already been removed from the task history"),
+    "descendant_not_ended": (409, "cannot purge the workflow: its descendant {} has not ended; cancel that task first"),
+    "forbidden": (403, "cannot purge the workflow: it has a descendant outside your namespaces; ask an administrator"),
+}
+
+PurgeResult = ProblemError | int
+"""Why a task is left, or how many of its descendants are purged with it."""
+
+
+class Purge:
+    """Purges the matching tasks of one request. They must be passed from newest to oldest."""
+
+    def __init__(self, service: HttpService, caller: Caller, task_filter: TaskFilter, timeout_s: float) -> None:
+        self._service = service
+        self._caller = caller
+        self._filter = task_filter
+        self._timeout_s = timeout_s
+        self._counted: set[int] = set()
+        """The sequence numbers of the counted descendants that may also descend from a workflow yet to come."""
+        self._slots = asyncio.Semaphore(CONCURRENT_WORKFLOWS)
+
+    async def predict(self, task: Task) -> PurgeResult:
+        """Return the result that purging a task would have now."""
+        if self._service.peer.machine.is_needed(task.id):
+            return _build_problem("needed", task.id)
+        unselected = []
+        async for descendant in self._walk(task):
+            if not self._caller.allows("operate", descendant.namespace):
+                return _build_problem("forbidden", task.id)
+            if descendant.state not in TERMINAL_STATES:
+                return _build_problem("descendant_not_ended", descendant.id)
+            if self._service.peer.machine.is_needed(descendant.id):
+                return _build_problem("needed", descendant.id)
+            if not matches_filter(self._service, self._filter, descendant):
+                unselected.append(descendant.seq)
+        count = sum([seq not in self._counted for seq in unselected])
+        if task.lineage is not None:
+            self._counted.update(unselected)
+        return count
+
+    async def apply(self, tasks: Sequence[Task], index: int) -> list[PurgeResult]:
+        """Purge tasks that were read at a log index, and return their results in the same order."""
+        results: dict[TaskId, PurgeResult] = {}
+        if plain := [task for task in tasks if not _is_workflow(task)]:
+            results |= await self._purge_plain(plain, index)
+        for has_parent in (True, False):
+            workflows = [task for task in tasks if _is_workflow(task) and (task.lineage is not None) is has_parent]
+            outcomes = await asyncio.gather(*[self._purge_workflow(workflow, index) for workflow in workflows])
+            results |= zip([workflow.id for workflow in workflows], outcomes, strict=True)
+        return [results[task.id] for task in tasks]
+
+    async def _purge_plain(self, tasks: Sequence[Task], index: int) -> dict[TaskId, PurgeResult]:
+        try:
+            reasons = await self._delete(tasks, index, stops_at_obstacle=False)
+        except ProblemError as problem:
+            return {task.id: problem for task in tasks}
+        return {task.id: _build_problem(why, task.id) if why else 0 for task, why in zip(tasks, reasons, strict=True)}
+
+    async def _purge_workflow(self, workflow: Task, index: int) -> PurgeResult:
+        try:
+            async with self._slots:
+                if isinstance(result := await self.predict(workflow), ProblemError):
+                    return result
+                page: list[Task] = []
+                async for descendant in self._walk(workflow):
+                    page.append(descendant)
+                    if len(page) == PAGE_SIZE:
+                        await self._delete_in_order(page, index)
+                        page = []
+            await self._delete_in_order([*page, workflow], index)
+        except ProblemError as problem:
+            return problem
+        return result
+
+    async def _delete_in_order(self, tasks: Sequence[Task], index: int) -> None:
+        """Delete tasks, and raise `ProblemError` at the first that has to stay. One may have expired meanwhile."""
+        for task in tasks:
+            if not self._caller.allows("operate", task.namespace):  # A retry may have created it since the check.
+                raise _build_problem("forbidden", task.id)
+        for task, reason in zip(tasks, await self._delete(tasks, index, stops_at_obstacle=True), strict=False):
+            if reason not in ("", "not_found"):
+                raise _build_problem(reason, task.id)
+
+    async def _delete(self, tasks: Sequence[Task], index: int, *, stops_at_obstacle: bool) -> list[str]:
+        """Delete tasks and the replies to their updates. Return the result of `PurgeTasks` or raise `ProblemError`."""
+        # The replies go first, because a repetition of an interrupted purge would not find the task.
+        await self._delete_records(tasks)
+        reasons = await self._delete_rows(tasks, index, stops_at_obstacle=stops_at_obstacle)
+        # A task may have become free to purge between the two steps.
+        await self._delete_records([task for task, reason in zip(tasks, reasons, strict=False) if not reason])
+        return reasons
+
+    async def _delete_records(self, tasks: Sequence[Task]) -> None:
+        for command in build_record_purges(self._service.peer.replica, tasks):
+            await self._service.gateway.propose(command, self._timeout_s)
+
+    async def _delete_rows(self, tasks: Sequence[Task], index: int, *, stops_at_obstacle: bool) -> list[str]:
+        gateway = self._service.gateway
+        for _ in range(MAX_LOOKUPS):
+            command = PurgeTasks(tuple(map(purge_target, tasks)), index, stops_at_obstacle)
+            outcome = await gateway.try_propose(command, self._timeout_s)
+            if isinstance(outcome, Done):
+                return outcome.value
+            if isinstance(outcome, Unknown) or outcome.reason != STALE_LOOKUP:
+                raise problem_from_outcome(outcome)
+            index = await gateway.read_index(self._timeout_s)
+            tasks = [self._service.peer.find(task.id) or task for task in tasks]
+        detail = "the task history changed repeatedly during the purge; retry the request"
+        raise problem_from_outcome(Refused(STALE_LOOKUP, detail))
+
+    async def _walk(self, task: Task) -> AsyncIterator[Task]:
+        """Yield the descendants of a workflow, each after its own descendants. Other tasks are purged alone."""
+        if not _is_workflow(task):
+            return
+        if task.lineage is None:  # This also finds the tasks whose parents have expired.
+            async for descendant in self._list(TaskFilter(root=task.id)):
+                yield descendant
+            return
+        path = [(task, self._list(TaskFilter(parent=task.id)))]
+        while path:
+            if (child := await anext(path[-1][1], None)) is not None:
+                path.append((child, self._list(TaskFilter(parent=child.id))))
+            elif (finished := path.pop()[0]) is not task:
+                yield finished
+
+    async def _list(self, task_filter: TaskFilter) -> AsyncIterator[Task]:
+        """Yield the matching tasks from newest to oldest. A child is newer than its parent."""
+        before_seq = LAST_SEQ
+        while page := await find_tasks(self._service, task_filter, before_seq, PAGE_SIZE):
+            for task in page:
+                yield task
+            before_seq = page[-1].seq
+
+
+def _is_workflow(task: Task) -> bool:
+    return task.runtime is not None and task.runtime.workflow_role != ""
+
+
+def _build_problem(reason: str, task: TaskId) -> ProblemError:
+    status, detail = _PROBLEMS[reason]
+    return ProblemError(status, reason, detail.format(task))

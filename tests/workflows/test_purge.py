@@ -1,0 +1,114 @@
+"""Purging a workflow purges its descendants, or else leaves all of them."""
+
+from typing import Any
+
+import pytest
+
+import quorate
+from quorate.consensus.protocol.commands import PurgeTasks, Unknown
+from quorate.node.http.gateway import PeerGateway
+from quorate.node.http.tasks import purge
+from quorate.testing import Cluster
+
+pytestmark = pytest.mark.sampled
+
+
+@quorate.task("purge.leaf")
+def leaf() -> None: ...
+
+
+@quorate.task("purge.spawn")
+def spawn() -> None:
+    leaf.submit()
+
+
+@quorate.workflow("purge.inner")
+def inner() -> None:
+    spawn()
+
+
+@quorate.workflow("purge.outer")
+def outer(delay: int = 0) -> None:
+    """Create five descendants on three levels."""
+    inner()
+    leaf()
+    quorate.current().submit_detached(leaf.options(delay=delay))
+
+
+@pytest.fixture(autouse=True)
+def handlers(cluster: Cluster) -> None:
+    cluster.register(leaf, spawn, inner, outer)
+
+
+def run(cluster: Cluster, delay: int = 0) -> str:
+    handle = outer.submit(delay)
+    cluster.run(60)
+    return handle.id
+
+
+def list_handlers(cluster: Cluster) -> list[str]:
+    return sorted(task.handler.removeprefix("purge.") for task in cluster.tasks())
+
+
+@pytest.mark.parametrize(
+    ("filters", "done", "descendants", "left"),
+    [
+        ({"handler": "purge.outer"}, 2, 10, []),
+        ({"all": True}, 12, 0, []),
+        ({"search": "er"}, 4, 8, []),
+        ({"handler": "purge.inner"}, 2, 4, ["leaf"] * 4 + ["outer"] * 2),
+        ({"handler": "purge.spawn"}, 2, 0, ["inner"] * 2 + ["leaf"] * 6 + ["outer"] * 2),
+    ],
+)
+def test_preview_and_purge_count_each_descendant_once(
+    cluster: Cluster, filters: Any, done: int, descendants: int, left: list[str]
+) -> None:
+    run(cluster)
+    run(cluster)
+    preview, report = cluster.bulk.preview("purge", **filters), cluster.bulk.purge(**filters)
+    assert (preview.done, preview.descendants) == (report.done, report.descendants) == (done, descendants)
+    assert list_handlers(cluster) == left
+
+
+def test_unfinished_descendant_keeps_the_whole_workflow(cluster: Cluster) -> None:
+    workflow = run(cluster, delay=3_600)
+    preview, report = cluster.bulk.preview("purge", ids=[workflow]), cluster.bulk.purge(ids=[workflow])
+    assert preview.reasons == report.reasons == {"descendant_not_ended": 1}
+    [detached] = cluster.tasks(state="scheduled")
+    assert detached.id in report.problems[0].detail
+    assert len(list_handlers(cluster)) == 6
+    cluster.cancel(detached.id)
+    assert cluster.bulk.purge(ids=[workflow]).descendants == 5
+
+
+def test_descendant_that_another_task_needs_keeps_the_whole_workflow(cluster: Cluster) -> None:
+    workflow = run(cluster)
+    [needed] = cluster.tasks(handler="purge.spawn")
+    leaf.options(after=[needed.id], delay=3_600).submit()
+    assert cluster.bulk.purge(ids=[workflow]).reasons == {"needed": 1}
+    assert len(list_handlers(cluster)) == 7
+
+
+@pytest.mark.parametrize("handler", ["purge.outer", "purge.inner"])
+def test_repeated_purge_finds_what_an_interrupted_one_has_left(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, handler: str
+) -> None:
+    run(cluster)
+    try_propose, commands = PeerGateway.try_propose, list[PurgeTasks]()
+
+    async def lose_every_second(gateway: PeerGateway, command: Any, timeout_s: float) -> Any:
+        commands.append(command)
+        return await try_propose(gateway, command, timeout_s) if len(commands) % 2 else Unknown("the leader changed")
+
+    monkeypatch.setattr(purge, "PAGE_SIZE", 1)
+    monkeypatch.setattr(PeerGateway, "try_propose", lose_every_second)
+    reports = [cluster.bulk.purge(handler=handler) for _ in range(6)]
+    assert reports[0].unknown == 1
+    assert list_handlers(cluster) == ([] if handler == "purge.outer" else ["leaf", "leaf", "outer"])
+
+
+def test_descendant_is_purged_although_its_parent_is_gone(cluster: Cluster) -> None:
+    workflow = run(cluster)
+    cluster.bulk.purge(handler="purge.spawn")
+    assert cluster.bulk.purge(ids=[workflow]).descendants == 4
+    assert list_handlers(cluster) == []
