@@ -13,8 +13,17 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from quorate.consensus.fsm import StateMachine
+from quorate.consensus.fsm.codec import read_command
 from quorate.consensus.fsm.records.schedules import ScheduleRecord
-from quorate.consensus.protocol.commands import Command, PlannedRecovery, SetPriority, SetSchedule, TriggerSchedule
+from quorate.consensus.protocol.commands import (
+    Command,
+    IdempotentCommand,
+    PlannedRecovery,
+    SetPriority,
+    SetSchedule,
+    TriggerSchedule,
+)
+from quorate.consensus.protocol.levels import pack
 from quorate.consensus.replica.replica import Replica
 from quorate.scheduling.model.options import PrecomputedRecovery, StateMachineFailure
 from quorate.scheduling.model.rollout import select_variant
@@ -166,6 +175,10 @@ class TaskAnnotator:
     def annotate_command(self, command: Command) -> Command:
         """Annotate a `SetSchedule`, `TriggerSchedule` or `SetPriority` command. Return any other unchanged."""
         machine = self._replica.machine
+        if isinstance(command, IdempotentCommand):
+            inner = read_command(command.command)
+            if isinstance(inner, TriggerSchedule):
+                return replace(command, command=pack(self.annotate_command(inner)))
         if isinstance(command, SetSchedule):
             template = precompute_recovery(self._settings.recoveries, machine, command.spec.task)
             return replace(command, spec=replace(command.spec, task=template))

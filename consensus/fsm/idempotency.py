@@ -36,6 +36,7 @@ from quorate.consensus.protocol.commands import (
     Rejection,
     RetryTask,
     SendSignal,
+    TriggerSchedule,
 )
 from quorate.consensus.protocol.commands.entry import IdempotentCommand
 from quorate.consensus.protocol.levels import pack
@@ -68,15 +69,20 @@ def repeat_result(known: KeyRecord, command: Command) -> Done:
 
 
 def hash_request(command: Command) -> bytes:
-    # What the proposing peer adds from its task history can differ between the retries of one request.
-    request = RetryTask(command.task, rerun=command.rerun) if isinstance(command, RetryTask) else command
-    return hash_bytes(pack(request))
+    # What the proposing peer adds, such as a record of its history or a new ID, differs between retries of a request.
+    if isinstance(command, RetryTask):
+        command = RetryTask(command.task, rerun=command.rerun)
+    elif isinstance(command, TriggerSchedule):
+        command = replace(command, task=NO_TASK, priority_offset_ms=None)
+    return hash_bytes(pack(command))
 
 
 def _find_namespace(store: Store, command: Command, result: Done) -> str:
     """Return the namespace whose share of the history holds the key of an applied command. A session has none."""
     if isinstance(command, ChangeValue):
         return command.change.namespace
+    if isinstance(command, TriggerSchedule):
+        return command.namespace
     if not isinstance(command, SendSignal | Cancel | MakeReady | RetryTask):
         return ""
     task_id = TaskId(result.value[0]) if isinstance(command, RetryTask) else command.task  # A rerun has a new ID.

@@ -90,7 +90,8 @@ class Intake(WaitList):
 
         outcome = find_outcome(replica, command)
         if outcome is None:
-            replica.propose(replace(command, lookup_index=replica.machine.index), deadline, reply)
+            looked_up = replace(command, lookup_index=replica.machine.index)
+            replica.propose(self._annotator.annotate_command(looked_up), deadline, reply)
             self._claim_signalled(command)
         elif is_current:
             reply(outcome, replica.machine.index)

@@ -479,7 +479,7 @@ _RANGES = {
         fault_interval_s=(1.5, 3.5),
         snapshot_entries=(10, 40),
         keep_entries=(2, 6),
-        conditions=Conditions(workflows=True, history_rows=120, failure_bytes=50_000, tombstone_bytes=2_000),
+        conditions=Conditions(workflows=True, history_rows=120, failure_bytes=80_000, tombstone_bytes=2_000),
     ),
     "crossed": Profile(faults={}, parent_count=(2, 5), seconds=20.0, rate=(2.0, 8.0)),
 }

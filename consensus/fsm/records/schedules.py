@@ -15,13 +15,6 @@ Address = tuple[str, str]
 """The (namespace, name) of a schedule."""
 
 
-class TriggerRecord(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
-    """The task created by a manual trigger with an idempotency key."""
-
-    key: str
-    task: TaskId
-
-
 class ScheduleSource(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """The definition of a schedule that one peer last advertised."""
 
@@ -57,8 +50,6 @@ class ScheduleRecord(msgspec.Struct, array_like=True, forbid_unknown_fields=True
     """Number of scheduled runs that never took place because their time was missed, for example in an outage."""
     triggered: Count = 0
     waiting: list[QueuedOccurrence] = []
-    triggers: list[TriggerRecord] = []
-    """Recent manual triggers, oldest first."""
     sources: list[ScheduleSource] = []
     """The peers that declare the schedule in code, sorted by ID. Empty if a client created the schedule."""
     starts_ms: Ms = 0

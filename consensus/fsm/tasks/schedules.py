@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from quorate.consensus.fsm.codec import decode_retry
 from quorate.consensus.fsm.records.conflicts import NO_TASK
-from quorate.consensus.fsm.records.schedules import ScheduleRecord, ScheduleSource, TriggerRecord
+from quorate.consensus.fsm.records.schedules import ScheduleRecord, ScheduleSource
 from quorate.consensus.fsm.store.ownership import check_owned, is_replaced
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import encode
@@ -64,7 +64,6 @@ MAX_LIVE = 100
 This bounds the number of tasks that a new run must cancel if the schedule's overlap policy is `replace`.
 """
 MAX_WAITING = 100
-MAX_RECENT_KEYS = 32
 REPLACED = "replaced"
 """The `reason` of a run that was cancelled in favor of the next occurrence of its schedule."""
 
@@ -175,9 +174,6 @@ def reset_next_occurrences(store: Store) -> None:
 
 def trigger(store: Store, command: TriggerSchedule) -> Done:
     schedule = _existing(store, command)
-    for known in schedule.triggers if command.key else ():
-        if known.key == command.key:
-            return Done([known.task])
     live, overlap = live_tasks(store, schedule), "allow" if command.forced else schedule.spec.overlap
     runs = unfinished_runs(store, schedule)
     if overlap == "skip" and runs:
@@ -190,8 +186,6 @@ def trigger(store: Store, command: TriggerSchedule) -> Done:
     _apply_occurrence(store, schedule, QueuedOccurrence(0, command.task, 0, command.priority_offset_ms), overlap)
     task = command.task if schedule.fired > before else NO_TASK
     schedule.triggered += 1
-    if command.key:
-        schedule.triggers = [*schedule.triggers[1 - MAX_RECENT_KEYS :], TriggerRecord(command.key, task)]
     return Done([task])
 
 

@@ -76,12 +76,11 @@ class FireSchedule(ScheduleCommand, frozen=True, tag="fire"):
 class TriggerSchedule(ScheduleCommand, frozen=True, tag="trigger"):
     """Run a schedule once, in addition to its regular occurrences. `forced` ignores the overlap policy.
 
-    Result: the task ID, or "" if the run is queued behind an earlier one. `key` is an idempotency key.
+    Result: the task ID, or "" if the run is queued behind an earlier one.
     """
 
     task: TaskId
     forced: bool = False
-    key: Key = ""
     priority_offset_ms: PriorityOffset | None = None
     """How far a priority plugin moves the new task forward in its queue, or None if no plugin is used."""
 

@@ -36,7 +36,7 @@ from quorate.node.admission.defaults import list_overrides, require_config
 from quorate.node.admission.errors import ProblemError, ignore_problem, invalid_field, not_found
 from quorate.node.admission.tasks import build_task
 from quorate.node.http.parameters import decode_address_cursor, encode_address_cursor
-from quorate.node.http.request import HttpRequest
+from quorate.node.http.request import HttpRequest, make_idempotent
 from quorate.node.http.route import route
 from quorate.node.http.serialization import (
     WireTime,
@@ -196,8 +196,8 @@ async def trigger_schedule(
 ) -> TriggerInfo:
     """Run a schedule now. Repeating an idempotency key returns the same task."""
     namespace, name = query.namespace, request.path_param
-    key = request.idempotency_key()
-    command = TriggerSchedule(namespace, name, service.peer.new_id(), body.force, key)
+    trigger = TriggerSchedule(namespace, name, service.peer.new_id(), body.force)
+    command = make_idempotent(request, trigger, f"/schedules/{namespace}/{name}")
     value = await service.gateway.propose(command, request.timeout_s())
     return TriggerInfo(value[0] or None)
 

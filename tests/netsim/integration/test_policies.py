@@ -4,7 +4,15 @@ from typing import get_args
 
 from msgspec.structs import replace
 
-from quorate.consensus.protocol.commands import Command, Pause, SetPriority, SetSchedule, TriggerSchedule
+from quorate.consensus.protocol.commands import (
+    Command,
+    IdempotentCommand,
+    Pause,
+    SetPriority,
+    SetSchedule,
+    TriggerSchedule,
+)
+from quorate.consensus.protocol.levels import pack
 from quorate.consensus.replica.settings import PeerSettings
 from quorate.netsim.world.world import World
 from quorate.scheduling.cron.schedule import ScheduleSpec
@@ -100,6 +108,7 @@ def test_priority_policy_applies_to_scheduled_tasks() -> None:
     first_ms = world.hosts["a"].clock.wall_ms() // 1000 * 1000 + 1000
     propose(world, SetSchedule("default", "beat", spec, first_ms))
     propose(world, TriggerSchedule("default", "beat", peer.new_id()))
+    propose(world, IdempotentCommand("k", pack(TriggerSchedule("default", "beat", peer.new_id()))))
     assert world.run_until(lambda: len(peer.machine.tasks) > 3, 10.0)
     assert None not in priority_offsets(world, "a")
 

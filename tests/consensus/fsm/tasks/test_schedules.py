@@ -74,8 +74,8 @@ class ScheduleDriver:
         self.log.wall_ms = max(self.log.wall_ms, self.schedule.next_ms)
         return self.log.do(self.fire())
 
-    def trigger(self, *, forced: bool = False, key: str = "") -> TriggerSchedule:
-        return TriggerSchedule("shop", "report", self.new_id(), forced, key)
+    def trigger(self, *, forced: bool = False) -> TriggerSchedule:
+        return TriggerSchedule("shop", "report", self.new_id(), forced)
 
     def live(self) -> list[Task]:
         return list(self.log.machine.tasks.values())
@@ -209,10 +209,9 @@ def test_queue_policy_runs_occurrences_in_order_up_to_limit() -> None:
     check_invariants(driver.log.machine)
 
 
-def test_manual_trigger_is_idempotent_and_respects_overlap_policy_unless_forced() -> None:
+def test_manual_trigger_respects_overlap_policy_unless_forced() -> None:
     driver = ScheduleDriver("skip")
-    (task,) = driver.log.done(driver.trigger(key="k"))
-    assert driver.log.done(driver.trigger(key="k")) == [task]
+    driver.log.done(driver.trigger())
     driver.log.rejected(driver.trigger(), "overlaps")
     driver.log.done(driver.trigger(forced=True))
     assert (len(driver.live()), driver.schedule.triggered) == (2, 2)

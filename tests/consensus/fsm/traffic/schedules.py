@@ -8,11 +8,13 @@ from quorate.consensus.protocol.commands import (
     DeleteSchedule,
     ExpireDeclarations,
     FireSchedule,
+    IdempotentCommand,
     PauseSchedule,
     ResumeSchedule,
     SetSchedule,
     TriggerSchedule,
 )
+from quorate.consensus.protocol.levels import pack
 from quorate.scheduling.cron.schedule import DeclaredSchedule, ScheduleSpec
 from quorate.scheduling.model.schedules import Overlap
 from quorate.scheduling.model.task import NewTask, TaskId, TaskOptions
@@ -30,7 +32,8 @@ def schedule_command(rng: Random, machine: StateMachine, wall_ms: int, unused_id
             return SetSchedule("default", name, random_spec(rng), wall_ms + rng.randrange(500))
         case "t":
             key = rng.choice(("", "", f"k{rng.randrange(4)}"))
-            return TriggerSchedule("default", name, unused_id, rng.random() < 0.3, key)
+            trigger = TriggerSchedule("default", name, unused_id, rng.random() < 0.3)
+            return IdempotentCommand(f"{key}/{name}", pack(trigger), lookup_index=machine.index) if key else trigger
         case "d" if wall_ms % 3 == 0:
             return ExpireDeclarations("abc"[wall_ms // 3 % 3], rng.choice((True, False)))
         case "d":

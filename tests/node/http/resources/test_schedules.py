@@ -66,7 +66,13 @@ async def test_schedule_can_be_paused_resumed_triggered_and_deleted(site: Site) 
     assert (task["schedule"], task["occurrence"], task["priority"]) == ("default/nightly", None, 7)
     status, problem = await site.post("/v1/schedules/nightly/trigger", {})
     assert (status, problem["outcome"]) == (409, "refused")
-    assert (await site.post("/v1/schedules/nightly/trigger", {"force": True}))[0] == 201
+    for number in range(40):
+        assert (await site.post("/v1/schedules/nightly/trigger", {"force": True}, Idempotency_Key=f"k{number}"))[
+            0
+        ] == 201
+    site.peer.expire_tombstones()
+    assert (await site.post("/v1/schedules/nightly/trigger", {}, Idempotency_Key="k"))[1] == triggered
+    assert (await site.post("/v1/schedules/nightly/trigger", {"force": True}, Idempotency_Key="k"))[0] == 422
     for _ in range(2):
         async with site.http.delete("/v1/schedules/nightly") as response:
             assert response.status == 204
