@@ -11,6 +11,7 @@ from quorate.cli import main
 from quorate.cli.common.errors import ExitCode
 from tests.live import erasure_handlers as handlers
 from tests.live.processes import LiveCluster
+from tests.live.shards import ShardedCluster
 from tests.polling import eventually
 
 pytestmark = pytest.mark.slow
@@ -88,3 +89,14 @@ def test_erasure_clears_the_log_of_a_single_peer(tmp_path: Path) -> None:
         assert any("wal-" in name for name in search(cluster, "a", PURGED))
         assert main(["--endpoints", cluster.url("a"), "cluster", "erase"]) == ExitCode.SUCCESS
         assert search(cluster, "a", PURGED) == {}
+
+
+def test_erasure_covers_all_shards(tmp_path: Path) -> None:
+    with ShardedCluster(tmp_path, {"office": "a", "north": "b"}).running() as cluster:
+        with quorate.Client([cluster.url("a")]) as client:
+            task = cluster.submit("a", "builtin.echo", args={"value": PURGED}, namespace="north")
+            cluster.wait_for_task("a", task)
+            assert client.bulk.purge(namespace="north").done == 1
+            assert search(cluster, "b", PURGED)
+            assert sorted(client.operations.erase().erased) == ["a", "b"]
+        assert search(cluster, "ab", PURGED) == {}

@@ -171,6 +171,18 @@ async def test_time_filter_limits_list_counts_and_action_on_matching_tasks(site:
     assert "Invalid filter “since”" in (await visitor.get("tasks?since=never")).text
 
 
+@pytest.mark.parametrize(("query", "count"), [("open_failures=true", 3), ("failure_group=default/shop.ship,Down", 2)])
+async def test_retry_of_matching_tasks_keeps_the_failure_filters(site: Site, query: str, count: int) -> None:
+    for error in ("Down", "Down", "Invalid"):
+        site.peer.start(task := site.peer.put(handler="shop.ship"))
+        site.peer.fail_running(task, error)
+    visitor = Visitor(site)
+    (action,) = re.findall(r'action="(confirm-tasks[^"]*)"', (await visitor.get(f"tasks?state=failed&{query}")).html)
+    await visitor.press(await visitor.post(unescape(action), [("action", "retry:matching")]), f"Retry {count} tasks")
+    assert len(listed(await visitor.get("tasks?retried=true"))) == count
+    assert (await site.get("/v1/statistics/failures"))[1]["total"] == 3 - count
+
+
 @pytest.mark.parametrize("url", ["nothing", "tasks/", "tasks/01/x"])
 async def test_unknown_url_gets_error_page_with_working_links(site: Site, url: str) -> None:
     visitor = Visitor(site)
