@@ -18,7 +18,12 @@ from tests.release.public_api import PUBLIC_MODULES, ROOT, describe_module, read
 
 USER_FILES = ("README.md", "CHANGELOG.md", "SECURITY.md", "cluster.example.yaml")
 USER_DIRECTORIES = ("docs", "examples", "deploy")
-DESCRIBES_INTERNALS = {"docs/concepts/architecture.md", "docs/hooks.py", "docs/reference/compatibility.md"}
+DESCRIBES_INTERNALS = {
+    "docs/concepts/architecture.md",
+    "docs/hooks.py",
+    "docs/reference/compatibility.md",
+    "docs/reference/limits.md",
+}
 
 FROM_IMPORT = re.compile(r"\bfrom (quorate[\w.]*) import (\([^)]*\)|[\w, ]+)")
 DOTTED_NAME = re.compile(r"(?<![\w./@-])(?<!from )quorate(?:\.\w+)+(?::[A-Za-z_]\w*)?")

@@ -7,6 +7,7 @@ import msgspec
 
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.fsm.records.core import Tombstone
+from quorate.consensus.fsm.records.history import HistoryBlock, HistoryShare
 from quorate.consensus.protocol.failpoints import NO_FAILPOINTS
 from quorate.consensus.protocol.levels import canonical
 from quorate.consensus.protocol.members import initial_config
@@ -19,6 +20,7 @@ from quorate.consensus.replica.replica import Replica
 from quorate.consensus.replica.settings import PeerSettings
 from quorate.consensus.replica.ticker import Ticker
 from quorate.netsim.world.history import SimHistory
+from quorate.scheduling.model.history import RetentionFloor
 from quorate.scheduling.model.task import State, Task, TaskId
 
 
@@ -32,11 +34,15 @@ class _Ports:
 class _State:
     def __init__(self, ends: int, tombstones: list[int]) -> None:
         self.end_seq = ends
+        self.history_shares = {(False, "n"): HistoryShare(False, "n", [HistoryBlock(3, ends, 0)])}
         self.tasks: dict[TaskId, Task] = {}
         self.tombstones: dict[TaskId, Tombstone] = {TaskId(f"t{end}"): tombstone(row(end)) for end in tombstones}
 
-    def history_floor(self, _wall_ms: int = 0) -> tuple[int, int]:
-        return 0, -1
+    def list_recent_rows(self) -> list[Task | None]:
+        return [each.record for each in self.tombstones.values()]
+
+    def history_floor(self, _age: int = 0) -> RetentionFloor:
+        return RetentionFloor(-1, -1)
 
     def purged_spans(self) -> list[tuple[int, int]]:
         return []
@@ -125,6 +131,17 @@ def test_backfill_pauses_while_too_many_bytes_are_unwritten() -> None:
     replica.backfill.step(0.0)
     assert replica.sent == []
     assert replica.backfill.wake_at() < 1.0
+
+
+def test_rows_that_no_peer_has_count_as_lost_on_every_peer_unless_they_have_expired() -> None:
+    first = FakeReplica(ends=20, rows=0, tombstones=[19, 20])
+    for peer in "bc":
+        first.backfill.on_reply(peer, HistoryReply([], 0))
+    assert (first.backfill.complete, first.backfill.lost_rows) == (True, 16)
+    second = FakeReplica(ends=20, rows=10, tombstones=[])
+    first.backfill.on_request("b", HistoryRequest(10, 20))
+    second.backfill.on_reply("b", cast(HistoryReply, first.sent[-1]))
+    assert (second.backfill.complete, second.backfill.lost_rows) == (True, 8)
 
 
 def tombstone(task: Task) -> Tombstone:
