@@ -34,6 +34,7 @@ from quorate.scheduling.model.journal import (
     Replied,
     Retried,
     Signalled,
+    SignalsWithdrawn,
     Started,
     Tick,
 )
@@ -112,6 +113,8 @@ def _find_problems(journal: list[JournalEvent]) -> Iterator[str]:
         earlier.add(event)
         if isinstance(event, Retried):  # A repeated call can be cancelled again.
             earlier = {each for each in earlier if not isinstance(each, CallCancelled)}
+        elif isinstance(event, SignalsWithdrawn):  # The next run can pass a signal back once this one is retried.
+            earlier -= {journal[position] for position in event.positions}
         elif isinstance(event, Called):
             called.add(event.call)
             unfinished.add(event.call)

@@ -64,7 +64,9 @@ class StartSignalsDelivered(_RunChecker):
         unread, latest = Counter[str](), dict[str, tuple[int, int]]()
         for key, value in sorted(self.record.start_signals) if runs else ():
             certain = sorted(reader for reader in readers[key, value] if reader[0] not in forced)
-            unread[key] += not readers[key, value]
+            # The caller of an update is told if it was not read, which `UpdatesAnswered` checks.
+            is_refused = ("unread", b"") in self.record.update_outcomes.get((key, value), ())
+            unread[key] += not readers[key, value] and not is_refused
             if len(certain) > 1:
                 raise self.violation(f"the signal {value} for {key} was read by {certain}")
             if not certain or certain[0][0] in self._retried:  # A retried run continues after later ones.

@@ -257,17 +257,23 @@ class ScriptsFollowed(TaskEventChecker):
     name = "scripts_followed"
 
     _ended: list[Task] = []
+    _reruns: set[TaskId] = set()
 
     def on_task_event(self, event: TaskEvent) -> None:
+        if event.record.runtime is not None and event.record.runtime.rerun_of:
+            self._reruns.add(event.task)
         if event.handler in WORKFLOWS and event.kind in ("succeeded", "failed"):
             self._ended.append(event.record)
 
     def end(self) -> None:
         log, injected = self.world.workflows, self.world.injected
         has_steady_clocks = not (injected["clock_jump"] or injected["clock_jump_all"])
+        restarts_before: dict[TaskId, int] = {}
         for execution in log.executions:
             task, script = execution.task, execution.script
-            if script.restarts != execution.first.restarts:
+            # A rerun begins with the arguments of the original's latest restart.
+            earlier = restarts_before.setdefault(task, script.restarts if task in self._reruns else 0)
+            if script.restarts != earlier + execution.first.restarts:
                 raise self.violation(f"workflow {task} ran {script} after {execution.first.restarts} restarts")
             # Both the duration and the clock are rounded to milliseconds.
             if has_steady_clocks and any(slept_ms < script.run_s * 1000 - 1 for slept_ms in execution.sleeps_ms):
@@ -282,6 +288,8 @@ class ScriptsFollowed(TaskEventChecker):
     def _may_fail(self, task: Task) -> bool:
         """A script fails with the error of a child, at its total timeout, or after two timeouts without progress."""
         assert task.error is not None
+        if task.error.type == "SignalsNotRead":  # The run only keeps the signals that the one before has dropped.
+            return not task.attempt and task.runtime is not None and task.runtime.dropped_signals > 0
         if task.error.type in (ERROR.type, TOTAL_TIMEOUT):
             return True
         if task.error.type != TIMEOUT_ERROR_TYPE:

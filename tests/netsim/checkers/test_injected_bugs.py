@@ -31,6 +31,8 @@ from tests.mutation.scenarios.scheduler import SHARED_THROTTLE, SIGNALLED_CHILDR
 
 SCENARIOS = (
     runs.QUIET,
+    runs.NEVER_SERVED,
+    runs.LONG_BACKLOG,
     runs.LEADER_DIES,
     runs.IMAGES,
     runs.ALL_DIE,
