@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 import quorate
+from quorate.node.http.tasks import bulk
 from quorate.testing import Cluster
 
 pytestmark = pytest.mark.sampled
@@ -33,6 +34,7 @@ class Shop:
         def charge(order: int, count: int) -> None:
             self.call_ids.append(quorate.current().task)
             self.charges[order] += count
+            cluster.effect("charge")
 
         @quorate.task("shop.ship")
         def ship(order: int) -> int:
@@ -260,6 +262,23 @@ def test_bulk_retry_without_capacity_stops_before_the_first_task_that_it_leaves(
     cluster.resume("cluster")
     assert report.cursor is not None
     assert cluster.bulk.retry(all=True, cursor=report.cursor).done == 3
+
+
+@pytest.mark.parametrize("victim", ["a", "b", "c"])
+def test_bulk_retry_completes_although_a_peer_is_killed(
+    cluster: Cluster, shop: Shop, victim: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for order in range(20):
+        (shop.plain if order % 3 else shop.saga).submit(order)
+    cluster.run(HOUR)
+    shop.is_up = True
+    monkeypatch.setattr(bulk, "BATCH_SIZE", 3)
+    cluster.when("charge", lambda _: cluster.kill(victim))
+    report = cluster.bulk.retry(all=True, rerun=True)
+    assert (report.refused, report.unknown, report.stopped) == (0, 0, "")
+    cluster.run(HOUR)
+    runs = [task.state for task in cluster.tasks(workflows=True)]
+    assert Counter(runs) == {"succeeded": 20, "failed": 7}
 
 
 # --- signals

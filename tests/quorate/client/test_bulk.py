@@ -22,6 +22,7 @@ from quorate.node.http.connection import HttpConnection
 from quorate.node.http.tasks import bulk
 from quorate.scheduling.model.task import State
 from tests.node.http.conftest import Site, open_site, site  # noqa: F401  # fixtures
+from tests.node.http.dashboard.test_workflows import fail_workflow
 from tests.polling import wait_until
 
 pytestmark = pytest.mark.sampled
@@ -41,7 +42,8 @@ async def test_report_counts_outcomes_and_lists_rejections(site: Site, client: A
     site.peer.succeed(needed)
     free = site.peer.put(labels={"team": "red"})
     site.peer.succeed(free)
-    assert (await client.bulk.preview("purge", labels={"team": "red"})).matched == 2
+    preview = await client.bulk.preview("purge", labels={"team": "red"})
+    assert (preview.matched, preview.done, preview.reasons) == (2, 1, {"needed": 1})
     report = await client.bulk.purge(labels={"team": "red"}, ended_after=datetime(2001, 1, 1, tzinfo=UTC))
     assert (report.matched, report.done, report.refused, report.unknown) == (2, 1, 1, 0)
     assert [(line.id, line.outcome) for line in report.problems] == [(needed, "refused")]
@@ -163,6 +165,28 @@ async def test_cli_exits_with_conflict_if_some_tasks_are_rejected(
     args = ("--endpoints", ADDRESS.format(site.port), "task", "bulk", "purge", "--all", "--yes", "1")
     assert await asyncio.to_thread(main, args) == ExitCode.CONFLICT
     assert needed in capsys.readouterr().out
+
+
+async def test_cli_reports_what_a_retry_resumes_runs_again_and_leaves(site: Site) -> None:  # noqa: F811
+    sagas = [fail_workflow(site, "compensated") for _ in range(2)]
+    fail_workflow(site, "")
+    preview = await run(site, "task", "bulk", "retry", "--all", "--dry-run")
+    assert "1 would be resumed, and 0 run again from the start\n  2 would be left (not_retryable)" in preview.output
+
+    assert (await run(site, "task", "retry", sagas[0])).exit_code != 0
+    first, second = [await run(site, "-o", "json", "task", "retry", sagas[0], "--rerun") for _ in range(2)]
+    assert msgspec.json.decode(first.stdout)["id"] == msgspec.json.decode(second.stdout)["id"] != sagas[0]
+
+    done = await run(site, "task", "bulk", "retry", "--all", "--rerun", typed="2\n")
+    assert (done.exit_code, "1 resumed, 1 run again from the start" in done.output) == (0, True), done.output
+
+
+async def test_async_handle_returns_the_handle_of_a_rerun(site: Site, client: AsyncClient) -> None:  # noqa: F811
+    failed = client.task(fail_workflow(site, "compensated"))
+    run = await failed.retry(rerun=True)
+    workflow = (await failed.info()).workflow
+    assert workflow is not None
+    assert (workflow.rerun_as, await run.state()) == (run.id, "ready")
 
 
 async def test_cli_lists_and_readies_tasks_that_match_search(site: Site, client: AsyncClient) -> None:  # noqa: F811

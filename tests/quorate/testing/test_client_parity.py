@@ -99,6 +99,9 @@ def retries_and_checkpoints(cluster: Cluster) -> None:
     cluster.checkpoints.restore(handle.id, oldest.checkpoint)
     cluster.retry(handle.id)
     assert cluster.task(handle.id).result() == "first"
+    other = cluster.submit(fail_once)
+    other.exception()
+    assert other.retry().result() == "second"
 
 
 @scenario
