@@ -71,6 +71,7 @@ VIRTUAL_SLEEPS: dict[str, str] = {
     "tests/workflows/test_misuse.py": "handlers of a simulated cluster",
     "tests/workflows/test_natural_code.py": "handlers of a simulated cluster",
     "tests/workflows/test_operator_actions.py": "handlers of a simulated cluster",
+    "tests/workflows/test_reruns.py": "handlers of a simulated cluster",
     "tests/workflows/test_retries.py": "handlers of a simulated cluster",
     "tests/workflows/test_scenarios.py": "handlers of a simulated cluster",
     "tests/workflows/test_signal_with_start.py": "handlers of a simulated cluster",

@@ -191,12 +191,13 @@ async def apply_bulk_action(request: PageRequest) -> Redirect:
     notice = f"{ACTIONS[name].past_tense} {format_count(summary.done, 'task')}."
     if summary.rerun:
         notice += f" {summary.done - summary.rerun:,} resumed, and {summary.rerun:,} run again from the start."
-    for count_left, reason in _describe_reasons(summary.reasons):
-        notice += f" Left {count_left:,} ({reason})."
     if summary.unknown:
         notice += f" The outcome is unknown for {summary.unknown:,}; it is safe to repeat the action."
     if summary.stopped:
         notice += f" The action stopped early ({summary.stopped}); repeat it for the rest."
+    # The reasons come last, because a long notice is shortened.
+    for count_left, reason in _describe_reasons(summary.reasons):
+        notice += f" Left {count_left:,} ({reason})."
     return Redirect(request.back, notice, failed=bool(summary.refused or summary.unknown or summary.stopped))
 
 
