@@ -6,11 +6,12 @@ Invariants:
 - Only tasks that existed at the start are included, so the operation terminates.
 - A workflow is cancelled before its children, and the failed calls of a workflow are retried only through it.
 - A preview selects the same tasks as the action, and applies the same checks to them.
-- A retry waits for capacity. If none becomes free in time, it stops with a cursor before the first task that it left.
+- A retry waits for capacity and for a quorum. If it waits in vain, it stops with a cursor before the first task left.
 - Every line has a cursor. An interrupted request can resume on any peer without skipping or repeating a task.
 """
 
 import asyncio
+import math
 import re
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -319,16 +320,17 @@ class _BulkAction:
         lines = []
         for task in early or tasks:
             problem = results[task.id]
-            if problem is not None and problem.status == 429:
+            if problem is not None and _is_transient(problem):
                 self.obstacle = self.obstacle or problem.kind
             if not self.obstacle and early:
                 self.retried_early.add(task.id)
             elif not self.obstacle:
                 self.window = self.window.after(task.seq)
-            # The cursor stays before the first task that found no capacity, so the later rejections will recur.
-            if not (self.obstacle and problem is not None and problem.to_info().outcome == "refused"):
+            # The cursor stays before the first task that must be tried again, so the later problems are not final.
+            if problem is None or not self.obstacle:
                 lines.append(self._describe_result(task, problem))
-        self.audit.withdraw(len(results) - len(lines))
+        in_doubt = [problem for problem in results.values() if problem is not None and problem.status == 504]
+        self.audit.withdraw(len(results) - len(lines) - len(in_doubt))
         return lines
 
     def _find_early_retries(self, batch: Sequence[Task]) -> list[Task]:
@@ -346,19 +348,21 @@ class _BulkAction:
     async def _retry_patiently(self, tasks: Sequence[Task]) -> dict[TaskId, ActionResult]:
         """Retry tasks, and repeat the proposals that may succeed later for as long as some do."""
         service, results = self.service, dict[TaskId, ActionResult]()
-        deadline = service.gateway.loop.time() + self.timeout_s
+        deadline = math.inf
         while tasks:
             wave = _select_independent(tasks)
             results |= await self._retry_wave(wave, results)
             left = [task for task in tasks if task.id not in results or _is_transient(results[task.id])]
             if len(left) < len(tasks):
-                deadline = service.gateway.loop.time() + self.timeout_s
+                deadline = math.inf
             elif service.gateway.loop.time() >= deadline or service.waiters.is_stopping:
                 problem = results[wave[0].id]
                 assert problem is not None
                 unsent = problem if problem.status != 504 else no_quorum()
                 return {task.id: unsent for task in left} | results
             else:
+                # The wait begins only now, because a proposal that was lost has used up a whole timeout.
+                deadline = min(deadline, service.gateway.loop.time() + self.timeout_s)
                 await asyncio.sleep(REPEAT_PAUSE_S)
             tasks = left
         return results

@@ -137,7 +137,7 @@ class AsyncBulk(AsyncResource):
         reruns, descendants, reasons = 0, 0, Counter[str]()
 
         def on_lines(lines: list[bytes]) -> None:
-            nonlocal cursor, progress_at, stopped, is_finished, reruns, descendants
+            nonlocal cursor, stopped, is_finished, reruns, descendants
             for line in filter(None, map(decode_bulk_line, lines)):
                 cursor = line.cursor
                 if isinstance(line, BulkSummaryInfo):
@@ -148,14 +148,16 @@ class AsyncBulk(AsyncResource):
                 descendants += line.descendants
                 if line.outcome == "refused":
                     reasons[line.reason] += 1
-                progress_at = self._backend.now()
                 if line.outcome != "done" and len(problems) < MAX_PROBLEMS:
                     problems.append(line)
 
         while counts.total() < limit:
             stopped, rest = "connection lost", {"limit": limit - counts.total(), "cursor": cursor or None}
             request = _build_request(bulk_api.APPLY, {**body, **rest})._replace(peer_timeout_s=math.inf)
+            reported = counts.total()
             await self._transport.long_poll(request, on_lines)
+            if counts.total() > reported:
+                progress_at = self._backend.now()  # The peer may have waited for a long time before it stopped.
             if is_finished or self._backend.now() > progress_at + self._transport.timeout_s:
                 break
             await self._backend.sleep(REOPEN_PAUSE_S)

@@ -15,7 +15,7 @@ from quorate.api.shards import MergedListInfo
 from quorate.api.tasks import ErrorInfo, TaskCountsInfo, WorkflowInfo
 from quorate.api.types import Timestamp
 from quorate.node.admission.errors import ProblemError, invalid_field
-from quorate.node.http.dashboard.api_client import QueryValue
+from quorate.node.http.dashboard.api_client import ApiClient, QueryValue
 from quorate.node.http.dashboard.page import PageRequest, Redirect, View, action, page
 from quorate.node.http.dashboard.rendering import format_count
 from quorate.node.http.parameters import parse_parameter
@@ -177,13 +177,12 @@ async def apply_bulk_action(request: PageRequest) -> Redirect:
         body = _bulk_body(request, name, shard, ids, as_of) | {"limit": min(int(count), MAX_BULK_TASKS)}
         body["rerun"] = "rerun" in request.form
         try:
-            last_line = await request.api.for_shard(shard).call(bulk.APPLY, body=body)
+            part = await _apply_to_end(request.api.for_shard(shard), body)
         except ProblemError as problem:
             if len(counts) == 1:
                 raise
             summary.stopped = f"shard {shard}: {problem.detail}"
             continue
-        part = bulk.APPLY.decode_as(last_line, BulkTrailerInfo).summary
         _add_counts(summary, part)
         summary.unknown += part.unknown
         if part.stopped not in ("", "limit"):
@@ -199,6 +198,23 @@ async def apply_bulk_action(request: PageRequest) -> Redirect:
     for count_left, reason in _describe_reasons(summary.reasons):
         notice += f" Left {count_left:,} ({reason})."
     return Redirect(request.back, notice, failed=bool(summary.refused or summary.unknown or summary.stopped))
+
+
+async def _apply_to_end(api: ApiClient, body: Mapping[str, Any]) -> BulkSummaryInfo:
+    """Run a bulk action, and continue it after an early stop for as long as it makes progress."""
+    total = BulkSummaryInfo(0, 0, 0, 0, None, "")
+    while True:
+        rest = {"limit": body["limit"] - total.matched, "cursor": total.cursor}
+        try:
+            part = bulk.APPLY.decode_as(await api.call(bulk.APPLY, body={**body, **rest}), BulkTrailerInfo).summary
+        except ProblemError:
+            if not total.matched:
+                raise
+            return total
+        _add_counts(total, part)
+        total.unknown, total.cursor, total.stopped = total.unknown + part.unknown, part.cursor, part.stopped
+        if not part.matched or part.cursor is None or total.matched >= body["limit"]:
+            return total
 
 
 def _add_counts(total: BulkPreviewInfo | BulkSummaryInfo, part: BulkPreviewInfo | BulkSummaryInfo) -> None:

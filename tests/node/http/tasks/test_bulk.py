@@ -5,7 +5,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from quorate.consensus.protocol.commands import Cancel, PurgeTasks, Refused
+from quorate.consensus.protocol.commands import Cancel, PurgeTasks, Refused, Unknown
+from quorate.consensus.replica.proposer import Reply
 from quorate.node.http.tasks import bulk
 from quorate.scheduling.model.task import State, TaskId
 from tests.node.http.conftest import Site
@@ -234,3 +235,18 @@ async def test_retried_tasks_do_not_hide_remaining_failed_tasks(site: Site) -> N
     assert [task["state"] for task in data["tasks"]] == ["failed"] * 5 + ["ready"] * bulk.BATCH_SIZE
     _, summary = await post_bulk(site, action="retry", filter={"state": "failed"})
     assert summary["done"] == 5
+
+
+async def test_retry_whose_outcome_is_unknown_is_proposed_again_and_counted_once(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    task, retry, proposals = site.peer.put(), site.peer.retry, list[TaskId]()
+    site.peer.fail(task)
+
+    def lose_first_reply(target: TaskId, deadline: float, reply: Reply, *, rerun: bool) -> None:
+        proposals.append(target)
+        retry(target, deadline, reply if len(proposals) > 1 else lambda *_: reply(Unknown(), 0), rerun=rerun)
+
+    monkeypatch.setattr(site.peer, "retry", lose_first_reply)
+    _, summary = await post_bulk(site, action="retry", all=True)
+    assert (proposals, summary["done"], summary["unknown"], summary["stopped"]) == ([task, task], 1, 0, "")
