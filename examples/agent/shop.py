@@ -6,7 +6,7 @@ def read_price(order: str) -> int:
 
 
 def read_delivery(order: str) -> str:
-    return "lost" if order == "o-1" else "delivered"
+    return "lost" if order in ("o-1", "o-2") else "delivered"
 
 
 def pay(order: str, cents: int, key: str) -> None:

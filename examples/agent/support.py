@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+from dataclasses import dataclass
 from datetime import timedelta
 
 from pydantic import BaseModel
@@ -20,8 +21,20 @@ class Resolution(BaseModel):
     refunded_cents: int
 
 
-approval = quorate.Signal("approval", bool)
-pending = quorate.Published("pending", str | None)
+@dataclass
+class Proposal:
+    id: str
+    call: str
+
+
+@dataclass
+class Decision:
+    proposal: str
+    approved: bool
+
+
+decision = quorate.Signal("decision", Decision)
+pending = quorate.Published("pending", Proposal | None)
 """The tool call that waits for a decision."""
 
 agent = Agent(
@@ -53,10 +66,14 @@ def refund(order: str, cents: int) -> str:
 
 
 async def ask_for_approval(call: ToolCallPart) -> bool:
-    pending.set(f"{call.tool_name} {call.args_as_json_str()}")
+    # The model chooses the ID of a call, and may use it again.
+    proposal = Proposal(str(quorate.current().uuid()), f"{call.tool_name} {call.args_as_json_str()}")
+    pending.set(proposal)
     try:
         async with asyncio.timeout(APPROVAL_TIMEOUT.total_seconds()):
-            return await approval
+            while (answer := await decision).proposal != proposal.id:
+                quorate.current().log.warning("ignored a repeated or late decision", proposal=answer.proposal)
+            return answer.approved
     except TimeoutError:
         return False
 
