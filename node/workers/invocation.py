@@ -23,7 +23,7 @@ from quorate.errors import find_origin
 from quorate.node.handlers.context import Context, reset_current, set_current
 from quorate.node.handlers.values import NoRoomError
 from quorate.node.workers.arguments import encode_result, prepare_arguments
-from quorate.node.workers.errors import flatten_group, sanitize, skip_own_frames, to_task_error
+from quorate.node.workers.errors import flatten_group, sanitize, skip_own_frames, take_retry_advice, to_task_error
 from quorate.node.workers.event_loops import switch_loop
 from quorate.node.workers.interruption import await_interruptibly, call_interruptibly
 from quorate.node.workers.output import finish_printed_lines
@@ -235,7 +235,9 @@ def _outcome_from_exception(exception: BaseException, context: Context) -> Attem
     log_failure(context, error, exception)
     if isinstance(instruction, RetryAfter):
         return Failed(error, context.elapsed_ms, "retry", round(instruction.seconds * 1000))
-    return Failed(error, context.elapsed_ms, "" if instruction is None else "fail")
+    advice = take_retry_advice(exception)
+    is_final = instruction is not None or advice.is_permanent
+    return Failed(error, context.elapsed_ms, "fail" if is_final else "", advice.min_delay_ms)
 
 
 def _find_instruction(exception: BaseException) -> Fail | RetryAfter | Snooze | None:

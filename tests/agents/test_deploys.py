@@ -33,8 +33,12 @@ def price_by_number(number: int) -> int:
 
 
 CHANGES: list[tuple[str, str, dict[str, Any]]] = [
-    ("Change the instructions or the system prompt", "Safe", {"instructions": "Be brief.", "system_prompt": "Hi."}),
-    ("Change the model or its settings", "Safe", {"model": "test", "model_settings": {"temperature": 0}}),
+    (
+        "Change the agent's constant instructions or system prompt",
+        "Safe",
+        {"instructions": "Be brief.", "system_prompt": "Hi."},
+    ),
+    ("Change the agent's model or its settings", "Safe", {"model": "test", "model_settings": {"temperature": 0}}),
     ("Add a tool", "Safe", {"tools": [price, price_by_number]}),
     (
         "Change a tool's code, or add a parameter with a default",
@@ -47,23 +51,32 @@ CHANGES: list[tuple[str, str, dict[str, Any]]] = [
         {"output_type": create_model("Offer", __doc__="An offer.", cents=int)},
     ),
     ("Add an output field with a default", "Safe", {"output_type": create_model("Quote", cents=int, tax=(int, 0))}),
+    (
+        "Add a field with a default to `deps`",
+        "Safe",
+        {"deps": create_model("Shop", city=str, tax=(int, 0))(city="Rome")},
+    ),
     ("Remove or rename an output field", "Held", {"output_type": create_model("Quote", euros=(int, 0))}),
     ("Add a required output field", "Held", {"output_type": create_model("Quote", cents=int, tax=int)}),
     ("Change the type of an output field", "Held", {"output_type": create_model("Quote", cents=Decimal)}),
     ("Change the user prompt", "Held", {"prompt": "coffee"}),
+    ("Change what an instruction function returns", "Held", {"instructions": lambda: "Be brief."}),
+    ("Change the instructions, model or settings that are passed to a run", "Held", {"settings": {"temperature": 0}}),
+    ("Change the data in `deps`", "Held", {"deps": {"city": "Oslo"}}),
     ("Remove or rename a tool that was called", "Held", {"tools": []}),
     ("Change a tool so that recorded arguments are invalid", "Held", {"tools": [Tool(price_by_number, name="price")]}),
     ("Rename the agent", "Held", {"name": "clerk"}),
 ]
 
 
-def declare(cluster: Cluster, prompt: str = "tea", **changes: Any) -> Any:
+def declare(cluster: Cluster, prompt: str = "tea", deps: Any = None, settings: Any = None, **changes: Any) -> Any:
+    deps = deps or create_model("Shop", city=str)(city="Rome")
     options = {"tools": [price], "output_type": create_model("Quote", cents=int)} | changes
     agent = create_agent(cluster, [("price", {"item": "tea"})], [("final_result", {"cents": 7})], **options)
 
     @quorate.workflow("quote")
     async def quote() -> int:
-        result = await agent.run(prompt)
+        result = await agent.run(prompt, deps=deps, model_settings=settings)
         await proceed
         return result.output.cents
 

@@ -19,14 +19,22 @@ from pydantic_ai import (
     BinaryContent,
     CancellationToken,
     ConcurrencyLimiter,
+    DeferredToolRequests,
     FallbackExceptionGroup,
     FunctionToolset,
     ModelMessage,
+    ModelRequest,
+    ModelResponse,
     ModelRetry,
     RunContext,
+    ToolApproved,
+    ToolCallPart,
+    ToolReturnPart,
     UserError,
+    UserPromptPart,
 )
 from pydantic_ai.capabilities import HandleDeferredToolCalls, ModelFallback
+from pydantic_ai.conversation import Conversation
 from pydantic_ai.exceptions import ModelHTTPError, ModelRateLimitError
 from pydantic_ai.external_events import wait_for_external_event
 from pydantic_ai.models.fallback import FallbackModel
@@ -220,6 +228,20 @@ def test_concurrent_runs_keep_their_own_responses(cluster: Cluster) -> None:
     assert len(cluster.effects("model")) == 6
 
 
+def test_conversation_and_messages_of_the_body_are_the_same_in_each_replay(cluster: Cluster) -> None:
+    agent = create_agent(cluster, "done")
+
+    async def body() -> int:
+        call = ToolCallPart("greet", {})
+        returned = ToolReturnPart("greet", "hi", call.tool_call_id)
+        history = [ModelRequest([UserPromptPart("hi")]), ModelResponse([call]), ModelRequest([returned])]
+        results = [await agent.run("go", conversation=Conversation(messages=list(history))) for _ in range(2)]
+        await store(*[result.all_messages_json().decode() for result in results])
+        return len({result.conversation_id for result in results})
+
+    assert submit(cluster, body).result() == 2
+
+
 def test_history_passes_through_a_restart(cluster: Cluster) -> None:
     agent = create_agent(
         cluster,
@@ -287,6 +309,39 @@ def test_stream_is_recorded_as_one_response(cluster: Cluster) -> None:
         return texts
 
     assert submit(cluster, body).result() == ["done"]
+
+
+def test_approval_with_other_arguments_is_not_answered_by_the_recorded_call(cluster: Cluster) -> None:
+    agent = create_agent(cluster, [("wait", {"seconds": 1})], "done", output_type=[str, DeferredToolRequests])
+    agent.tool_plain(requires_approval=True)(wait)
+    corrected = {"seconds": 2}
+
+    async def body() -> None:
+        first = await agent.run("go")
+        approvals = {call.tool_call_id: ToolApproved(override_args=corrected) for call in first.output.approvals}
+        decisions = first.output.build_results(approvals=approvals)
+        await agent.run(message_history=first.all_messages(), deferred_tool_results=decisions)
+        await asyncio.sleep(60)
+
+    handle = submit(cluster, body)
+    cluster.run(30)
+    assert handle.state == "scheduled"
+    corrected["seconds"] = 3
+    cluster.run(60)
+    assert handle.info().reason == "diverged"
+
+
+def test_message_that_a_tool_enqueues_is_not_lost_in_a_replay(cluster: Cluster) -> None:
+    agent = create_agent(cluster, [("remind", {})], "done")
+
+    @agent.tool
+    async def remind(context: RunContext) -> None:
+        context.enqueue("Be brief.")
+
+    async def body() -> str:
+        return (await agent.run("go")).all_messages_json().decode()
+
+    assert "Be brief." in submit(cluster, body).result()
 
 
 def test_dynamic_toolset_is_opened_and_closed_in_steps(cluster: Cluster) -> None:

@@ -14,7 +14,7 @@ from pydantic_ai import PromptedOutput, RunContext
 
 import quorate
 from quorate.testing import Cluster
-from tests.agents.scripts import create_agent, store, submit, submit_run
+from tests.agents.scripts import create_agent, store, submit
 
 pytestmark = pytest.mark.slow
 
@@ -110,8 +110,12 @@ class Basket:
 @pytest.mark.parametrize("added", [[], ["tea"]])
 def test_tool_that_changes_deps_gets_a_warning(cluster: Cluster, deps_type: Any, added: list[str]) -> None:
     agent = create_agent(cluster, [("add", {})], "done")
-    deps = deps_type(items=[], client=SimpleNamespace(requests=0))
-    deps.items.append(deps)
+    client = SimpleNamespace(requests=0)
+
+    async def body() -> str:
+        deps = deps_type(items=[], client=client)
+        deps.items.append(deps)
+        return (await agent.run("go", deps=deps)).output
 
     @agent.tool
     def add(context: RunContext[Any]) -> None:
@@ -120,5 +124,5 @@ def test_tool_that_changes_deps_gets_a_warning(cluster: Cluster, deps_type: Any,
 
     with warnings.catch_warnings(record=True) as shown:
         warnings.simplefilter("error", RuntimeWarning)
-        assert submit_run(cluster, agent, deps=deps).result() == "done"
+        assert submit(cluster, body).result() == "done"
     assert sum("`deps` changed during step bot.tool.add" in str(each.message) for each in shown) == len(added)

@@ -15,7 +15,8 @@ from pydantic_ai.models import Model
 
 from quorate.context import current
 from quorate.contrib.pydantic_ai.cancellation import order_cancellations
-from quorate.contrib.pydantic_ai.determinism import replace_sources, run_deterministically
+from quorate.contrib.pydantic_ai.determinism import ENVIRONMENT, replace_sources, run_deterministically
+from quorate.contrib.pydantic_ai.identity import RunIdentity, find_constants
 from quorate.contrib.pydantic_ai.outputs import record_output
 from quorate.contrib.pydantic_ai.steps import StepBackend, name_step
 from quorate.node.workers.workflows.body import Body
@@ -34,7 +35,10 @@ class QuorateDurability(BaseDurabilityCapability[Any]):
         name: The prefix of the steps' names. Defaults to the name of the agent.
         models: Further models by ID, which a run can select with `model=`.
         model_retry: The retry policy of each model request. By default, the first error is raised in the workflow.
-        tool_retry: The retry policy of each tool call. It does not apply to `ModelRetry`, which goes to the model.
+            A retry waits at least as long as `Retry-After` asks. Unless the policy has `on`, a permanent error, such
+            as HTTP 400, is not retried.
+        tool_retry: The retry policy of each tool call, with the same rules. It does not apply to `ModelRetry`, which
+            goes to the model.
     """
 
     engine_spec = DurabilityEngineSpec(
@@ -68,6 +72,11 @@ class QuorateDurability(BaseDurabilityCapability[Any]):
         retries = {"model": model_retry, "tool": tool_retry}
         self._retries = {role: None if retry is None else parse_retry(retry) for role, retry in retries.items()}
 
+    def _bind_for_agent(self, agent: Any) -> Any:
+        bound = super()._bind_for_agent(agent)
+        bound._is_created_in_body = self.in_durable_context
+        return bound
+
     @property
     def in_durable_context(self) -> bool:
         return find_workflow() is not None
@@ -83,11 +92,16 @@ class QuorateDurability(BaseDurabilityCapability[Any]):
             toolset.apply(self._check_toolset)
         return super().get_wrapper_toolset(toolset)
 
-    async def wrap_output_validate(self, ctx: Any, *, output_context: Any, output: Any, handler: Any) -> Any:  # noqa: ARG002
+    async def wrap_model_request(self, ctx: Any, *, request_context: Any, handler: Any) -> Any:
+        if self.in_durable_context:
+            ENVIRONMENT.get().identity.request_context = request_context
+        return await super().wrap_model_request(ctx, request_context=request_context, handler=handler)
+
+    async def wrap_output_validate(self, ctx: Any, *, output_context: Any, output: Any, handler: Any) -> Any:
         validated = await handler(output)
         if not self.in_durable_context:
             return validated
-        return await record_output(name_step(self.name, "output"), output, validated, output_context.output_type)
+        return await record_output(name_step(self.name, "output"), ctx, output, validated, output_context.output_type)
 
     def _realtime_uncalled_hooks(self) -> Any:
         """Keep a realtime session in a task from warning about the hooks of this class, which only a body needs."""
@@ -127,7 +141,8 @@ def _wrap_runs() -> None:
     @contextlib.asynccontextmanager
     async def run_in_body(agent: Any, body: Body, manager: Any) -> AsyncIterator[Any]:
         _check_run(agent, body)
-        with run_deterministically(body):
+        constants = find_constants(agent, QuorateDurability.from_agent(agent), body)
+        with run_deterministically(body, RunIdentity(constants)):
             async with manager as run:
                 yield run
 

@@ -4,13 +4,12 @@ Invariant: a replay receives the first value of an output, apart from new fields
 """
 
 import contextlib
-from hashlib import blake2b
 from typing import Any
 
 from pydantic import BaseModel
 
 from quorate.contrib.pydantic_ai.determinism import ENVIRONMENT
-from quorate.contrib.pydantic_ai.snapshots import take_snapshot
+from quorate.contrib.pydantic_ai.snapshots import digest
 from quorate.conversion.codec import find_change, list_parts
 from quorate.conversion.plain import ConversionError
 from quorate.conversion.restoration import restoring
@@ -18,17 +17,18 @@ from quorate.scheduling.model.handler import Handler
 from quorate.workflows import Step
 
 
-async def record_output(step_name: str, response: object, output: Any, declared_type: Any) -> Any:
+async def record_output(step_name: str, context: Any, response: object, output: Any, declared_type: Any) -> Any:
     """Return the first value of an output. If no step could return it, make the journal compare it instead."""
-    variables = ENVIRONMENT.get().step_variables
+    environment = ENVIRONMENT.get()
+    variables, identity = environment.step_variables, environment.identity.identify_output(context)
     # The library declares no type for a union, and only the first parameter's type for an output function.
     for annotation in (declared_type, type(output)):
         step = _declare_if_recordable(step_name, output, annotation)
         if step is not None:
-            recorded = await variables.run(step, response=_digest(response))
+            recorded = await variables.run(step, response=digest(response), **identity)
             _keep_unset_fields(output, recorded)
             return recorded
-    await variables.run(_declare_step(step_name, None, None), output=_digest(output))
+    await variables.run(_declare_step(step_name, None, None), output=digest(output))
     return output
 
 
@@ -57,7 +57,3 @@ def _keep_unset_fields(output: Any, recorded: Any) -> None:
     recorded_parts = list_parts(recorded) or {}
     for key, part in (list_parts(output) or {}).items():
         _keep_unset_fields(part, recorded_parts.get(key))
-
-
-def _digest(value: object) -> str:
-    return blake2b(take_snapshot(value).encode(), digest_size=8).hexdigest()

@@ -1,10 +1,13 @@
-"""Detect changes to values that the journal cannot record, such as the `deps` of a run."""
+"""Compare values that the journal cannot record, such as the `deps` of a run."""
 
 import contextlib
+import dataclasses
+import functools
 import warnings
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from enum import Enum
+from hashlib import blake2b
 from typing import Any
 
 from quorate.context import current
@@ -14,8 +17,14 @@ from quorate.conversion.untyped import encode_untyped
 from quorate.node.workers.workflows.development import warn_of_changed_arguments
 
 
+def digest(value: object) -> str:
+    return blake2b(take_snapshot(value).encode(), digest_size=8).hexdigest()
+
+
 def take_snapshot(value: Any, ancestors: tuple[int, ...] = ()) -> str:
     """Describe the data in a value, in the same way in every process. Of a client, only the class is described."""
+    if value is None or type(value) in (str, int, bool, bytes):
+        return repr(value)
     if id(value) in ancestors:
         return "..."
     path = (*ancestors, id(value))
@@ -24,14 +33,44 @@ def take_snapshot(value: Any, ancestors: tuple[int, ...] = ()) -> str:
     if isinstance(value, set | frozenset):
         members = sorted(take_snapshot(member, path) for member in value)
         return f"{{{','.join(members)}}}"
-    parts = list_parts(list(value) if isinstance(value, deque) else value)
+    parts = list_data(list(value) if isinstance(value, deque) else value)
     if parts is not None:
         items = [f"{take_snapshot(key, path)}:{take_snapshot(part, path)}" for key, part in parts.items()]
-        return f"[{','.join(items)}]"
+        return f"[{','.join(sorted(items))}]"
     try:
         return repr(encode_untyped(value))
     except ConversionError:
         return type(value).__name__
+
+
+def list_data(value: Any) -> Mapping[Any, Any] | None:
+    """Like `list_parts`, but omit the fields that have their default, so that a deploy can add such a field."""
+    parts = list_parts(value)
+    if parts is None:
+        return None
+    defaults = _list_defaults(type(value))
+    return {name: part for name, part in parts.items() if name not in defaults or not _is_same(part, defaults[name])}
+
+
+def _list_defaults(cls: Any) -> dict[str, Any]:
+    if dataclasses.is_dataclass(cls):
+        return {field.name: field.default for field in dataclasses.fields(cls)}
+    return {name: field.default for name, field in getattr(cls, "__pydantic_fields__", {}).items()}
+
+
+def _is_same(part: object, default: object) -> bool:
+    return type(part) is type(default) and part == default
+
+
+def snapshot_deps(deps: object) -> str:
+    """Describe the data in `deps`. If it is a plain object, that is the data in its public attributes."""
+    cls = type(deps)
+    if isinstance(deps, Enum) or list_parts(deps) is not None or (snapshot := take_snapshot(deps)) != cls.__name__:
+        return take_snapshot(deps)
+    names = [*getattr(deps, "__dict__", ()), *getattr(cls, "__slots__", ())]
+    public = [name for name in names if not name.startswith("_")]
+    stored = [name for name in public if not isinstance(getattr(cls, name, None), functools.cached_property)]
+    return take_snapshot({name: getattr(deps, name, None) for name in stored}) if stored else snapshot
 
 
 @contextlib.contextmanager
@@ -49,9 +88,7 @@ def warn_of_changed_deps(deps: object) -> Iterator[None]:
 
 def _describe_deps(deps: object) -> str | None:
     try:
-        if list_parts(deps) is None and hasattr(deps, "__dict__"):
-            deps = {name: value for name, value in vars(deps).items() if not name.startswith("_")}
-        return take_snapshot(deps)
+        return snapshot_deps(deps)
     except Exception:  # noqa: BLE001 - reading runs user code, and another thread may be changing the value
         return None
 

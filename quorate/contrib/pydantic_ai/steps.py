@@ -1,8 +1,6 @@
 """Run the durable operations of an agent, such as model requests and tool calls, as steps.
 
-Invariants:
-- The arguments of a step only identify it. They omit the history, so the journal grows linearly with a conversation.
-- A step receives copies of the run's messages and usage, and changes the run only through its recorded result.
+Invariant: a step receives copies of the run's messages and usage, and changes the run only through the journal.
 """
 
 import contextlib
@@ -12,18 +10,21 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from pydantic_ai import FallbackExceptionGroup, ModelAPIError, RunUsage, _utils, durable_exec
-from pydantic_ai.durable_exec import JSON_CODEC
+from pydantic_ai import FallbackExceptionGroup, ModelAPIError, ModelResponse, RunUsage, _utils, durable_exec
+from pydantic_ai._genai_prices import fill_response_cost
 
 from quorate.context import current
 from quorate.contrib.pydantic_ai.determinism import ENVIRONMENT
+from quorate.contrib.pydantic_ai.identity import TOOL_CALLS, find_context
+from quorate.contrib.pydantic_ai.retries import classify_error
 from quorate.contrib.pydantic_ai.snapshots import warn_of_changed_deps
+from quorate.contrib.pydantic_ai.usage import Ledger, attach_usage, find_ledger
 from quorate.scheduling.model.declaration import NAME_MAX
 from quorate.scheduling.model.handler import Handler
+from quorate.scheduling.model.outcomes import Snooze
 from quorate.scheduling.model.task import Retry
-from quorate.workflows import Step
-
-_TOOL_CALLS = (durable_exec.ToolsetCallToolParams, durable_exec.DynamicToolsetCallToolParams)
+from quorate.scheduling.workflows.replay import Call
+from quorate.tasks import ConfiguredTask
 
 
 class _StepTransport(durable_exec.ParameterTransport[Any, Any]):
@@ -69,34 +70,62 @@ class _StepOperation:
     retry: Retry | None
 
     async def __call__(self, params: Any, **_config: object) -> Any:
-        executor = _utils._thread_executor.get()
+        executor, environment = _utils._thread_executor.get(), ENVIRONMENT.get()
+        body, context = environment.body, find_context(params)
+        ledger = find_ledger(body, RunUsage() if context is None else context.usage)
 
         async def execute(**_identity: Any) -> Any:
             # The event loop of the `cluster` fixture runs in virtual time, and cannot wait for a thread.
             threads = contextlib.nullcontext() if current().loop_factory is None else _utils.disable_threads()
             with threads, _utils.using_thread_executor(executor), durable_exec.durable_unit_scope():
-                return await self._execute(_isolate(params))
+                return await self._run_try(_isolate(params), ledger, handle._call)
 
-        step = Step[..., Any](Handler(self._name_step(params), execute, self.retry))
+        handler = Handler(self._name_step(params), execute, self.retry)
+        request = ConfiguredTask[..., Any](handler, {}).request(**environment.identity.identify(params))
+        handle = environment.step_variables.run(body.prepare, request, handler)()
+        recorded: dict[str, Any] = {}
+        if isinstance(params, TOOL_CALLS):
+            ledger.open(handle._call)
         try:
-            recorded = await ENVIRONMENT.get().step_variables.run(step, **_identify(params))
+            recorded = await handle
         except (ModelAPIError, FallbackExceptionGroup) as error:
             _complete_error(error)
             raise
-        if "usage" in recorded:
-            params.ctx.usage.incr(JSON_CODEC.load(RunUsage, recorded["usage"]))
+        finally:
+            if isinstance(params, TOOL_CALLS):
+                ledger.close(handle._call, recorded.get("usage", ""))
         return self.operation.result_codec.load(recorded["result"])
 
-    async def _execute(self, params: Any) -> dict[str, Any]:
-        usage = params.ctx.usage if isinstance(params, _TOOL_CALLS) else RunUsage()
-        usage_before = copy.deepcopy(usage)
-        deps = params.ctx.deps if isinstance(params, _TOOL_CALLS) else None
-        with warn_of_changed_deps(deps):
-            result = await self.operation.handler(params)
-        recorded = {"result": self.operation.result_codec.dump(result)}
-        if usage != usage_before:  # The tool has delegated to another agent.
-            recorded["usage"] = JSON_CODEC.dump(RunUsage, usage - usage_before)
-        return recorded
+    async def _run_try(self, params: Any, ledger: Ledger, call: Call) -> dict[str, Any]:
+        try:
+            with ledger.run_try():
+                if isinstance(params, TOOL_CALLS):
+                    return await self._call_tool(params, ledger, call)
+                if isinstance(params, durable_exec.ModelRequestParams):
+                    ledger.check_request(params.run_context.usage_limits)
+                result = await self.operation.handler(params)
+        except Exception as error:
+            if self.retry is not None:
+                classify_error(error, self.retry)
+            raise
+        response = getattr(result, "response", result)  # A stream has its events too.
+        if isinstance(response, ModelResponse):
+            fill_response_cost(response)
+        return {"result": self.operation.result_codec.dump(result)}
+
+    async def _call_tool(self, params: Any, ledger: Ledger, call: Call) -> dict[str, Any]:
+        params = replace(params, ctx=replace(params.ctx, usage=ledger.live))
+        try:
+            with warn_of_changed_deps(params.ctx.deps):
+                result = await self.operation.handler(params)
+            recorded = {"result": self.operation.result_codec.dump(result)}
+        except Snooze:  # It records no error, so its usage is left to the next try that ends.
+            raise
+        except Exception as error:
+            attach_usage(error, ledger.take(call))
+            raise
+        usage = ledger.take(call)
+        return recorded | {"usage": usage} if usage else recorded
 
     def _name_step(self, params: Any) -> str:
         """Omit the model and the toolset from the common names, so that a deploy can change them."""
@@ -135,16 +164,3 @@ def _complete_error(error: Exception) -> None:
     for name, default in defaults.items():
         if not hasattr(error, name):
             setattr(error, name, default)
-
-
-def _identify(params: Any) -> dict[str, Any]:
-    """Return what a replay must repeat in order to receive the recorded result of an operation."""
-    if isinstance(params, _TOOL_CALLS):
-        call = params.ctx._tool_call  # Unlike the validated arguments, it has no defaults that could vary.
-        return {"args": None if call is None else call.args_as_json_str(), "call": params.ctx.tool_call_id}
-    if not isinstance(params, durable_exec.ModelRequestParams):
-        return {}
-    prompt = params.run_context.prompt
-    if prompt is not None and not isinstance(prompt, str):
-        prompt = [part for part in prompt if isinstance(part, str)]
-    return {"prompt": prompt, "request": params.run_context.run_step}
