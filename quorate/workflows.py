@@ -9,7 +9,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, Protocol, Self, TypeVar, Unpack, cast, overload
 
 from quorate.conversion.converter import Converter
-from quorate.conversion.durations import Duration
+from quorate.conversion.durations import Duration, to_seconds
 from quorate.conversion.plain import ConversionError, convert_named, encode_json
 from quorate.conversion.requests import normalize_request
 from quorate.conversion.restoration import restoring
@@ -74,7 +74,7 @@ def workflow(
 
     Args:
         name: Handler name, as for `quorate.task`.
-        **options: See `HandlerOptions`. `timeout` limits each inline step, and not the time that the workflow waits.
+        **options: See `HandlerOptions`. `timeout` is the default for its steps, and does not limit its waits.
             `throttle` counts a workflow from its start to its end, including its waits.
 
     Returns:
@@ -110,9 +110,19 @@ class StepDecorator(Protocol):
 @overload
 def step(name: Callable[P, R], /) -> Step[P, R]: ...
 @overload
-def step(name: str | None = None, *, retry: Retry | None = None, compare_arguments: bool = True) -> StepDecorator: ...
 def step(
-    name: str | Callable[..., Any] | None = None, *, retry: Retry | None = None, compare_arguments: bool = True
+    name: str | None = None,
+    *,
+    retry: Retry | None = None,
+    timeout: Duration | None = None,
+    compare_arguments: bool = True,
+) -> StepDecorator: ...
+def step(
+    name: str | Callable[..., Any] | None = None,
+    *,
+    retry: Retry | None = None,
+    timeout: Duration | None = None,
+    compare_arguments: bool = True,
 ) -> Any:
     """Declare a function as an inline step, which a workflow runs in its own worker and records in its journal.
 
@@ -122,6 +132,7 @@ def step(
     Args:
         name: The name in the journal. Defaults to the function's name.
         retry: Retry policy. By default, the first error is raised in the workflow.
+        timeout: Seconds allowed for each try from its start, or 0 for no limit. Defaults to the workflow's `timeout`.
         compare_arguments: Whether a replay must repeat the arguments of the recorded calls of this step. If false,
             those calls are matched with the journal by their order alone.
 
@@ -130,15 +141,22 @@ def step(
 
     Raises:
         TypeError: An annotation is not supported, or the function is a method or class.
-        ValueError: The name or the retry policy is invalid.
+        ValueError: The name, the retry policy or the timeout is invalid.
     """
 
     def declare(function: Callable[P, R]) -> Step[P, R]:
         check_function(function, caller := find_caller(), "step")
         step_name = name if isinstance(name, str) else getattr(function, "__name__", "").strip("<>")
         policy = None if retry is None else parse_retry(retry)
-        local_types = find_local_types(caller)
-        return Step(Handler(step_name, function, policy, compare_arguments=compare_arguments, local_types=local_types))
+        handler = Handler(
+            step_name,
+            function,
+            policy,
+            timeout_s=to_seconds(timeout),
+            compare_arguments=compare_arguments,
+            local_types=find_local_types(caller),
+        )
+        return Step(handler)
 
     return declare(name) if callable(name) else declare
 

@@ -58,6 +58,8 @@ from quorate.scheduling.model.task import Attempt, NewTask, TaskError, TaskId, d
 from quorate.scheduling.model.types import TRACEPARENT_PATTERN, trace_log_fields
 
 if TYPE_CHECKING:
+    from concurrent.futures import Future
+
     import structlog
 
     from quorate.node.handlers.ports import AttemptRecorder, WorkflowBody
@@ -156,6 +158,8 @@ class Context:
     """Internal runtime of the workflow whose body has this context."""
     origin: "Context | None" = None
     """Internal link from the context of an inline step to that of its workflow."""
+    calls_in_pools: "set[Future[Any]] | None" = None
+    """Internal record of the unfinished calls that an inline step has given to thread pools."""
     has_lease: Callable[[], bool] | None = None
     """Internal check of the peer's lease, which unlike `lost` reflects a renewal. Without it, a loss is final."""
     unreadable_blobs: Mapping[BlobId, ValueLostError] | None = None
@@ -202,21 +206,29 @@ class Context:
         self.started_at = self._clock.monotonic()
         self._deadline = self._log = None
 
-    def for_step(self, call_id: TaskId, handler: str, args: bytes, number: int) -> "Context":
-        """Create the context of an inline step, which shares this one's signals and log. For internal use."""
+    def for_step(self, call_id: TaskId, handler: str, args: bytes, number: int, timeout_ms: int) -> "Context":
+        """Create the context of an inline step, which shares only this one's log. For internal use."""
         step = copy.copy(self)
         step.assignment = msgspec.structs.replace(
             self.assignment,
             handler=handler,
             args=args,
             attempt=number,
+            timeout_ms=timeout_ms,
             results={},
             checkpoints=(),
             has_recorded_arguments=True,
         )
         step.call_id, step.handler, step.attempt = call_id, handler, number
         step.origin, step.workflow, step._log, step._results = self, None, None, None
+        step.notifier, step.calls_in_pools = self.notifier.create_sibling(), set()
+        step.cancelled = self.cancelled.create_sibling(step.notifier)
+        step.lost = self.lost.create_sibling(step.notifier)
         return step
+
+    def start_clock(self) -> None:
+        """Begin to count the timeout of an inline step. For internal use."""
+        self.started_at, self._deadline = self._clock.monotonic(), None
 
     @property
     def failure(self) -> TaskError | None:
@@ -317,7 +329,7 @@ class Context:
 
     @property
     def deadline(self) -> Deadline:
-        """The time by which this attempt must finish."""
+        """The time by which this attempt, or this try of an inline step, must finish."""
         if self._deadline is None:
             self._deadline = Deadline(self.assignment, self.started_at, self._clock, self.cluster_time_ms())
         return self._deadline

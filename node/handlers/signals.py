@@ -66,6 +66,10 @@ class SignalNotifier:
         self._condition: threading.Condition | None = None
         self._listeners: tuple[Callable[[], None], ...] = ()
 
+    def create_sibling(self) -> "SignalNotifier":
+        """Create a notifier of the same kind, for an inline step."""
+        return SignalNotifier()
+
     def notify(self) -> None:
         """Wake all waiters and call the listeners. The caller must hold `lock`."""
         if self._condition is not None:
@@ -107,6 +111,10 @@ class CancellationSignal:
     def __init__(self, notifier: SignalNotifier) -> None:
         self._notifier = notifier
         self.reason = ""
+
+    def create_sibling(self, notifier: SignalNotifier) -> "CancellationSignal":
+        """Create an unset signal of the same kind, for an inline step. For internal use."""
+        return type(self)(notifier)
 
     def __bool__(self) -> bool:
         self._notifier.is_watched = True
@@ -150,6 +158,9 @@ class LeaseSignal(CancellationSignal):
         super().__init__(notifier)
         self._remaining_s = remaining_s
         self._is_notified = False
+
+    def create_sibling(self, notifier: SignalNotifier) -> "LeaseSignal":
+        return LeaseSignal(notifier, self._remaining_s)
 
     @property
     def reason(self) -> str:

@@ -7,6 +7,7 @@ The wrappers change nothing for callers outside a handler.
 
 import contextvars
 import functools
+import sys
 import threading
 import weakref
 from collections.abc import Callable
@@ -22,6 +23,29 @@ _owners = weakref.WeakKeyDictionary[threading.Thread, Context]()
 def find_submitting_context() -> Context | None:
     """Return the context that must stage the caller's tasks, or None if the caller does not work for a handler."""
     return current_or_none() or (_owners.get(threading.current_thread()) if _owners else None)
+
+
+def has_running_threads(step: Context) -> bool:
+    """Return whether an inline step that has ended has left work in other threads.
+
+    A thread of its own counts only if the step was stopped. Otherwise, the step has chosen to leave it running.
+    """
+    if step.calls_in_pools or not step.cancelled.reason:
+        return bool(step.calls_in_pools)
+    return any(_owners.get(thread) is step and _runs_application(thread, step) for thread in threading.enumerate())
+
+
+def _runs_application(thread: threading.Thread, step: Context) -> bool:
+    """Return False for the thread of a library, which may start it on first use and then keep it for all callers."""
+    function = getattr(thread, "_target", None) or getattr(thread, "function", None) or thread.run
+    while isinstance(function, functools.partial):
+        function = function.func
+    module = str(getattr(function, "__module__", ""))
+    package = module.partition(".")[0]
+    if step.definition is not None and package == step.definition.function.__module__.partition(".")[0]:
+        return True
+    is_installed = "-packages" in (getattr(sys.modules.get(module), "__file__", None) or "")
+    return not (is_installed or package == "quorate" or package in sys.stdlib_module_names)
 
 
 def start_worker_thread(target: Callable[[], object], name: str) -> threading.Thread | None:
@@ -54,8 +78,13 @@ def track_handler_threads() -> None:
         start(thread)
 
     def submit_and_track(pool: ThreadPoolExecutor, fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Future[Any]:
-        context = find_submitting_context()
-        return submit(pool, fn if context is None else functools.partial(_call_for, context, fn), *args, **kwargs)
+        if (context := find_submitting_context()) is None:
+            return submit(pool, fn, *args, **kwargs)
+        future = submit(pool, functools.partial(_call_for, context, fn), *args, **kwargs)
+        if context.calls_in_pools is not None:
+            context.calls_in_pools.add(future)
+            future.add_done_callback(context.calls_in_pools.discard)
+        return future
 
     threading.Thread.start = start_and_track  # type: ignore[method-assign,assignment]
     ThreadPoolExecutor.submit = submit_and_track  # type: ignore[method-assign,assignment]

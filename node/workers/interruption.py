@@ -5,7 +5,7 @@ exception is therefore sent only while the thread is in the application's code, 
 is still pending when the handler returns. A handler that is inside Quorate's code gets it when that call returns.
 
 Invariants:
-- `Interrupted` is raised at most once per attempt, and not at all if the attempt's asyncio task was cancelled first.
+- `Interrupted` is raised at most once per attempt or step, and not at all if its asyncio task was cancelled first.
   A child task that blocks the event loop gets an exception of its own, which lets the attempt's task be cancelled.
 - It is not raised inside Quorate's code, nor inside `logging`, whose locks the other attempts of the worker need.
 """
@@ -28,6 +28,7 @@ from typing import Any, TypeVar
 from quorate.node.handlers.context import Context, current_in
 from quorate.node.workers.errors import TRACEBACK_MAX, sanitize
 from quorate.platforms import query_psutil
+from quorate.scheduling.model.journal import STEP_START_SLACK_MS
 from quorate.scheduling.model.outcomes import Interrupted
 from quorate.scheduling.model.task import Attempt, TaskError
 
@@ -38,6 +39,8 @@ COOPERATIVE_S = 5.0
 SHUTDOWN_COOPERATIVE_S = 1.0
 CLEANUP_S = 6.0
 """A handler is stuck if it still runs this long after it was asked to stop, and after it was interrupted."""
+STEP_CHECK_S = 0.5
+"""The time in which a worker notices that a step is due, and begins to record that."""
 STACK_FRAMES = 30
 STACK_HEADER = "Stack of the handler when it was asked to stop (most recent call last):\n"
 FAULT_STACK_HEADER = "Stack of the handler (most recent call last):\n"
@@ -85,6 +88,14 @@ def grace_s(context: Context) -> float:
     return SHUTDOWN_COOPERATIVE_S if context.cancelled.reason == "draining" else COOPERATIVE_S
 
 
+def find_silence_limit_s(attempt: Attempt, step_timeout_ms: int) -> float:
+    """Return how long after its latest write the attempt of a workflow counts as hung.
+
+    The margin lets the worker stop a step alone, before the whole attempt times out.
+    """
+    return (max(attempt.timeout_ms, step_timeout_ms) + STEP_START_SLACK_MS) / 1000 + STEP_CHECK_S
+
+
 def timeout_error(attempt: Attempt, stack: str) -> TaskError:
     message = f"{attempt.handler} timed out after {attempt.timeout_ms / 1000:g} s"
     return TaskError("TimeoutError", message, traceback=stack)
@@ -107,7 +118,7 @@ def _without_collection() -> Iterator[None]:
 
 
 def _find_stack(frame: FrameType | None, *, in_child_task: bool = False) -> tuple[Context | None, list[FrameType]]:
-    """Return the attempt that a thread's innermost frame works for, and the handler's frames, outermost first.
+    """Return the attempt or step that a thread's innermost frame works for, and its frames, outermost first.
 
     With `in_child_task`, look for an asyncio task that a handler has started instead, as `gather` and `wait_for` do.
     """
@@ -122,11 +133,11 @@ def _find_stack(frame: FrameType | None, *, in_child_task: bool = False) -> tupl
             break
         frames.append(frame)
         frame = frame.f_back
-    return (None, []) if context is None else (context.origin or context, frames[::-1])
+    return (None, []) if context is None else (context, frames[::-1])
 
 
 def find_child_frames(context: Context, loop_thread: int | None) -> list[FrameType]:
-    """Return the frames of the attempt's child task that the event loop is running, if there is one."""
+    """Return the frames of the child task of an attempt or step that the event loop is running, if there is one."""
     with _without_collection():
         top = sys._current_frames().get(loop_thread or 0)
     owner, frames = _find_stack(top, in_child_task=True)
@@ -150,6 +161,13 @@ def find_threads(context: Context, greenlet: Any = None, ignored: Container[int]
         tops = sys._current_frames() if greenlet is None else {0: greenlet.gr_frame}
     stacks = {thread: _find_stack(frame) for thread, frame in tops.items() if thread not in ignored}
     return {thread: frames for thread, (owner, frames) in stacks.items() if owner is context and frames}
+
+
+def find_loop_owner(loop_thread: int | None) -> Context | None:
+    """Return the attempt or step whose code the event loop is running."""
+    with _without_collection():
+        top = sys._current_frames().get(loop_thread or 0)
+    return _find_stack(top)[0] or _find_stack(top, in_child_task=True)[0]
 
 
 def awaiting_frames(coroutine: Any) -> list[FrameType]:

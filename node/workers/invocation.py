@@ -89,9 +89,7 @@ async def invoke_async_handler(handler: Handler, context: Context) -> AttemptOut
     try:
         if (problem := prepare_arguments(handler, context)) is not None:
             return _fail(problem, context) if isinstance(problem, TaskError) else problem
-        call = _call_async(handler, context)
-        # The steps of a workflow share its signals, and the workflow cancels them.
-        value = await (await_interruptibly(context, call) if context.origin else await_until_stopped(call, context))
+        value = await await_until_stopped(_call_async(handler, context), context)
         return _succeed(value, handler, context)
     except GeneratorExit:
         raise

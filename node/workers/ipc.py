@@ -40,6 +40,8 @@ FRAME_MAX_BYTES = 1024 * 1024 * 1024
 _HEADER_BYTES = 4
 DELIVERIES_MAX = 10_000
 """Maximum number of outbox deliveries that wait for their hooks, in the peer and in a worker. Others are logged."""
+STUCK_STEP = "a step did not stop"
+"""The reason in `AttemptStack` for a workflow whose steps can be ended only by killing the worker."""
 NAMESPACE_WORKERS = 4
 """The number of shared workers beyond `max_processes` that may be started to keep namespaces apart."""
 SUSPECT_WORKERS = 4

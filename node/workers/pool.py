@@ -50,6 +50,7 @@ from quorate.node.workers.culprits import describe_location
 from quorate.node.workers.interruption import CLEANUP_S, join_stack, timeout_error
 from quorate.node.workers.ipc import (
     DELIVERIES_MAX,
+    STUCK_STEP,
     AttemptFinished,
     AttemptInterrupted,
     AttemptStack,
@@ -521,6 +522,7 @@ class WorkerPool:
             reply(Refused("forbidden", denial, "namespace"))
         elif isinstance(message.request, AppendJournal):
             self._note_progress(job, math.inf)
+            job.step_timeout_ms, job.delayed_s = message.request.step_timeout_ms, 0.0
             self.request_listener(_bind_to_attempt(job.attempt, message.request), partial(reply_to_write, job))
         else:
             self.request_listener(_bind_to_attempt(job.attempt, message.request), reply)
@@ -539,7 +541,8 @@ class WorkerPool:
             case ProgressUpdate(task, fence) if (job := self._jobs.get((task, fence))) and job.worker is worker:
                 job.progress = message.progress
             case AttemptStack(slot, reason, stack) if job := worker.jobs.get(slot):
-                job.cancelled, job.stack, job.stuck_at = job.cancelled or reason, stack, self.clock.now() + CLEANUP_S
+                job.cancelled, job.stack = job.cancelled or reason, stack
+                job.stuck_at = self.clock.now() + (0.0 if reason == STUCK_STEP else CLEANUP_S)
                 self._report_stopping(worker, job)
             case AttemptInterrupted(slot):
                 self.supervisor.drain(worker, "a handler was interrupted")

@@ -81,6 +81,7 @@ from quorate.node.workers.ipc import (
     ABANDONED,
     DELIVERIES_MAX,
     NO_SLOT,
+    STUCK_STEP,
     Activity,
     ActivityKind,
     AttemptFinished,
@@ -106,6 +107,7 @@ from quorate.node.workers.ipc import (
     WorkerSettings,
     WorkerStarting,
 )
+from quorate.node.workers.step_watch import StepWatch
 from quorate.node.workers.thread_pool import ThreadPool
 from quorate.node.workers.workflow_hosts import WorkflowHost, WorkflowHosts
 from quorate.scheduling.model.handler import Handler
@@ -175,6 +177,8 @@ class AttemptChannel:
         self._attempt = attempt
         self.step_tasks: dict[asyncio.Task[Any], None] = {}
         """The asyncio tasks of a workflow's running steps, oldest first."""
+        self.step_interruptions: dict[Context, Interruption] = {}
+        """Like `interruption`, for the steps that have had their time to stop."""
 
     def send(self, request: RpcRequest, reply: Callable[[RpcResponse], None], *, batch: bool = False) -> int:
         """Send a request to the peer, and return its number. `reply` must not block."""
@@ -232,8 +236,11 @@ class AttemptChannel:
             self.interrupt_on_return()
 
     def interrupt_on_return(self) -> None:
-        if self.interruption is not None and not self._runner.is_forked:
-            self.interruption.raise_on_return()
+        interruption = self.interruption
+        if self.step_interruptions and (caller := find_submitting_context()) is not None:
+            interruption = self.step_interruptions.get(caller, interruption)
+        if interruption is not None and not self._runner.is_forked:
+            interruption.raise_on_return()
 
     def is_attributable(self) -> bool:
         """Return whether the calling thread or asyncio task certainly works for the attempt's namespace."""
@@ -352,10 +359,11 @@ class AttemptRunner:
         self._gevent = sys.modules["gevent"] if monkey is not None and monkey.is_module_patched("threading") else None
         self._pid = os.getpid()
         self.workflows = WorkflowHosts(
-            self.clock, may_interrupt=self._may_interrupt, has_greenlets=self._gevent is not None
+            self.clock, may_interrupt=self.may_interrupt, has_greenlets=self._gevent is not None
         )
         self.threads = ThreadPool[Callable[[], None]](operator.call, settings.min, start_threads=not self.isolated)
         self.loop = HandlerLoop(settings.max_threads, self.state, uses_greenlets=self._gevent is not None)
+        self.steps = StepWatch(self)
         self._active: dict[int, ActiveAttempt] = {}
         self._async_slots: set[int] = set()
         self.requests: dict[int, Callable[[RpcResponse], None]] = {}
@@ -607,9 +615,9 @@ class AttemptRunner:
         if channel.stopped_at:
             return
         channel.stopped_at = self.clock.now()
-        threads = find_threads(context, channel.greenlet, self.workflows.blocked_threads)
-        frames = threads.get(channel.thread or self.loop.thread or 0) or next(iter(threads.values()), [])
-        frames = frames or find_child_frames(context, self.loop.thread)
+        frames = self._find_frames(context, channel)
+        for step in () if channel.workflow is None else channel.workflow.execution.list_steps():
+            frames = frames or self._find_frames(step.context, channel)
         is_starved = handler.is_async and not frames and self._is_loop_blocked
         host, task = channel.workflow, channel.task
         if host is not None and channel.thread is None:
@@ -621,12 +629,34 @@ class AttemptRunner:
         if self.state.started_at(slot) and not is_starved:
             self.send(AttemptStack(slot, reason, format_stack(frames)), True)
         context.cancelled.set(reason)
-        if self._may_interrupt:
+        if self.may_interrupt:
             self._stopping[slot] = active
             self._wake_monitor.set()
 
+    def _find_frames(self, context: Context, channel: AttemptChannel) -> list[FrameType]:
+        threads = find_threads(context, channel.greenlet, self.workflows.blocked_threads)
+        frames = threads.get(channel.thread or self.loop.thread or 0) or next(iter(threads.values()), [])
+        return frames or find_child_frames(context, self.loop.thread)
+
+    def _check_steps(self) -> None:
+        self.steps.check()
+        if self._is_loop_blocked:
+            for active in list(self._active.values()):
+                if (host := active.channel.workflow) is not None:
+                    host.wake_if_due()
+        if self.steps.has_stuck_step and self.signals is not None:
+            self._give_up_stuck_steps()
+
+    def _give_up_stuck_steps(self) -> None:
+        """Let the peer kill this worker if nothing but stuck steps would be lost. Until then, their workflows go on."""
+        running = [active for active in list(self._active.values()) if not active.channel.stopped_at]
+        hosts = [active.channel.workflow for active in running]
+        if all(host is not None and host.execution.has_only_stuck_steps for host in hosts):
+            for active in running:
+                self._stop(active, STUCK_STEP)
+
     @property
-    def _may_interrupt(self) -> bool:
+    def may_interrupt(self) -> bool:
         return self.signals is not None or self.settings.interrupt_in_process
 
     @property
@@ -642,13 +672,15 @@ class AttemptRunner:
                     del self._stopping[slot]
             elif now - channel.stopped_at >= grace_s(context) and not context.notifier.is_interrupted:
                 if channel.interruption is None:
-                    channel.interruption = Interruption(context, partial(self._announce, active), channel.greenlet)
+                    channel.interruption = Interruption(
+                        context, partial(self.announce_interruption, active), channel.greenlet
+                    )
                 blocked = self.workflows.blocked_threads
                 channel.interruption.try_from_outside(signals_main_thread=self.isolated, ignored=blocked)
                 if self._is_loop_blocked:
                     channel.interruption.try_child_task(self.loop.thread)
 
-    def _announce(self, active: ActiveAttempt) -> None:
+    def announce_interruption(self, active: ActiveAttempt) -> None:
         if not active.channel.is_announced and self._active.get(active.slot) is active:
             active.channel.is_announced = True
             self.send(AttemptInterrupted(active.slot), True)
@@ -657,8 +689,9 @@ class AttemptRunner:
     def on_interrupt_signal(self, frame: FrameType | None) -> None:
         """Raise `Interrupted` on the main thread of an isolated worker, if it is due."""
         for active in list(self._active.values()):
-            if active.channel.interruption is not None and not self.is_forked:
-                active.channel.interruption.raise_in(frame)
+            for interruption in (active.channel.interruption, *active.channel.step_interruptions.copy().values()):
+                if interruption is not None and not self.is_forked:
+                    interruption.raise_in(frame)
 
     @property
     def is_forked(self) -> bool:
@@ -686,6 +719,7 @@ class AttemptRunner:
                 lost_at = min(lost_at, self.clock.now())
                 self._signal_lost_lease(is_overdue=self.clock.now() - lost_at >= LOST_GRACE_S)
             self._interrupt_overdue()
+            self._check_steps()
             self._retry_refused_threads()
             self.workflows.check(is_idle=self._monitor_is_idle and self._is_idle)  # An attempt may have just arrived.
             self._check_activities()
@@ -738,7 +772,9 @@ class AttemptRunner:
         self._monitor_is_idle, self._is_idle = self._is_idle, True
         if self._active or self._stopping:
             self._monitor_is_idle = False
-        return IDLE_HEARTBEAT_S if self._monitor_is_idle else STOP_POLL_S if self._stopping else HEARTBEAT_S
+        if self._monitor_is_idle:
+            return IDLE_HEARTBEAT_S
+        return STOP_POLL_S if self._stopping or self.steps.is_urgent else HEARTBEAT_S
 
     def _find_retire_reason(self) -> str:
         if self._is_signalled():

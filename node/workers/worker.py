@@ -30,6 +30,7 @@ from quorate.node.system.build import BUILD
 from quorate.node.system.host import child_environment, process_cpu_s
 from quorate.node.workers import reaper
 from quorate.node.workers.culprits import ActivityWatch
+from quorate.node.workers.interruption import find_silence_limit_s
 from quorate.node.workers.invocation import copy_variables
 from quorate.node.workers.ipc import (
     GREETING_MAX_BYTES,
@@ -94,6 +95,8 @@ class WorkerJob:
     queued_at: float = field(default_factory=time.monotonic)
     progress_at: float = field(default_factory=time.monotonic)
     """When the attempt was queued or its latest journal write was answered. It is infinite during a write."""
+    step_timeout_ms: int = 0
+    """`AppendJournal.step_timeout_ms` of the latest write."""
     worker: "Worker | None" = None
     slot: int = 0
     cancelled: str = ""
@@ -121,9 +124,13 @@ class WorkerJob:
     """The `Attempt.group_size` with which the task is requeued if the attempt is lost."""
 
     def is_due(self, now: float, extension_s: float) -> bool:
-        """Return whether the attempt has run for its timeout and `extension_s`."""
-        timeout_s = self.attempt.timeout_ms / 1000
-        return timeout_s > 0 and now - self.started_at >= timeout_s + extension_s
+        """Return whether the attempt has run for its timeout and `extension_s`. A workflow's writes restart it."""
+        if not self.attempt.timeout_ms:
+            return False
+        if not self.is_workflow:
+            return now - self.started_at >= self.attempt.timeout_ms / 1000 + extension_s
+        silent_s = now - max(self.started_at, self.progress_at)
+        return silent_s >= find_silence_limit_s(self.attempt, self.step_timeout_ms) + extension_s
 
     @property
     def key(self) -> tuple[TaskId, int]:

@@ -253,6 +253,12 @@ class WorkflowHost:
             self._timer.cancel()
         self._timer = None if delay_s is None else asyncio.get_running_loop().call_later(delay_s, self._on_timer)
 
+    def wake_if_due(self) -> None:
+        """Stand in for the timer while the event loop is blocked."""
+        if time.monotonic() >= self._timer_at:
+            self._timer_at = math.inf
+            self.notify()
+
     def _on_timer(self) -> None:
         self._timer, self._timer_at = None, math.inf
         self.notify()
@@ -280,16 +286,14 @@ class WorkflowHost:
             self._busy_s += time.monotonic() - started_at
             self._report_step(step, outcome)
 
-        task = step.start_task(on_end)
+        task = step.start_task(partial(self._runner.steps.begin, active, step), on_end)
         active.channel.step_tasks[task] = None
-
-    def cancel_step(self, step: StepRun) -> None:
-        self._runner.loop.call_soon(step.cancel_task)
 
     def _run_step(self, active: "ActiveAttempt", step: StepRun) -> None:
         if not step.take() or self._runner.enter(active, ActivityKind.STEP) == ABANDONED:
             return
         started_at, cpu_s = time.monotonic(), time.thread_time()
+        self._runner.steps.begin(active, step)
         outcome = step.invoke(partial(self._runner.run_on_loop, active))
         self._runner.exit_if_forked()
         active.channel.thread, note = None, active.channel.note
@@ -300,6 +304,8 @@ class WorkflowHost:
 
     def _report_step(self, step: StepRun, outcome: AttemptOutcome) -> None:
         """Report an outcome and, if possible, write it from this thread, which saves waking the function."""
+        if not self._runner.steps.end(step, outcome):
+            return
         has_turn = self._turn.borrow()
         step.report(outcome)
         if not has_turn:

@@ -185,9 +185,6 @@ class Recorder:
     def start_step(self, step: StepRun) -> None:
         self._steps.append(step)
 
-    def cancel_step(self, step: StepRun) -> None:
-        """Let the step finish, because no sample step waits."""
-
     def notify(self) -> None:
         """Do nothing, because every event is posted by this thread."""
 

@@ -61,6 +61,9 @@ class VirtualAttempt(LockstepThread):
         if seconds is not None:
             self.resume_after(seconds, STEP_S)
         self.park()
+        self.interrupt_if_overdue()
+
+    def interrupt_if_overdue(self) -> None:
         if self.clock.monotonic() - self.stopped_at >= grace_s(self.context):
             Interruption(self.context).raise_on_return()
 
@@ -93,6 +96,9 @@ class VirtualWaker(SignalNotifier):
     def __init__(self, run: VirtualAttempt) -> None:
         super().__init__()
         self.run = run
+
+    def create_sibling(self) -> "VirtualWaker":
+        return VirtualWaker(self.run)
 
     def notify(self) -> None:
         super().notify()

@@ -22,10 +22,22 @@ from quorate.consensus.protocol.handler_rpc import AwaitGrant, RpcRequest, RpcRe
 from quorate.netsim.world.clock import ContinuousClock
 from quorate.netsim.world.cluster import SimProcess
 from quorate.netsim.world.workers import SLOTS
+from quorate.node.handlers.context import Context, current_or_none
 from quorate.node.handlers.registry import HandlerRegistry
 from quorate.node.handlers.signals import LEASE_POLL_S, LOST_GRACE_S
-from quorate.node.workers.interruption import CLEANUP_S, find_threads, format_stack, grace_s, timeout_error
+from quorate.node.workers.interruption import (
+    CLEANUP_S,
+    STEP_CHECK_S,
+    Interruption,
+    awaiting_frames,
+    find_silence_limit_s,
+    find_threads,
+    format_stack,
+    grace_s,
+    timeout_error,
+)
 from quorate.node.workers.invocation import copy_variables, invoke_handler
+from quorate.node.workers.ipc import STUCK_STEP
 from quorate.node.workers.output import capture_log_records, copy_printed_lines
 from quorate.node.workers.workflows.development import warn_of_changed_arguments
 from quorate.node.workers.workflows.driver import HANDOVER
@@ -151,7 +163,13 @@ class _Run(VirtualAttempt):
     def _schedule_start(self) -> None:
         self.resume_after(0.0, START_S)
         if self.attempt.timeout_ms:
-            self._after(self.attempt.timeout_ms / 1000, partial(self.stop, "timeout"))
+            self._schedule_timeout()
+
+    def _schedule_timeout(self) -> None:
+        self._after(self.attempt.timeout_ms / 1000, partial(self.stop, "timeout"))
+
+    def _format_stack(self) -> str:
+        return format_stack(next(iter(find_threads(self.context).values()), []))
 
     def resume_after(self, delay_s: float, at_least_s: tuple[float, float] | None = None) -> None:
         minimum_s = 0.0 if at_least_s is None else self._process.work_rng.between(*at_least_s)
@@ -216,7 +234,7 @@ class _Run(VirtualAttempt):
     def stop(self, reason: str) -> None:
         if self.context.cancelled.reason:
             return
-        stack = format_stack(next(iter(find_threads(self.context).values()), []))
+        stack = self._format_stack()
         if reason == "timeout":
             self._timeout = Failed(timeout_error(self.attempt, stack), self.attempt.timeout_ms)
         self.stopped_at = self.clock.monotonic()
@@ -257,10 +275,21 @@ class _Run(VirtualAttempt):
         self._world.after(0.0, send)
 
 
+@dataclass(eq=False)
+class _StartedStep:
+    step: StepRun
+    due_at: float
+    stopped_at: float = math.inf
+    blocks_since: float | None = None
+    """Set while an async step keeps the event loop in a blocking call, as `asyncio.to_thread` does here."""
+
+
 class _WorkflowRun(_Run):
     """Implements `Host` on one thread, which takes turns between the function, its steps and their event loop."""
 
     def __init__(self, pool: LockstepWorkers, attempt: Attempt, handler: Handler) -> None:
+        self._hangs_at = self._checks_at = math.inf
+        """When the attempt times out unless it writes again, and when that is next checked."""
         super().__init__(pool, attempt, handler)
         capture_log_records()  # As in a real worker, a replay must not repeat any output.
         copy_printed_lines()
@@ -275,6 +304,10 @@ class _WorkflowRun(_Run):
         self._blocking_step: StepRun | None = None
         self._tasks: set[asyncio.Task[AttemptOutcome]] = set()
         self._loop_calls: list[Callable[[], None]] = []
+        self._started: dict[Context, _StartedStep] = {}
+        self._is_in_step = False
+        """Whether a synchronous step has the thread. The async steps then run whenever it pauses."""
+        self._woken: asyncio.Future[None] | None = None
         self._is_notified = False
         self._notified: asyncio.Future[None] | None = None
 
@@ -355,7 +388,12 @@ class _WorkflowRun(_Run):
     def _wait(self, timeout_s: float | None) -> None:
         step, self._blocking_step = self._blocking_step, None
         if step is not None and step.take():
-            step.report(step.invoke(self._runner.run))
+            self._begin_step(step)
+            self._is_in_step = True
+            try:
+                self._end_step(step, step.invoke(self._runner.run))
+            finally:
+                self._is_in_step = False
             self.check_may_act()
         elif self._tasks or self._loop_calls:
             self._runner.run(self._wait_on_loop(timeout_s))
@@ -374,11 +412,136 @@ class _WorkflowRun(_Run):
             finally:
                 self._notified = None
 
+    def pause(self, seconds: float | None) -> None:
+        has_loop_work = self._tasks or self._loop_calls
+        if self._is_in_step and has_loop_work and asyncio._get_running_loop() is None and self.is_current:
+            self._runner.run(self._pause_on_loop(seconds))
+            self.interrupt_if_overdue()
+        elif (started := self._find_async_caller()) is not None:
+            self._block_loop(started, seconds)
+        else:
+            super().pause(seconds)
+
+    def _find_async_caller(self) -> _StartedStep | None:
+        caller = current_or_none()
+        started = None if caller is None else self._started.get(caller)
+        return started if started is not None and started.step.is_async else None
+
+    def _block_loop(self, blocker: _StartedStep, seconds: float | None) -> None:
+        """Pause inside an async step, without charging the others for that time."""
+        since = blocker.blocks_since = self.clock.monotonic()
+        try:
+            super().pause(seconds)
+        finally:
+            blocker.blocks_since = None
+            for started in self._started.values():
+                started.due_at += 0.0 if started is blocker else self.clock.monotonic() - since
+
+    async def _pause_on_loop(self, seconds: float | None) -> None:
+        self._woken = asyncio.get_running_loop().create_future()
+        try:
+            while self._loop_calls:
+                self._loop_calls.pop(0)()
+            await asyncio.wait([self._woken], timeout=seconds)
+        finally:
+            self._woken = None
+
+    def wake(self) -> None:
+        if self._woken is not None and not self._woken.done():
+            self._woken.set_result(None)
+        super().wake()
+
+    # --- Timeouts ---
+
+    def _schedule_timeout(self) -> None:
+        self._checks_at = math.inf
+        self._restart_timeout(0)
+
+    def _restart_timeout(self, step_timeout_ms: int) -> None:
+        self._hangs_at = self.clock.monotonic() + find_silence_limit_s(self.attempt, step_timeout_ms)
+        self._schedule_check()
+
+    def _schedule_check(self) -> None:
+        if self._hangs_at < self._checks_at:
+            self._checks_at = self._hangs_at
+            self._after(self._hangs_at - self.clock.monotonic(), partial(self._check_timeout, self._hangs_at))
+
+    def _check_timeout(self, checks_at: float) -> None:
+        if checks_at != self._checks_at:
+            return
+        self._checks_at = math.inf
+        if self._hangs_at <= checks_at:
+            self.stop("timeout")
+        else:
+            self._schedule_check()
+
+    def _format_stack(self) -> str:
+        return next(filter(None, [super()._format_stack(), *map(_format_step_stack, self.execution.list_steps())]), "")
+
+    def _begin_step(self, step: StepRun) -> None:
+        started = self._started[step.context] = _StartedStep(step, self.clock.monotonic() + step.timeout_s)
+        step.context.notifier.add_listener(partial(self._note_stop, started))
+        if step.timeout_s:
+            self._after(step.timeout_s, partial(self._time_out_step, started, started.due_at))
+
+    def _end_step(self, step: StepRun, outcome: AttemptOutcome) -> None:
+        self._started.pop(step.context, None)
+        step.report(outcome)
+
+    def _note_stop(self, started: _StartedStep) -> None:
+        if started.step.context.cancelled.reason:
+            started.stopped_at = min(started.stopped_at, self.clock.monotonic())
+
+    def _time_out_step(self, started: _StartedStep, due_at: float) -> None:
+        step = started.step
+        if step.context not in self._started:
+            return
+        if (left_s := started.due_at + self._find_delay_s(started) - due_at) > 0:
+            left_s = max(left_s, STEP_CHECK_S)
+            self._after(left_s, partial(self._time_out_step, started, due_at + left_s))
+            return
+        step.time_out(_format_step_stack(step))
+        if self._is_in_step or self._find_blocker() is not None:
+            self.execution.send_outcome()  # The function's thread cannot record the timeout.
+        self._after(grace_s(step.context) + CLEANUP_S, partial(self._give_up_step, step))
+
+    def _give_up_step(self, step: StepRun) -> None:
+        """Replace the worker as soon as nothing but stuck steps would be lost, as a real peer does."""
+        if step.context not in self._started or self.context.cancelled.reason:
+            return
+        step.is_stuck = True
+        blocker = self._find_blocker()
+        if self._is_in_step or blocker is not None:
+            self.execution.send_outcome()
+        if self.execution.has_only_stuck_steps or (blocker is not None and blocker.step is step):
+            self.context.cancelled.set(STUCK_STEP)
+            self._replace_worker()
+        else:
+            self._after(CLEANUP_S, partial(self._give_up_step, step))
+
+    def _find_blocker(self) -> _StartedStep | None:
+        return next((started for started in self._started.values() if started.blocks_since is not None), None)
+
+    def _find_delay_s(self, started: _StartedStep) -> float:
+        """Return for how long another step has now been keeping the event loop from a step."""
+        blocker = self._find_blocker()
+        since = None if blocker is None or blocker is started else blocker.blocks_since
+        return 0.0 if since is None else self.clock.monotonic() - since
+
+    def interrupt_if_overdue(self) -> None:
+        caller = current_or_none()
+        if caller is None or (started := self._started.get(caller)) is None:
+            super().interrupt_if_overdue()
+        elif self.clock.monotonic() - started.stopped_at >= grace_s(caller):
+            Interruption(caller).raise_on_return()
+
     # --- Requests and steps ---
 
     def send(self, request: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
         if isinstance(request, AppendJournal):
             self._has_run_step |= any(isinstance(each, Ended) and each.result is not None for each in request.records)
+            if self.attempt.timeout_ms:
+                self._restart_timeout(request.step_timeout_ms)
         if not self.is_dead:
             self.send_request(request, reply)
 
@@ -389,11 +552,13 @@ class _WorkflowRun(_Run):
             self._blocking_step = step
 
     def _start_task(self, step: StepRun) -> None:
-        self._tasks.add(task := step.start_task(step.report))
+        self._tasks.add(task := step.start_task(partial(self._begin_step, step), partial(self._end_step, step)))
         task.add_done_callback(self._tasks.discard)
 
-    def cancel_step(self, step: StepRun) -> None:
-        self._loop_calls.append(step.cancel_task)
+
+def _format_step_stack(step: StepRun) -> str:
+    frames = next(iter(find_threads(step.context).values()), [])
+    return format_stack(frames or ([] if step.task is None else awaiting_frames(step.task.get_coro())))
 
 
 def _describe_outcome(outcome: AttemptOutcome) -> str:

@@ -33,6 +33,8 @@ UpdateState = Literal["pending", "replied", "rejected", "unread", "unanswered"]
 Hold = Literal["", "diverged", "value_lost", "journal_full", "needs_intervention"]
 Obstacle = Literal["", "compensated", "continued", "answered", "interrupted", "signal_withdrawn", "journal_lost"]
 """Why an ended workflow cannot be resumed, or "" if it can. See `messages.rejections.OBSTACLES`."""
+STEP_START_SLACK_MS = 1_000
+"""A step that starts this soon after a write needs no further one, because the attempt's timeout has a margin."""
 
 
 class _Event(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
@@ -181,10 +183,14 @@ class CancelRequested(_Event, frozen=True, tag="cancel_requested"):
 
 
 class TimedOut(_Event, frozen=True, tag="timed_out"):
-    """An attempt exceeded its timeout, which fails the inline steps that were running."""
+    """A try of a step has exceeded its timeout. Its `Ended` entry follows when it has stopped.
+
+    Without `call`, the cluster has appended this entry, because an attempt has written nothing for too long.
+    """
 
     stack: str = ""
-    """Where the attempt was, which becomes the traceback of those steps."""
+    """Where the step or the attempt was."""
+    call: TaskId | None = None
 
 
 class Released(_Event, frozen=True, tag="released"):
@@ -213,9 +219,9 @@ class Retried(_Event, frozen=True, tag="retried"):
     """The ended workflow was retried. This voids the cancellation and the calls of the preceding `Raised` entry."""
 
 
-Record = Called | Ended | CallCancelled | Patched | Tick | SignalSkipped | Observed | Replied | Raised
+Record = Called | Ended | CallCancelled | Patched | Tick | SignalSkipped | Observed | Replied | Raised | TimedOut
 """What a workflow appends to its own journal."""
-JournalEvent = Record | Started | Signalled | SignalsWithdrawn | CancelRequested | TimedOut | Released | Retried
+JournalEvent = Record | Started | Signalled | SignalsWithdrawn | CancelRequested | Released | Retried
 
 
 class JournalEntry(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):

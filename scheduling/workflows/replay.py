@@ -98,9 +98,8 @@ class Call(Trigger):
     tries: list[Ended] = field(default_factory=list)
     """The failed or snoozed tries of a step."""
     is_cancelled: bool = False
-    has_timed_out: bool = False
-    """Whether the step was due to run when an attempt timed out."""
-    timeout_stack: str = ""
+    timeout: TimedOut | None = None
+    """The timeout of the step's current try, or of an attempt in which the step was due to run."""
     number: int = 0
     """How many calls the code had requested, including this one."""
     observed_at: int | None = None
@@ -344,12 +343,17 @@ class Replay:
                 release.fire(self.cursor)
             case TimedOut() | Retried():
                 self._retried_ms = 0 if entry.at_ms == self._retried_ms else self._retried_ms
-                for step in self.steps.values():
-                    step.has_timed_out = isinstance(event, TimedOut)
-                    step.timeout_stack = event.stack if isinstance(event, TimedOut) else ""
+                self._note_timeout(event if isinstance(event, TimedOut) else None)
+
+    def _note_timeout(self, timeout: TimedOut | None) -> None:
+        """Mark the steps that a timeout concerns. None stands for a retry, which gives every step a new try."""
+        for step in self.steps.values():
+            is_decided = step.timeout is not None and step.timeout.call is not None
+            if timeout is None or timeout.call == step.id or (timeout.call is None and not is_decided):
+                step.timeout = timeout
 
     def _end(self, call: Call, outcome: Ended) -> None:
-        call.has_timed_out = False
+        call.timeout = None
         self.steps.pop(call.id, None)
         if outcome.retry_ms is None:
             call.outcome, call.payload = outcome, call.payload if call.record.compensates else None

@@ -147,7 +147,7 @@ def test_step_that_waits_for_a_thread_neither_times_out_nor_delays_a_cancellatio
     site.wait_until_inside({"task busy": 2})
     cancelled = site.client.submit(flows.call_step, "busy")
     hurried = site.client.options(timeout=3).submit(flows.call_step, "busy")
-    eventually(lambda: hurried.info().attempt > 12, 60, "the step has waited for longer than its timeout")
+    eventually(lambda: hurried.info().attempt > 1, 60, "the step has waited for longer than its timeout")
     cancelled.cancel()
     assert isinstance(cancelled.exception(10), quorate.TaskCancelledError)
     site.open("busy")

@@ -2,6 +2,7 @@
 
 Invariants:
 - The records, tasks, side effects and signal of a command are applied together or not at all, and only once.
+- Every command that is applied restarts the timeout of its attempt.
 - Only new calls can be rejected for lack of space. Outcomes and cancellations are always recorded.
 """
 
@@ -38,10 +39,13 @@ from quorate.scheduling.model.journal import (
     name_receivers,
 )
 from quorate.scheduling.model.task import NewTask, State, Task, TaskId, unique_key_of
+from quorate.scheduling.model.types import MAX_MS
 
 CALL_CANCELLED = "cancelled_by_parent"
 """The `reason` of a child whose call was cancelled by its workflow."""
 NO_TASKS = StageTasks(())
+TIMEOUT_PRECISION_MS = 500
+"""The end of an attempt's timeout moves by no less than this, so that quick writes need not change the task."""
 
 
 def append(store: Store, command: AppendJournal) -> Done:
@@ -77,6 +81,7 @@ def append(store: Store, command: AppendJournal) -> Done:
         _send_signal(store, task, command.signal)  # This is both the last check and the first change.
     record = workflows.start(store, task)
     _append_records(store, task, record, command)
+    _restart_timeout(store, task, command.step_timeout_ms)
     record.children += [new.id for new in children]
     staged.apply(task)
     for child in children:
@@ -91,6 +96,19 @@ def _load_signals(store: Store, task: Task, command: AppendJournal) -> None:
     record = workflows.start(store, task)
     backlogs.load_page(store, record, command.wanted_signal)
     record.next_number = min(command.number + 1, 1 << 48)
+    _restart_timeout(store, task, command.step_timeout_ms)
+
+
+def _restart_timeout(store: Store, task: Task, step_timeout_ms: int) -> None:
+    """Give the attempt its time again. The timeout of a workflow's attempt only detects that it hangs."""
+    if not task.timeout_ms:
+        return
+    due_ms = min(store.now.elapsed + max(task.timeout_ms, step_timeout_ms) + store.bounds.attempt_grace_ms, MAX_MS)
+    if abs(due_ms - task.due_ms) >= TIMEOUT_PRECISION_MS:
+        store.tasks.touch(task.id)
+        store.timers.adjust(task, -1)
+        task.due_ms = due_ms
+        store.timers.adjust(task, 1)
 
 
 def _link_child(store: Store, workflow: Task, new: NewTask) -> None:

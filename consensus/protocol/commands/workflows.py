@@ -4,7 +4,7 @@ from quorate.consensus.protocol.commands.entry import AttemptCommand, LogStruct
 from quorate.consensus.protocol.commands.tasks import StageTasks
 from quorate.scheduling.model.effects import Effect
 from quorate.scheduling.model.journal import Record, Text, WorkflowStatus
-from quorate.scheduling.model.types import Count, TaskId
+from quorate.scheduling.model.types import Count, Ms, TaskId
 
 
 class OutgoingSignal(LogStruct, frozen=True):
@@ -37,6 +37,8 @@ class AppendJournal(AttemptCommand, frozen=True, tag="append_journal"):
 
     The function is then in the middle of its code, so the `status` is not recorded.
     """
+    step_timeout_ms: Ms = 0
+    """Every write restarts the timeout of its attempt, with this length if it is longer than the task's timeout."""
 
 
 class SendSignal(LogStruct, frozen=True, tag="signal"):

@@ -23,7 +23,7 @@ from quorate.node.http.service import HttpService
 from quorate.node.http.task_info import render_error, render_published
 from quorate.node.http.tasks.actions import propose_change
 from quorate.node.http.tasks.signal_admission import admit_signal, read_signal
-from quorate.scheduling.model.journal import Called, Ended, JournalEntry, Observed, Replied, Signalled
+from quorate.scheduling.model.journal import Called, Ended, JournalEntry, Observed, Replied, Signalled, TimedOut
 from quorate.scheduling.model.task import State, TaskId
 
 
@@ -114,6 +114,8 @@ def render_entry(number: int, entry: JournalEntry) -> JournalEntryInfo:
     elif isinstance(event, Signalled):
         fields["value"] = render_value(event.value)
         fields["start_bytes"] = len(fields.pop("start"))
+    elif isinstance(event, TimedOut):
+        fields["call"] = event.call or ""
     elif isinstance(event, Replied):
         del fields["result"], fields["update_key"]
     elif isinstance(event, Observed) and event.value is not None:

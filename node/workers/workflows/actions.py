@@ -61,6 +61,14 @@ class StepEnded:
 
 
 @dataclass(slots=True)
+class StepTimedOut:
+    """A step has exceeded its timeout, and has been asked to stop. `StepEnded` follows when it has stopped."""
+
+    call: Call
+    stack: str
+
+
+@dataclass(slots=True)
 class StepRejected:
     """A step has changed a variable of the body."""
 
@@ -68,7 +76,8 @@ class StepRejected:
     error: TaskError
 
 
-Event = JournalPage | Answered | ChildrenStaged | ExternalStaged | RemoteStaged | StepEnded | StepRejected
+StepEvent = StepEnded | StepTimedOut | StepRejected
+Event = JournalPage | Answered | ChildrenStaged | ExternalStaged | RemoteStaged | StepEvent
 """A `JournalPage` has entries that the peer has pushed."""
 
 # --- Actions ---

@@ -4,10 +4,12 @@ Invariants:
 - Nothing is started until every committed entry has been delivered, so a divergent replay starts nothing.
 - The outcome of a step is written before any further entry is delivered.
 - No entry is delivered while a request is in flight, or while a synchronous step runs.
-- The attempt suspends only while no step is running, and early enough that a step gets most of the attempt's timeout.
-  The exception is a step that has changed a variable of the body, because only a replay restores the variable.
+- The attempt suspends only while no step is running. The exception is a step that has changed a variable of the body,
+  because only a replay restores the variable.
+- A running step holds back no other work, except that the cleanup of a cancelled workflow waits for cancelled steps.
 """
 
+import enum
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
@@ -24,6 +26,7 @@ from quorate.node.workers.workflows.actions import (
     RemoteStaged,
     StepEnded,
     StepRejected,
+    StepTimedOut,
     Wait,
 )
 from quorate.node.workers.workflows.children import ChildSubmitter
@@ -56,11 +59,19 @@ REPORT_MS = 2_000
 """How long the records of running async steps wait for a write that carries them. Operators see them afterwards."""
 DECIDED_KINDS = ("argument", "result", "signal")
 """The kinds of `Observed` records whose value a replay of the same code could decide differently."""
-IDLE_HANDOVER_SHARE = 0.1
-"""After this share of its timeout, an attempt in which no step is running hands over to a new attempt."""
-BUSY_HANDOVER_SHARE = 0.5
-"""After this share, it starts no step, and hands over when the running ones have ended."""
+TURN_MS = 30_000
+"""An older attempt hands over to a new one when no step is running, so that its slot and its worker can be freed."""
 HANDOVER = "continuing in a new attempt"
+
+
+class Blocker(enum.Enum):
+    """Why an attempt starts no call."""
+
+    JOURNAL_FULL = enum.auto()
+    HANDOVER = enum.auto()
+    """No step is running, and the next attempt should make the calls."""
+    CANCELLED_STEPS = enum.auto()
+    """The workflow is cancelled, and its cleanup must not overlap with the steps that it may undo."""
 
 
 @dataclass
@@ -76,7 +87,7 @@ class BodyReport:
 
 class Driver:
     def __init__(self, replay: Replay, context: Context, report: BodyReport) -> None:
-        self.journal = JournalClient(replay, context, lambda: self.status)
+        self.journal = JournalClient(replay, context, lambda: self.status, self._find_step_timeout_ms)
         self.steps = StepScheduler(replay, context, self.journal)
         self.children = ChildSubmitter(replay, self.journal)
         self.external = ExternalCaller(replay, self.journal)
@@ -106,6 +117,9 @@ class Driver:
             undeclared_signals=tuple(self._report.undeclared_signals)[-MAX_REPORTED_SIGNALS:],
         )
 
+    def _find_step_timeout_ms(self) -> int:
+        return self.steps.find_longest_timeout_ms()
+
     def _list_awaited(self) -> tuple[str, ...]:
         return tuple(sorted(self._replay.list_awaited_signals())[:MAX_REPORTED_SIGNALS])
 
@@ -125,6 +139,8 @@ class Driver:
                 self.external.on_remote_staged(event)
             case StepEnded(call, outcome):
                 self.steps.on_ended(call, outcome)
+            case StepTimedOut(call, stack):
+                self.steps.on_timed_out(call, stack)
             case StepRejected(call, error):
                 self._has_rejected_step = True
                 self.steps.on_ended(call, Failed(error, retry_override="fail"))
@@ -165,49 +181,61 @@ class Driver:
 
     def _start_work(self) -> Action:
         """Do the most urgent thing for a function that has seen every entry."""
-        replay, journal, due_ms = self._replay, self.journal, self._replay.next_due_ms
-        room = journal.page.room - sum([isinstance(record, Called) for record in replay.outbox])
-        has_queued_calls = bool(replay.children or replay.external_calls)
-        is_full = room < (1 if has_queued_calls else 0) or (bool(replay.steps) and not journal.page.room)
-        may_start = not (is_full or self._is_leaving)
-        if may_start and (action := self.children.submit(room)):
+        blocker = self._find_blocker()
+        if blocker is None and (action := self.children.submit(self._room)):
             return action
-        # Without steps, the published values wait for the next write or the suspension, which follows at once.
-        must_publish = replay.publications.pending and (self.steps.running or (may_start and replay.steps))
-        must_report = self._must_report_waits() and not is_full
-        # An idle workflow writes its replies together with its next wait.
-        is_busy = is_full or replay.steps or self.steps.running
-        must_reply = is_busy and any(isinstance(record, Replied) for record in replay.outbox)
-        if must_publish or must_report or must_reply or any(map(self._is_urgent, replay.outbox)):
-            return journal.write()
-        if due_ms is not None and due_ms <= journal.now_ms and not is_full:
-            return journal.write([Tick()])
-        if may_start and (action := self._start_call()):
+        if self._must_write(blocker):
+            return self.journal.write()
+        if blocker is not Blocker.JOURNAL_FULL and self._is_timer_due:
+            return self.journal.write([Tick()])
+        if blocker is None and (action := self._start_call()):
             return action
+        return self._await_async_steps(blocker) if self.steps.running else self._leave(blocker)
+
+    # --- What may start ---
+
+    def _find_blocker(self) -> Blocker | None:
+        """Return why no call may start now, or None if they may."""
+        replay = self._replay
+        if self._room < (1 if self._has_queued_calls else 0) or (replay.steps and not self.journal.page.room):
+            return Blocker.JOURNAL_FULL
         if self.steps.running:
-            return self._await_async_steps(None if is_full else self._find_wake_time(may_start=may_start))
-        if is_full:
-            return self._suspend(None, "the journal has reached its limit in entries or bytes", "journal_full")
-        if (waits := replay.list_unrecorded_waits()[:room]) or replay.outbox:
-            return journal.write(waits)
-        if not may_start and (replay.steps or has_queued_calls):
-            return self._suspend(0, HANDOVER)
-        if self._report.interventions and not has_queued_calls:
-            return self._suspend(None, self._report.interventions[0], "needs_intervention")
-        return self._suspend(self._find_wake_time(may_start=True), self._describe_wait())
+            return Blocker.CANCELLED_STEPS if replay.cancellation.has_fired and self.steps.has_cancelled else None
+        has_had_turn = self.journal.writes > 0 and self._context.elapsed_ms > TURN_MS
+        return Blocker.HANDOVER if has_had_turn or self.steps.has_withdrawn or self.journal.page.is_draining else None
+
+    @property
+    def _room(self) -> int:
+        """How many calls the journal accepts beyond those in the outbox."""
+        return self.journal.page.room - sum([isinstance(record, Called) for record in self._replay.outbox])
+
+    @property
+    def _has_queued_calls(self) -> bool:
+        return bool(self._replay.children or self._replay.external_calls)
+
+    @property
+    def _is_timer_due(self) -> bool:
+        return (due_ms := self._replay.next_due_ms) is not None and due_ms <= self.journal.now_ms
 
     def _start_call(self) -> Action | None:
         action = self.external.start() if self._replay.external_calls else None
         return action or (self.steps.start() if self._replay.steps else None)
 
-    @property
-    def _is_leaving(self) -> bool:
-        """Whether the attempt starts nothing more."""
-        share = BUSY_HANDOVER_SHARE if self.steps.running else IDLE_HANDOVER_SHARE
-        is_old = self.journal.writes > 0 and 0 < share * self._context.assignment.timeout_ms < self._context.elapsed_ms
-        return is_old or self.steps.has_withdrawn or self.journal.page.is_draining
+    # --- What must be written ---
 
-    # --- Writes ---
+    def _must_write(self, blocker: Blocker | None) -> bool:
+        """Return whether something cannot wait for the next write that the attempt needs anyway."""
+        replay, is_full = self._replay, blocker is Blocker.JOURNAL_FULL
+        # Without steps, the published values wait for the next write or the suspension, which follows at once.
+        if replay.publications.pending and (self.steps.running or (blocker is None and replay.steps)):
+            return True
+        if not is_full and self._must_report_waits():
+            return True
+        # An idle workflow writes its replies together with its next wait.
+        is_busy = is_full or replay.steps or self.steps.running
+        if is_busy and any(isinstance(record, Replied) for record in replay.outbox):
+            return True
+        return any(map(self._is_urgent, replay.outbox))
 
     def _must_report_waits(self) -> bool:
         """Return whether the cluster would list the wrong awaited signals for as long as a step runs."""
@@ -240,15 +268,29 @@ class Driver:
             return Proceed()
         return self.journal.write(records)
 
-    # --- Waiting ---
+    # --- Why the attempt waits ---
 
-    def _await_async_steps(self, wake_at_ms: int | None) -> Action:
+    def _await_async_steps(self, blocker: Blocker | None) -> Action:
+        wake_at_ms = None if blocker is Blocker.JOURNAL_FULL else self._find_wake_time(may_start=blocker is None)
         delays_ms = [] if wake_at_ms is None else [max(1, wake_at_ms - self.journal.now_ms)]
         if self._replay.outbox:
             delays_ms.append(self.journal.written_at_ms + REPORT_MS - self._context.elapsed_ms)
             if delays_ms[-1] <= 0:
                 return self.journal.write()
-        return Wait(min(delays_ms) / 1000 if delays_ms else None)
+        return self.steps.wait(*delays_ms)
+
+    def _leave(self, blocker: Blocker | None) -> Action:
+        """Record the waits of a function that has no running step, and suspend the workflow with the reason."""
+        replay = self._replay
+        if blocker is Blocker.JOURNAL_FULL:
+            return self._suspend(None, "the journal has reached its limit in entries or bytes", "journal_full")
+        if (waits := replay.list_unrecorded_waits()[: self._room]) or replay.outbox:
+            return self.journal.write(waits)
+        if blocker is Blocker.HANDOVER and (replay.steps or self._has_queued_calls):
+            return self._suspend(0, HANDOVER)
+        if self._report.interventions and not self._has_queued_calls:
+            return self._suspend(None, self._report.interventions[0], "needs_intervention")
+        return self._suspend(self._find_wake_time(may_start=True), self._describe_wait())
 
     def _suspend(self, wake_at_ms: int | None, reason: str, hold: Hold = "") -> EndAttempt:
         may_cache = not hold and not self.journal.page.is_draining and self._final_records is None

@@ -38,6 +38,7 @@ from quorate.node.workers.workflows.actions import (
     StartSteps,
     StepEnded,
     StepRejected,
+    StepTimedOut,
     Wait,
 )
 from quorate.node.workers.workflows.children import stage_children
@@ -68,10 +69,8 @@ class Host(Protocol):
 
     def send(self, request: RpcRequest, reply: Callable[[RpcResponse], None]) -> None: ...
 
-    def start_step(self, step: StepRun) -> None: ...
-
-    def cancel_step(self, step: StepRun) -> None:
-        """Call `StepRun.cancel_task` on the event loop of an async step."""
+    def start_step(self, step: StepRun) -> None:
+        """Run a step, call its `time_out` when it is due, and interrupt it like a task if it does not stop."""
 
     def block(self, timeout_s: float | None) -> None:
         """Wait on the calling thread for `notify` or the timeout. A call of `notify` since the previous wait counts."""
@@ -160,6 +159,17 @@ class Execution:
         self._is_evicted = True
         self.host.notify()
 
+    def list_steps(self) -> list[StepRun]:
+        """List the steps that the host has been given and has not reported. Any thread may call this method."""
+        return list(self._steps.values())
+
+    @property
+    def has_only_stuck_steps(self) -> bool:
+        """Whether the attempt would lose nothing if its worker were killed to end these steps. Any thread may ask."""
+        steps = self.list_steps()
+        is_at_rest = not self._inbox and self.driver.journal.request is None
+        return is_at_rest and bool(steps) and all(step.is_stuck for step in steps)
+
     @property
     def size_bytes(self) -> int:
         """An estimate of the memory of the execution, without its thread."""
@@ -247,6 +257,8 @@ class Execution:
             if isinstance(event, StepEnded):
                 del self._steps[event.call]
                 self._watch.discard(event.call)
+            elif isinstance(event, StepTimedOut) and (step := self._steps.get(event.call)) and step.timeout:
+                log_failure(step.context, step.timeout.error)
             elif isinstance(event, Answered) and not isinstance(event.response, JournalPage):
                 self._buffer = None  # It has cached the task defaults, which may be the reason for a rejection.
             self.driver.handle(event)
@@ -272,6 +284,7 @@ class Execution:
                 for call in calls:
                     self._watch.add(call, call.payload.closure)
                     step = self._steps[call] = StepRun(call, self.context, self.post)
+                    step.follow(self.context)
                     self.host.start_step(step)
             case CancelSteps(calls):
                 self._cancel_steps(calls)
@@ -283,10 +296,11 @@ class Execution:
 
     def _cancel_steps(self, calls: Sequence[Call]) -> None:
         for step in filter(None, map(self._steps.get, calls)):
-            if step.is_async:
-                self.host.cancel_step(step)
-            else:
-                step.withdraw()
+            step.cancel()
+
+    def _signal_steps(self) -> None:
+        for step in self.list_steps():
+            step.follow(self.context)
 
     # --- Attempts ---
 
@@ -297,6 +311,7 @@ class Execution:
             if middleware.wraps_workflows:
                 variables.run(stack.enter_context, middleware(self.context))
         self._close_middleware = functools.partial(variables.run, stack.close)
+        self.context.notifier.add_listener(self._signal_steps)
         return variables
 
     def _close_attempt(self, outcome: AttemptOutcome) -> None:

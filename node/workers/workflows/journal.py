@@ -55,7 +55,13 @@ class Request:
 
 
 class JournalClient:
-    def __init__(self, replay: Replay, context: Context, find_status: Callable[[], WorkflowStatus]) -> None:
+    def __init__(
+        self,
+        replay: Replay,
+        context: Context,
+        find_status: Callable[[], WorkflowStatus],
+        find_step_timeout_ms: Callable[[], int],
+    ) -> None:
         self.page = context.assignment.journal or JournalPage((), 0, 0)
         """The latest state of the journal that the peer has reported."""
         self.request: Request | None = None
@@ -64,9 +70,12 @@ class JournalClient:
         self.writes = 0
         self.reported = WorkflowStatus(0)
         self.written_at_ms = 0
+        self.timeout_ms = context.assignment.timeout_ms
+        """How long the attempt may run after its latest write, or 0 if there is no limit."""
         self._replay = replay
         self._context = context
         self._find_status = find_status
+        self._find_step_timeout_ms = find_step_timeout_ms
         self._pages = deque([self.page])
         self._failure: EndAttempt | None = None
         self._lag_ms = 0
@@ -126,7 +135,8 @@ class JournalClient:
             return None
         self.writes += 1
         attempt, status = self._context.assignment, WorkflowStatus(len(self._replay.entries))
-        self.request = Request(AppendJournal(attempt.task, attempt.fence, self.writes, status, (), wanted_signal=name))
+        message = AppendJournal(attempt.task, attempt.fence, self.writes, status, (), wanted_signal=name)
+        self.request = Request(replace(message, step_timeout_ms=self.timeout_ms))
         return self._follow(self.request)
 
     def write(self, records: Sequence[Record] = ()) -> Action:
@@ -155,6 +165,7 @@ class JournalClient:
             stage,
             tuple(effects),
             signal=signal,
+            step_timeout_ms=self._find_step_timeout_ms(),
         )
         self.request = Request(message, on_answer, len(batch), self._context.cluster_time_ms())
         return self.request
@@ -217,6 +228,8 @@ class JournalClient:
         self.must_flush &= bool(self._replay.outbox)
         self._replay.publications.on_committed({name: each.moment for name, each in message.status.published.items()})
         self.reported, self.written_at_ms = message.status, self._context.elapsed_ms
+        if self.timeout_ms:
+            self.timeout_ms = max(self._context.assignment.timeout_ms, message.step_timeout_ms)
         if message.records and page.entries:
             self._lag_ms = max(0, request.created_ms - page.entries[-1].at_ms)
         if request.on_answer is not None:

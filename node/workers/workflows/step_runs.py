@@ -1,6 +1,8 @@
 """One try of an inline step, which a host runs on a thread or on its event loop.
 
-Invariant: a step that was given to a host reports its end exactly once.
+Invariants:
+- A step that was given to a host reports its end exactly once.
+- A step has its own signals, and its timeout counts from the moment at which it starts.
 """
 
 import asyncio
@@ -10,25 +12,57 @@ from functools import partial
 
 from quorate.node.handlers.context import Context
 from quorate.node.workers.invocation import CoroutineRunner, invoke_async_handler, invoke_handler
-from quorate.node.workers.workflows.actions import StepEnded
-from quorate.node.workers.workflows.steps import StepPayload
-from quorate.scheduling.model.task import AttemptOutcome, Returned
+from quorate.node.workers.workflows.actions import StepEnded, StepEvent, StepTimedOut
+from quorate.node.workers.workflows.steps import StepPayload, create_timeout_error, find_timeout_ms
+from quorate.scheduling.model.task import AttemptOutcome, Failed, Returned
 from quorate.scheduling.workflows.replay import Call
 
 
 class StepRun:
-    def __init__(self, call: Call, workflow: Context, report: Callable[[StepEnded], None]) -> None:
+    def __init__(self, call: Call, workflow: Context, report: Callable[[StepEvent], None]) -> None:
         payload: StepPayload = call.payload
+        timeout_ms = find_timeout_ms(call, workflow)
         self.is_async = payload.handler.is_async
-        self.context = workflow.for_step(call.id, payload.handler.name, payload.args, len(call.tries) + 1)
+        self.timeout_s = timeout_ms / 1000
+        """The time that the host must allow the step from its start, or 0 for no limit."""
+        self.context = workflow.for_step(call.id, payload.handler.name, payload.args, len(call.tries) + 1, timeout_ms)
+        self.task: asyncio.Task[AttemptOutcome] | None = None
+        """The asyncio task of an async step, while it runs."""
+        self.timeout: Failed | None = None
+        """The failure of a step that has timed out, which replaces its own outcome."""
+        self.is_stuck = False
+        """Whether the host no longer expects the step to stop."""
         self._call = call
         self._handler = payload.handler
         self._variables = payload.variables.copy()
         self._report = report
         self._unstarted = threading.Lock()
         """Acquired by whichever comes first: the thread that runs a synchronous step, or its withdrawal."""
-        self._task: asyncio.Task[AttemptOutcome] | None = None
-        self._is_cancelled = False
+
+    def report(self, outcome: AttemptOutcome | None) -> None:
+        """Report the end of the step, when neither it nor one of its threads is running."""
+        self._report(StepEnded(self._call, self.timeout or outcome))
+
+    # --- Stopping. Any thread may call these methods. ---
+
+    def cancel(self) -> None:
+        """Stop an async step, or end a synchronous one if it still waits for a thread."""
+        if self.is_async:
+            self.context.cancelled.set("cancelled")
+        elif self.take():
+            self.report(None)
+
+    def time_out(self, stack: str) -> None:
+        self.timeout = Failed(create_timeout_error(self._call, self.context, stack))
+        self._report(StepTimedOut(self._call, stack))
+        self.context.cancelled.set("timeout")
+
+    def follow(self, workflow: Context) -> None:
+        """Pass on the signals that the attempt has received."""
+        if reason := workflow.lost.reason:
+            self.context.lost.set(reason)
+        if reason := workflow.cancelled.reason:
+            self.context.cancelled.set(reason)
 
     # --- A synchronous step ---
 
@@ -37,32 +71,26 @@ class StepRun:
         return self._unstarted.acquire(blocking=False)
 
     def invoke(self, run: CoroutineRunner) -> AttemptOutcome:
+        self.context.start_clock()
         return self._variables.run(invoke_handler, self._handler, self.context, run)
-
-    def report(self, outcome: AttemptOutcome | None) -> None:
-        self._report(StepEnded(self._call, outcome))
-
-    def withdraw(self) -> None:
-        """End the step if it still waits for a thread."""
-        if self.take():
-            self.report(None)
 
     # --- An async step. These methods run on the event loop. ---
 
-    def start_task(self, on_end: Callable[[AttemptOutcome], None]) -> asyncio.Task[AttemptOutcome]:
+    def start_task(
+        self, on_start: Callable[[], None], on_end: Callable[[AttemptOutcome], None]
+    ) -> asyncio.Task[AttemptOutcome]:
         """Start the step. `on_end` must pass its outcome to `report`."""
-        self._task = asyncio.create_task(invoke_async_handler(self._handler, self.context), context=self._variables)
-        self._task.add_done_callback(partial(self._on_task_done, on_end))
-        return self._task
+        self.task = asyncio.create_task(self._invoke_async(on_start), context=self._variables)
+        self.task.add_done_callback(partial(self._on_task_done, on_end))
+        return self.task
 
-    def cancel_task(self) -> None:
-        if self._task is None or self._is_cancelled:  # A second cancellation would disturb the step's cleanup.
-            return
-        self._is_cancelled = True
-        self._task.cancel()
-        if self.context.find_stop_reason():
-            self.context.notifier.is_interrupted = True
+    async def _invoke_async(self, on_start: Callable[[], None]) -> AttemptOutcome:
+        if reason := self.context.cancelled.reason:
+            return Returned(reason)
+        self.context.start_clock()
+        on_start()
+        return await invoke_async_handler(self._handler, self.context)
 
     def _on_task_done(self, on_end: Callable[[AttemptOutcome], None], task: asyncio.Task[AttemptOutcome]) -> None:
-        self._task = None
+        self.task = None
         on_end(Returned("cancelled") if task.cancelled() else task.result())

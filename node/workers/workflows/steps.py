@@ -1,10 +1,15 @@
 """The part of the driver that starts inline steps and records their outcomes.
 
-Invariant: at most one synchronous step runs at a time.
+Invariants:
+- At most one synchronous step runs at a time.
+- While steps run, the attempt writes often enough that its own timeout ends none of them early.
+- The timeout of a step is recorded before the step has stopped, so it counts even if the worker must be killed.
 """
 
 import contextvars
+import inspect
 import itertools
+import math
 from collections import deque
 from collections.abc import Sequence
 from functools import partial
@@ -25,15 +30,20 @@ from quorate.node.workers.workflows.journal import (
     to_staging_error,
 )
 from quorate.scheduling.model.handler import Handler
-from quorate.scheduling.model.journal import CancelRequested, Ended
-from quorate.scheduling.model.task import AttemptOutcome, Failed, Returned, Snoozed, Succeeded, all_arguments
+from quorate.scheduling.model.journal import STEP_START_SLACK_MS, CancelRequested, Ended, TimedOut
+from quorate.scheduling.model.task import AttemptOutcome, Failed, Returned, Snoozed, Succeeded, TaskError, all_arguments
+from quorate.scheduling.model.types import MAX_MS
 from quorate.scheduling.policy.retry import next_retry_ms
 from quorate.scheduling.workflows.replay import Call, Replay
 
 MAX_RUNNING_STEPS = 1_000
 STEP_DELAY_MAX_MS = 300_000
-THREAD_WAIT_SHARE = 0.1
-"""A synchronous step is withdrawn if it has waited for a thread for this share of the attempt's timeout."""
+THREAD_WAIT_MS = 10_000
+"""A synchronous step that has waited this long for a thread is withdrawn, so that another peer can run it."""
+MAX_WAIT_MS = 86_400_000
+"""A lock accepts no timeout of any length, so a longer wait is divided."""
+STOP_MS = 15_000
+"""The time that the attempt requests for a step that must stop. By then, the step has ended or is known to be stuck."""
 
 
 class StepPayload(NamedTuple):
@@ -45,6 +55,18 @@ class StepPayload(NamedTuple):
     """The outcome of the previous try, if a quota has delayed its side effects. The next try only writes it."""
 
 
+def find_timeout_ms(call: Call, context: Context) -> int:
+    """Return the timeout of each try of a step, or 0 if it has none."""
+    timeout_s: float | None = call.payload.handler.timeout_s
+    return context.assignment.timeout_ms if timeout_s is None else math.ceil(timeout_s * 1000)
+
+
+def create_timeout_error(call: Call, context: Context, stack: str) -> TaskError:
+    message = f"step {call.record.name} timed out after {find_timeout_ms(call, context) / 1000:g} s"
+    error = to_task_error(TimeoutError(message))
+    return replace(error, traceback=stack + error.traceback)
+
+
 class StepScheduler:
     def __init__(self, replay: Replay, context: Context, journal: JournalClient) -> None:
         self.running: set[Call] = set()
@@ -54,6 +76,7 @@ class StepScheduler:
         self._context = context
         self._journal = journal
         self._cancelled: set[Call] = set()
+        self._timed_out: set[Call] = set()
         self._first_calls: Sequence[Call] = ()
         self._synchronous: Call | None = None
         self._synchronous_at_ms = 0
@@ -65,10 +88,42 @@ class StepScheduler:
         """See `WorkflowStatus.is_suspect`."""
         return not self.running.isdisjoint(self._first_calls)
 
+    @property
+    def has_cancelled(self) -> bool:
+        """Whether a step that the function has cancelled is still running."""
+        return any(call.is_cancelled for call in self._cancelled)
+
+    # --- The timeout of the attempt ---
+
+    def find_longest_timeout_ms(self) -> int:
+        """See `AppendJournal.step_timeout_ms`."""
+        longest_ms = STOP_MS if self._timed_out or self.has_cancelled else 0
+        for call in itertools.chain(self.running, self._replay.steps.values()):
+            if call.payload is not None and call.payload.handler.timeout_s is not None:
+                longest_ms = max(longest_ms, find_timeout_ms(call, self._context) or MAX_MS)
+        return longest_ms
+
+    def _needs_more_time(self, calls: Sequence[Call]) -> bool:
+        """Return whether the attempt could time out before one of these steps has had its own timeout."""
+        journal = self._journal
+        left_ms = journal.written_at_ms + journal.timeout_ms + STEP_START_SLACK_MS - self._context.elapsed_ms
+        needed_ms = max([find_timeout_ms(call, self._context) or MAX_MS for call in calls], default=0)
+        return journal.timeout_ms > 0 and needed_ms > left_ms
+
+    def wait(self, *delays_ms: int) -> Action:
+        """Wait for the running steps, at most for the shortest delay. Write if half of the attempt's time is used."""
+        journal = self._journal
+        if journal.timeout_ms and not self._context.find_stop_reason():
+            left_ms = journal.written_at_ms + journal.timeout_ms // 2 + 1 - self._context.elapsed_ms
+            if left_ms <= 0:
+                return journal.write()
+            delays_ms += (min(left_ms, MAX_WAIT_MS),)
+        return Wait(min(delays_ms) / 1000 if delays_ms else None)
+
     # --- Starting and stopping ---
 
     def start(self) -> Action | None:
-        """Start the first requested synchronous step or, if there is none, all async ones."""
+        """Start all requested async steps, and the first synchronous one."""
         requested = self._replay.steps
         calls = list(itertools.islice(requested.values(), MAX_RUNNING_STEPS - len(self.running)))
         for call in calls:
@@ -77,49 +132,56 @@ class StepScheduler:
                 call.payload = call.payload._replace(delayed_outcome=None)
                 self._outcomes.append((call, outcome))
                 return self.record()
+        if self._needs_more_time(calls):
+            return self._journal.write()
         self._synchronous = next((call for call in calls if not call.payload.handler.is_async), None)
+        calls = [call for call in calls if call.payload.handler.is_async]
+        self._first_calls = self._first_calls or tuple(calls)
+        self.has_withdrawn = False
         if self._synchronous is not None:
-            calls, self._synchronous_at_ms = [self._synchronous], self._context.elapsed_ms
-        else:
-            self._first_calls = self._first_calls or calls
+            calls.append(self._synchronous)
+            self._synchronous_at_ms = self._context.elapsed_ms
         for call in calls:
             self._replay.take_step(call)
         self.running.update(calls)
         return StartSteps(calls) if calls else None
 
     def stop_unwanted(self) -> Action | None:
-        """End the steps that the function has cancelled, and those that were running when an attempt timed out."""
-        requested = self._replay.steps
-        for call in [call for call in requested.values() if call.is_cancelled or call.has_timed_out]:
-            self._replay.take_step(call)
-            if call not in self.running:
-                self._queue_outcome(call, self._describe_stop(call))
+        """End the steps that the function has cancelled, and those that have timed out in an earlier attempt."""
+        unwanted = [call for call in self._replay.steps.values() if call.is_cancelled or call.timeout is not None]
+        hung = next(filter(_has_hung_attempt, unwanted), None)
+        for call in unwanted:
+            if call.timeout is not None and call.timeout.call is None and call is not hung:
+                call.timeout = None
+            if call.is_cancelled or call.timeout is not None:
+                self._replay.take_step(call)
+                if call not in self.running:
+                    self._queue_outcome(call, self._describe_stop(call))
         calls = [call for call in self.running if call.is_cancelled and call not in self._cancelled]
         self._cancelled.update(calls)
         return CancelSteps(sorted(calls, key=lambda call: call.number)) if calls else None
 
     def _describe_stop(self, call: Call) -> Failed | Returned:
-        if not call.has_timed_out:
+        if call.timeout is None:
             return Returned("cancelled")
-        limit = f"the workflow's timeout of {self._context.assignment.timeout_ms / 1000:g} s for one attempt"
-        error = to_task_error(TimeoutError(f"step {call.record.name} exceeded {limit}"))
-        return Failed(replace(error, traceback=call.timeout_stack + error.traceback))
+        return Failed(create_timeout_error(call, self._context, call.timeout.stack))
 
     def await_synchronous(self) -> Action | None:
         """Wait for the synchronous step, if any. If it should no longer start, withdraw it from the thread pool."""
         call, context, replay = self._synchronous, self._context, self._replay
         if call is None:
             return None
+        if (action := self.record()) is not None:  # The function sees these outcomes later, but a crash keeps them.
+            return action
         if call in self._cancelled:
-            return Wait()
-        patience_ms = THREAD_WAIT_SHARE * context.assignment.timeout_ms
-        left_ms = self._synchronous_at_ms + patience_ms - context.elapsed_ms
+            return self.wait()
+        left_ms = self._synchronous_at_ms + THREAD_WAIT_MS - context.elapsed_ms
         is_cancelling = any(isinstance(entry.event, CancelRequested) for entry in replay.entries[replay.cursor :])
-        is_overdue = patience_ms > 0 and left_ms <= 0
-        if is_cancelling or is_overdue or self._journal.page.is_draining or context.peek_stop_reason():
+        may_move = len(self.running) == 1 and (left_ms <= 0 or self._journal.page.is_draining)
+        if is_cancelling or may_move or context.peek_stop_reason():
             self._cancelled.add(call)
             return CancelSteps([call])
-        return Wait(left_ms / 1000 if patience_ms else None)
+        return self.wait(left_ms) if left_ms > 0 else self.wait()
 
     def abandon(self) -> None:
         """Discard all further outcomes, because the function has ended."""
@@ -128,11 +190,18 @@ class StepScheduler:
 
     # --- Outcomes ---
 
+    def on_timed_out(self, call: Call, stack: str) -> None:
+        if call in self.running:
+            self._timed_out.add(call)
+            self._replay.outbox.append(TimedOut(stack, call.id))
+            self._journal.must_flush = True
+
     def on_ended(self, call: Call, outcome: AttemptOutcome | None) -> None:
         if call not in self.running:
             return
         self.running.remove(call)
         self._cancelled.discard(call)
+        self._timed_out.discard(call)
         if call is self._synchronous:
             self._synchronous = None
         if outcome is None:
@@ -188,6 +257,14 @@ class StepScheduler:
             return False
         self._replay.record_outcome(ended)
         return True
+
+
+def _has_hung_attempt(call: Call) -> bool:
+    """Return whether an attempt has timed out inside this step, which kept the worker from stopping it alone."""
+    if call.timeout is None or call.timeout.call is not None:
+        return False
+    code = getattr(inspect.unwrap(call.payload.handler.function), "__code__", None)
+    return code is not None and f" in {code.co_name}\n" in call.timeout.stack
 
 
 def _retry_delay_ms(call: Call, failed: Failed) -> int | None:

@@ -250,6 +250,17 @@ def time_out(log: WorkflowHarness) -> None:
     log.done(ReportStop(ONE, fence, "", True))
 
 
+@pytest.mark.parametrize(("step_timeout_ms", "allowed_ms"), [(0, 20_000), (1_000, 20_000), (60_000, 60_000)])
+def test_write_restarts_the_timeout_of_its_attempt(log: WorkflowHarness, step_timeout_ms: int, allowed_ms: int) -> None:
+    log.start(timeout_ms=20_000)
+    log.wait(19_000)
+    log.done(log.writing(1, step_timeout_ms=step_timeout_ms))
+    log.wait(allowed_ms)
+    assert log.state(1) == "running"
+    time_out(log)
+    assert log.events()[-1] == TimedOut()
+
+
 def test_timeout_fails_a_workflow_only_if_it_has_not_advanced_since_the_last_one(log: WorkflowHarness) -> None:
     log.start(timeout_ms=1_000)
     time_out(log)

@@ -38,6 +38,7 @@ from quorate.scheduling.model.journal import (
     Signalled,
     Suspend,
     Tick,
+    TimedOut,
     WorkflowStatus,
 )
 from quorate.scheduling.model.published import Publication
@@ -123,7 +124,12 @@ def _append(
         return AppendJournal(task.id, task.fence, number, status, tuple(records[3:]), wanted_signal="go")
     signal = None if machine.index % 5 else OutgoingSignal(call, task.namespace, "go", b"1")
     stage = StageTasks(tuple(tasks), machine.index)
-    return AppendJournal(task.id, task.fence, number, status, tuple(records), stage, signal=signal)
+    if machine.index % 11 == 0:
+        records.append(TimedOut("a stack", call))
+    step_timeout_ms = 600_000 * (machine.index % 4 == 0)
+    return AppendJournal(
+        task.id, task.fence, number, status, tuple(records), stage, signal=signal, step_timeout_ms=step_timeout_ms
+    )
 
 
 def _outcome(rng: Random, machine: StateMachine, status: WorkflowStatus) -> OutcomeOp:
