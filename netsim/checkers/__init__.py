@@ -125,6 +125,7 @@ from quorate.netsim.checkers.workflows import (
     StepsCommittedOnce,
     WorkflowsContinue,
     WorkflowsTakeTurns,
+    WritesRestartTimeouts,
 )
 
 _LOG_CHECKERS: tuple[type[Checker], ...] = (
@@ -169,6 +170,7 @@ _SCRIPT_CHECKERS: tuple[type[Checker], ...] = (
     DescendantsEnd,
     WorkflowsContinue,
     WorkflowsTakeTurns,
+    WritesRestartTimeouts,
     RerunOnce,
 )
 """The checkers for scripted workflows and their journals."""

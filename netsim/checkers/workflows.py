@@ -11,6 +11,7 @@ Invariants:
 - A compensation runs only after a failure or a cancellation. A saga that ends has run all of them, in reverse order.
 - A workflow ends only as its script allows, and no timer fires early.
 - Workflows with one throttle start in order, each after the previous one and its cancelled children have ended.
+- The cluster does not time out an attempt that has written within its timeout.
 - A suspended workflow has seen its whole journal.
 - After all faults, the children of a failed or cancelled workflow end, and so does every workflow.
 """
@@ -19,6 +20,7 @@ from collections import defaultdict
 
 import msgspec
 
+from quorate.consensus.protocol.commands import AppendJournal
 from quorate.consensus.protocol.events import TaskEvent
 from quorate.netsim.checkers.core.checker import Checker, LedgerChecker, TaskEventChecker
 from quorate.netsim.checkers.core.invariant import CheckTrigger
@@ -27,6 +29,7 @@ from quorate.netsim.checkers.deadlines import TOTAL_TIMEOUT
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.workers import ERROR, REMOVED
 from quorate.netsim.world.workflows import WORKFLOWS, Observation, ObservedAttempt, ObservedExecution, since_last
+from quorate.scheduling.messages import coded
 from quorate.scheduling.model.journal import (
     AcceptCancel,
     Called,
@@ -299,6 +302,32 @@ class ScriptsFollowed(TaskEventChecker):
             return True  # It never started, or has passed on the error of a child.
         has_progress = any(isinstance(event, Called) for event in since_last(TimedOut, observed.journal))
         return TimedOut() in observed.journal and not has_progress
+
+
+class WritesRestartTimeouts(LedgerChecker):
+    name = "writes_restart_timeouts"
+
+    _written_at: dict[tuple[int, int], int] = {}
+    """When each write first appeared in the log, by fencing token and number."""
+    _timed_out_at: dict[int, int] = {}
+
+    def read(self, entry: LedgerEntry) -> None:
+        for command in entry.commands:
+            if isinstance(command, AppendJournal):
+                self._written_at.setdefault((command.fence, command.number), entry.elapsed)
+        for event in entry.tasks:
+            if event.kind == "suspended" and event.detail == coded("attempt.timed_out"):
+                self._timed_out_at[event.fence] = entry.elapsed
+
+    def end(self) -> None:
+        for fence, at in self._timed_out_at.items():
+            observed = self.world.workflows.attempts.get(fence)
+            if observed is None or not isinstance(observed.outcome, Returned):
+                continue  # Its own peer may have reported the timeout, while a write was delayed.
+            for write in observed.acknowledged:
+                silent_ms = at - self._written_at.get((fence, write.number), at + 1)
+                if 0 <= silent_ms < observed.attempt.timeout_ms:
+                    raise self.violation(f"workflow {write.task} timed out only {silent_ms} ms after a write")
 
 
 class WorkflowsTakeTurns(LedgerChecker):

@@ -35,7 +35,10 @@ def one_workflow(name: str, params: WorkflowParams) -> Scenario:
     return replace(WORKFLOWS, name=name, load=Load(rate=3.0), faults=(), operations=operations)
 
 
-SLOW_STEPS = one_workflow("steps outlast their attempts", WorkflowParams(actions=("step",) * 3, run_s=1.0))
+SLOW_STEPS = one_workflow("steps outlast their timeout", WorkflowParams(actions=("step",) * 3, run_s=1.0))
+LONG_ATTEMPT = replace(
+    one_workflow("an attempt outlasts its timeout", WorkflowParams(actions=("step",) * 14, run_s=0.6)), seconds=12.0
+)
 LATE_WRITES = replace(
     one_workflow("journal writes arrive late", WorkflowParams(actions=("step", "sleep") * 15, run_s=0.01)),
     conditions=Conditions(workflows=True, unknown_write_share=0.5),

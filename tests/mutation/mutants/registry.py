@@ -940,6 +940,7 @@ _ALL = (
     Mutant(
         workflows.replay_at_the_current_time, "", (), (("workflows", 0),), checkers=[("replays_agree", runs.SLEEPS)]
     ),
+    Mutant(workflows.count_timeout_from_claim, "", (), (), checkers=[("writes_restart_timeouts", runs.LONG_ATTEMPT)]),
     Mutant(
         workflows.keep_children_of_ended_workflow,
         "",

@@ -80,6 +80,11 @@ def replay_at_the_current_time(patch: Patcher) -> None:
     patch.setattr(Replay, "load", mutated)
 
 
+def count_timeout_from_claim(patch: Patcher) -> None:
+    """Let the timeout of a workflow's attempt run on although the attempt writes."""
+    patch.setattr(journal_appends, "_restart_timeout", lambda _store, _task, _step_timeout_ms: None)
+
+
 def ignore_divergence(patch: Patcher) -> None:
     """Continue a replay whose code does not make the calls in the journal."""
     patch.setattr(Replay, "_check_requested", lambda _self, _entry, _how: None)

@@ -62,6 +62,7 @@ SCENARIOS = (
     runs.QUICK_CHILDREN,
     runs.PUBLISHES,
     runs.SLOW_STEPS,
+    runs.LONG_ATTEMPT,
     runs.LATE_WRITES,
     runs.LATE_WRITES_OF_ONE_ATTEMPT,
     runs.UNCACHED,
