@@ -42,10 +42,11 @@ def _runs_application(thread: threading.Thread, step: Context) -> bool:
         function = function.func
     module = str(getattr(function, "__module__", ""))
     package = module.partition(".")[0]
-    if step.definition is not None and package == step.definition.function.__module__.partition(".")[0]:
-        return True
+    if package == "quorate" or package in sys.stdlib_module_names:
+        return False
     is_installed = "-packages" in (getattr(sys.modules.get(module), "__file__", None) or "")
-    return not (is_installed or package == "quorate" or package in sys.stdlib_module_names)
+    step_module = "" if step.definition is None else step.definition.function.__module__
+    return not is_installed or package == step_module.partition(".")[0]
 
 
 def start_worker_thread(target: Callable[[], object], name: str) -> threading.Thread | None:

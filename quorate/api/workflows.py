@@ -66,7 +66,7 @@ class JournalEntryInfo(msgspec.Struct, omit_defaults=True):
         event: `started`, `called`, `ended`, `call_cancelled`, `patched`, `tick`, `signalled`, `signal_skipped`,
             `observed`, `cancel_requested`, `timed_out`, `released`, `raised`, `retried`, `replied` or
             `signals_withdrawn`.
-        call: ID of the call that an entry begins, ends or cancels. A child has this task ID.
+        call: ID of the call that an entry begins, ends, cancels or times out. A child has this task ID.
         kind: What was called: a child `task`, a `detached` task, an inline `step`, a `timer` or a wait for a `signal`.
             `find` is the lookup of another workflow by its key, and `send` is a signal to one.
             In an `observed` entry, what the workflow saw: an `argument`, the `defaults` of its parameters, a `result`,

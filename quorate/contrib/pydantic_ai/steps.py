@@ -3,6 +3,7 @@
 Invariant: a step receives copies of the run's messages and usage, and changes the run only through the journal.
 """
 
+import asyncio
 import contextlib
 import copy
 import re
@@ -77,7 +78,9 @@ class _StepOperation:
         async def execute(**_identity: Any) -> Any:
             # The event loop of the `cluster` fixture runs in virtual time, and cannot wait for a thread.
             threads = contextlib.nullcontext() if current().loop_factory is None else _utils.disable_threads()
-            with threads, _utils.using_thread_executor(executor), durable_exec.durable_unit_scope():
+            # Unlike the threads of anyio, those of the worker's executor are stopped and awaited with the step.
+            pool = executor or getattr(asyncio.get_running_loop(), "_default_executor", None)
+            with threads, _utils.using_thread_executor(pool), durable_exec.durable_unit_scope():
                 return await self._run_try(_isolate(params), ledger, handle._call)
 
         handler = Handler(self._name_step(params), execute, self.retry)

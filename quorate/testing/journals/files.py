@@ -180,6 +180,7 @@ def parse_entry(info: JournalEntryInfo) -> JournalEntry:
         "result": encode_json(info.value) if info.outcome == "succeeded" else None,
         "error": info.error and _parse_error(info.error),
         "retry_ms": None if info.retry_s is None else round(info.retry_s * 1000),
+        "call": info.call or None,
         "update_key": "",
         "failed_calls": (),  # A replay does not compare them.
     }

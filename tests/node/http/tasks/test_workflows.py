@@ -266,6 +266,7 @@ EVENTS: list[journal.JournalEvent] = [
     journal.SignalSkipped(0, "expected a boolean"),
     journal.CancelRequested("duplicate"),
     journal.TimedOut("line 3, in charge"),
+    journal.TimedOut("line 3, in charge", CALL),
     journal.Released(skip=True, accept="shop.reserve"),
     journal.Observed("signal", "3", is_verifiable=False),
     journal.Observed("argument", "note", b"null"),
