@@ -21,7 +21,16 @@ from quorate.netsim.scenario.operations import WorkflowAction
 from quorate.netsim.world.clock import SeededEntropy
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.timeline import Timeline
-from quorate.scheduling.model.journal import Called, Ended, JournalEvent, JournalPage, Record, Retried, SignalsWithdrawn
+from quorate.scheduling.model.journal import (
+    Called,
+    Ended,
+    JournalEvent,
+    JournalPage,
+    Record,
+    Retried,
+    SignalsWithdrawn,
+    TimedOut,
+)
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, Stopping, Task, TaskError, TaskId
 
 SYNC_WORKFLOW = "sim.workflow"
@@ -340,7 +349,7 @@ class WorkflowChannel:
 def _make_record_portable(record: Record) -> Record:
     if isinstance(record, Ended) and record.error is not None:
         return replace(record, error=_make_portable(record.error))
-    return record
+    return replace(record, stack="") if isinstance(record, TimedOut) else record
 
 
 def _make_portable(error: TaskError) -> TaskError:

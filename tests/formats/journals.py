@@ -139,4 +139,4 @@ def _remove_paths(entry: JournalEntry) -> JournalEntry:
     event = entry.event
     if isinstance(event, Ended) and event.error is not None:
         return replace(entry, event=replace(event, error=replace(event.error, traceback="")))
-    return replace(entry, event=TimedOut()) if isinstance(event, TimedOut) else entry
+    return replace(entry, event=replace(event, stack="")) if isinstance(event, TimedOut) else entry

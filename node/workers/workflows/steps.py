@@ -40,8 +40,8 @@ MAX_RUNNING_STEPS = 1_000
 STEP_DELAY_MAX_MS = 300_000
 THREAD_WAIT_MS = 10_000
 """A synchronous step that has waited this long for a thread is withdrawn, so that another peer can run it."""
-MAX_WAIT_MS = 86_400_000
-"""A lock accepts no timeout of any length, so a longer wait is divided."""
+LONGEST_WAIT_MS = 86_400_000
+"""A longer wait is divided, because the timeout of a lock has a limit."""
 STOP_MS = 15_000
 """The time that the attempt requests for a step that must stop. By then, the step has ended or is known to be stuck."""
 
@@ -117,7 +117,7 @@ class StepScheduler:
             left_ms = journal.written_at_ms + journal.timeout_ms // 2 + 1 - self._context.elapsed_ms
             if left_ms <= 0:
                 return journal.write()
-            delays_ms += (min(left_ms, MAX_WAIT_MS),)
+            delays_ms += (min(left_ms, LONGEST_WAIT_MS),)
         return Wait(min(delays_ms) / 1000 if delays_ms else None)
 
     # --- Starting and stopping ---
