@@ -9,6 +9,7 @@ Invariants:
 """
 
 import re
+import sysconfig
 from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import PurePath
@@ -28,6 +29,7 @@ COMPUTING_CPU = 0.1
 SUSPICION_S = 60.0
 """How long the attempts of a culprit's handler are kept out of the ordinary shared workers."""
 FRAMES_IN_REASON = 2
+LIBRARY_DIRECTORIES = tuple(sysconfig.get_path(name) for name in ("stdlib", "purelib", "platlib"))
 
 
 @dataclass(slots=True)
@@ -155,7 +157,9 @@ def read_stack(worker: "Worker", thread: int | None) -> str:
 
 
 def describe_location(stack: str) -> str:
-    """Summarize the innermost frames of a formatted stack, for the short text of an event in the timeline."""
-    frames = re.findall(r'^  File "(.*)", line (\d+), in (.*)$', stack, re.MULTILINE)[-FRAMES_IN_REASON:]
+    """Summarize the application's innermost frames in a formatted stack, for the short text of an event."""
+    frames = re.findall(r'^  File "(.*)", line (\d+), in (.*)$', stack, re.MULTILINE)
+    own_frames = [frame for frame in frames if not frame[0].startswith(LIBRARY_DIRECTORIES)]
+    frames = (own_frames or frames)[-FRAMES_IN_REASON:]
     places = [f"{function} ({PurePath(path).name}:{line})" for path, line, function in reversed(frames)]
     return f" in {', called from '.join(places)}" if places else ""

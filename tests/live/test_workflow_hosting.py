@@ -166,7 +166,7 @@ def test_parked_functions_occupy_no_slot(site: Site) -> None:
 # --- Functions that compute or never yield ---
 
 
-def test_computing_bodies_neither_stall_others_nor_get_the_worker_killed(tmp_path: Path) -> None:
+def test_computing_bodies_without_victims_neither_stall_others_nor_get_the_worker_killed(tmp_path: Path) -> None:
     with run_peer(tmp_path, "processes: 1, unresponsive_s: 3") as site:
         pid = site.probe()["pid"]
         computing = [site.client.submit(flows.compute, 6.0, "computed") for _ in range(2)]

@@ -42,8 +42,9 @@ def test_threads_beyond_the_limit_run_without_a_note() -> None:
     assert state.activities() == []
 
 
-def test_location_names_the_innermost_frames_first() -> None:
+def test_location_names_the_innermost_frames_of_the_application_first() -> None:
     stack = "".join(f'  File "/app/shop.py", line {line}, in f{line}\n    code\n' for line in (1, 2, 3))
+    stack += f'  File "{asyncio.__file__}", line 4, in sleep\n'
     assert describe_location(stack) == " in f3 (shop.py:3), called from f2 (shop.py:2)"
     assert describe_location("") == ""
 
