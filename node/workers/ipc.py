@@ -413,10 +413,13 @@ class SharedState:
             _NOTE.pack_into(
                 self._memory, offset, slot, threading.get_ident(), threading.get_native_id(), time.monotonic(), kind
             )
-        if slot != NO_SLOT and self._values[_FIRST_SLOT + 2 * slot + 1] == _ABANDONED:
+        if self.is_abandoned(slot):
             self.leave(note)
             return ABANDONED
         return note
+
+    def is_abandoned(self, slot: int) -> bool:
+        return slot != NO_SLOT and self._values[_FIRST_SLOT + 2 * slot + 1] == _ABANDONED
 
     def leave(self, note: int) -> None:
         if 0 <= note < NOTES:

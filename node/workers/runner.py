@@ -650,6 +650,7 @@ class AttemptRunner:
     def _give_up_stuck_steps(self) -> None:
         """Let the peer kill this worker if nothing but stuck steps would be lost. Until then, their workflows go on."""
         running = [active for active in list(self._active.values()) if not active.channel.stopped_at]
+        running = [active for active in running if not self.state.is_abandoned(active.slot)]
         hosts = [active.channel.workflow for active in running]
         if all(host is not None and host.execution.has_only_stuck_steps for host in hosts):
             for active in running:

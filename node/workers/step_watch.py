@@ -75,7 +75,8 @@ class StepWatch:
         """Note the end of a step's function. Return False if the watch reports it later, after its threads."""
         has_succeeded = isinstance(outcome, Succeeded) and not step.context.cancelled.reason
         if not has_succeeded and has_running_threads(step.context):
-            self._steps[step].outcome = outcome
+            if (watched := self._steps.get(step)) is not None:
+                watched.outcome = outcome
             return False
         self._forget(step)
         return True
@@ -90,6 +91,9 @@ class StepWatch:
         self.is_urgent = self.has_stuck_step = False
         for watched in steps:
             step = watched.step
+            if self._runner.state.is_abandoned(watched.active.slot):
+                self._forget(step)  # It can neither continue nor stop, and another worker repeats it.
+                continue
             if watched.outcome is not None and not has_running_threads(step.context):
                 self._forget(step)
                 step.report(watched.outcome)
