@@ -82,7 +82,7 @@ def test_doctor_does_not_report_success_while_checks_are_skipped(
 ) -> None:
     file = LiveCluster(tmp_path).file
     assert main(["doctor", str(file), "--peer", "a"]) == 6
-    assert "0 failed, 6 skipped" in capsys.readouterr().out
+    assert "0 failed, 8 skipped" in capsys.readouterr().out
     assert main(["doctor", str(file), "--peer", "a", "-o", "json"]) == 6
-    assert sum(finding["level"] == "skipped" for finding in json.loads(capsys.readouterr().out)) == 6
+    assert sum(finding["level"] == "skipped" for finding in json.loads(capsys.readouterr().out)) == 8
     assert main(["doctor", str(LiveCluster(tmp_path, "a").file), "--peer", "a"]) == 0
