@@ -120,7 +120,7 @@ class Prober:
         with self._connect(peer.http, "the HTTP request", fix) as connection:
             connection.close()
             sent_at_ms = time.time() * 1000
-            response = send_request(peer.http, self.http_tls, "GET", "/readyz?verbose=true", timeout_s=TIMEOUT_S)
+            response = send_request(peer.http, self.http_tls, "GET", "/readyz", timeout_s=TIMEOUT_S)
         # The Date header is truncated to whole seconds, so add half a second.
         half_rtt_ms, ahead_ms = (time.time() * 1000 - sent_at_ms) / 2, None
         with suppress(ValueError, TypeError):

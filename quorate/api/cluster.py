@@ -324,7 +324,7 @@ class HealthCheckQuery(Query, kw_only=True):
     """The options of a health check.
 
     Attributes:
-        verbose: List the result of every readiness check, and the warnings about retention, which begin with `[!]`.
+        verbose: List the result of every readiness check.
         exclude: Name of a readiness check to ignore.
     """
 

@@ -76,9 +76,8 @@ async def get_readyz(service: HttpService, request: HttpRequest, query: HealthCh
         if request.caller.is_namespace_scoped and not is_open and service.shards.ownership.problems():
             check = ReadinessCheck(check.ok, "namespace ownership is pending or in conflict; see `quorate status`")
         checks["shard"] = check
-    # The caller may be anonymous, so the warnings name no namespace.
-    findings = check_retention(service.peer.replica, None) if query.verbose else ()
-    warnings = {kind: RUNBOOKS[kind].title for kind, _ in findings}
+    # `quorate doctor` reads the warnings without credentials, so they give no namespace and no number.
+    warnings = {kind: RUNBOOKS[kind].title for kind, _ in check_retention(service.peer.replica, None)}
     return _health_response(service, checks, query, [f"[!]{kind}: {title}" for kind, title in warnings.items()])
 
 
@@ -97,7 +96,7 @@ def _health_response(
         for name, check in included.items()
     ]
     verdict = "ok" if healthy else "not ready"
-    output = [*lines, *warnings, verdict] if query.verbose or not healthy else [verdict]
+    output = [*(lines if query.verbose or not healthy else ()), *warnings, verdict]
     return service.responses.build(
         ("\n".join(output) + "\n").encode(), TEXT, status=200 if healthy else 503, headers={"Cache-Control": "no-store"}
     )

@@ -103,7 +103,7 @@ async def test_tenant_learns_only_of_the_risks_and_losses_of_its_own_namespace(s
 
 async def test_readiness_lists_the_problems_without_namespaces_and_still_passes(site: Site) -> None:
     succeed(site, OWN, 11)
-    assert (await read_text(site, "/readyz?verbose=true")).splitlines()[-3:] == [
+    assert (await read_text(site, "/readyz")).splitlines() == [
         "[!]expired_early: Finished tasks have expired early",
         "[!]retention_at_risk: The history is almost full",
         "ok",
