@@ -74,7 +74,8 @@ def test_operator_repeats_and_skips_a_failed_compensation(page: Page, cluster: S
     expect(page.get_by_role("button", name="Retry")).to_have_count(0)
     failed_url = page.url
     confirm(page, "Run again")
-    expect(page.locator(".workflow-status")).to_contain_text("Waiting for signal approval")
+    # The new run receives the refusal again.
+    expect(page.locator(".workflow-status")).to_contain_text("the account of order 1 is closed")
     assert page.url != failed_url
 
 

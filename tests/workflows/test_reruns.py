@@ -134,7 +134,7 @@ def test_dependents_follow_a_rerun_that_has_failed_again(cluster: Cluster, shop:
         return 2 * number
 
     cluster.register(double)
-    last = double.submit(double.submit(shop.saga.submit(5)))
+    last = double.submit(double.submit(shop.saga.submit(5).output).output)
     cluster.run(HOUR)
     assert cluster.bulk.retry(all=True, rerun=True).done == 3
     assert last.exception() is not None

@@ -234,7 +234,8 @@ class _BulkAction:
             reasons.update(line.reason for line in lines if line.outcome == "refused")
             stopped = self._stop_reason(lines, counts.total())
         self.audit.finish(stopped)
-        info = BulkSummaryInfo(counts.total(), **counts, cursor=self._cursor if stopped else None, stopped=stopped)
+        outcomes = counts["done"], counts["refused"], counts["unknown"]
+        info = BulkSummaryInfo(counts.total(), *outcomes, self._cursor if stopped else None, stopped)
         info.rerun, info.descendants, info.reasons = reruns, descendants, dict(reasons)
         await stream.write(encode(BulkTrailerInfo(info)) + b"\n")
         await stream.write_eof()
