@@ -64,8 +64,9 @@ def restart_backlog(options: BenchOptions) -> Iterator[Measurement]:
         for number, backlog in enumerate((SHORT_BACKLOG, SHORT_BACKLOG, LONG_BACKLOG)):
             request = handlers.mailbox.options(unique_key=f"mailbox{number}").request(SHORT_BACKLOG)
             signals = [request | {"signal": {"name": "message", "value": value}} for value in range(backlog)]
-            for offset in range(0, backlog, SHORT_BACKLOG):
-                handle = client.submit_many(signals[offset : offset + SHORT_BACKLOG])[0]
+            handle = client.submit_many(signals[:SHORT_BACKLOG])[0]
+            for offset in range(SHORT_BACKLOG, backlog, SHORT_BACKLOG):
+                client.submit_many(signals[offset : offset + SHORT_BACKLOG])
             started = time.perf_counter()
             handle.signal(handlers.begin)
             rates.append(handle.result() / (time.perf_counter() - started))

@@ -127,7 +127,7 @@ def test_work_for_one_message_does_not_depend_on_the_backlog(
     cluster.register(mailbox)
     assert count_entries(cluster, monkeypatch, mailbox, 1_000) < 20 * 100
     assert read == set(range(30))
-    assert mailbox.find(unique_key="ada").info().workflow.unread_signals == 970
+    assert list_runs(cluster)[-1].workflow.unread_signals == 970
     if ending != "restart":
         first = cluster.journal(list_runs(cluster)[0].id)
         assert sum([entry.start_bytes > 0 for entry in first]) < 20
@@ -176,7 +176,7 @@ def test_retry_reads_the_plain_signals_of_a_backlog_whose_others_were_passed_on(
             mixed.options(unique_key="ada").signal_with_start(event, number)
     first.signal(start)
     assert first.exception()
-    assert cluster.task(first.info().workflow.next_run).result() == list(range(0, 50, 2))
+    assert cluster.task(list_runs(cluster)[0].workflow.next_run).result() == list(range(0, 50, 2))
     outage.clear()
     cluster.retry(first.id)
     assert first.result() == list(range(1, 50, 2))
