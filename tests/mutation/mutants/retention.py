@@ -20,8 +20,8 @@ def ignore_tombstone_byte_limit(patch: Patcher) -> None:
 
 
 def ignore_history_byte_limit(patch: Patcher) -> None:
-    """Expire finished tasks only by count and age."""
-    patch.setattr(retention, "trim_history", always(None))
+    """Expire finished tasks only by age."""
+    patch.setattr(retention, "enforce_limits", always(None))
 
 
 def complete_snapshot_before_history_flush(patch: Patcher) -> None:

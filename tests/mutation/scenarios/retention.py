@@ -27,8 +27,10 @@ def large_tasks_exceed_byte_limits() -> None:
     tasks = [_run_large_task(cluster) for _ in range(20)]
     cluster.run(6.0)
     cluster.finish()
-    retained = [[task for task in tasks if cluster.find(peer, task) is not None] for peer in cluster.ids]
-    require(retained == [tasks[-8:]] * 3, "retention_bounded", f"the peers retain {list(map(len, retained))} tasks")
+    # Some tasks fail at random, and failures have their own limit.
+    others = [task for task in tasks if (found := cluster.find(follower, task)) is None or found.error is None]
+    retained = [[task for task in others if cluster.find(peer, task) is not None] for peer in cluster.ids]
+    require(retained == [others[-8:]] * 3, "retention_bounded", f"the peers retain {list(map(len, retained))} tasks")
 
 
 def power_loss_while_history_is_unwritten() -> None:
