@@ -288,7 +288,7 @@ def test_step_that_exceeds_the_timeout_fails_inside_the_workflow(cluster: Cluste
             return str(error)
         return ""
 
-    assert "step work exceeded" in run(cluster, body, timeout=60)
+    assert "step work timed out after 60 s" in run(cluster, body, timeout=60)
 
 
 def test_async_steps_run_concurrently_and_can_be_cancelled(cluster: Cluster) -> None:
