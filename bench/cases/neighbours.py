@@ -18,7 +18,8 @@ from bench import culprits
 from bench.cases import BenchOptions
 from bench.cluster import BenchCluster
 from bench.measurement import Measurement
-from bench.probes import list_descendants, monitor_host
+from bench.probes import monitor_host
+from quorate.platforms.launcher import list_descendants
 
 HEALTHY = 1_000
 CULPRITS = 20
