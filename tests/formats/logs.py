@@ -10,9 +10,11 @@ import msgspec
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.fsm.codec import read_command, read_entry
 from quorate.consensus.fsm.store.archive import PART_BYTES, RECENT_MS
+from quorate.consensus.fsm.store.backlogs import FIRST_PAGE_SIGNALS
 from quorate.consensus.protocol import commands
 from quorate.consensus.protocol.levels import NEWEST, OLDEST
 from quorate.conversion.blobs import identify
+from quorate.scheduling.model.journal import Restart, WorkflowStatus
 from tests.consensus.fsm.harness import LogHarness, encode, id_of, new
 from tests.consensus.fsm.tasks.workflow_harness import DECLARED, SESSION_TTL_MS, WorkflowHarness
 from tests.consensus.fsm.traffic.generator import Traffic
@@ -102,6 +104,7 @@ def _script_rare_commands() -> LogHarness:
     _script_archives(log)
     _script_blobs(log)
     _script_workflows(log)
+    _script_backlog(log)
     return log
 
 
@@ -163,3 +166,11 @@ def _script_workflows(log: WorkflowHarness) -> None:
     log.claim(4)
     log.suspend(4)
     log.raise_error(3)
+
+
+def _script_backlog(log: WorkflowHarness) -> None:
+    """Leave a restarted workflow with more unread signals than its new journal begins with."""
+    log.start(7)
+    for _ in range(2 * FIRST_PAGE_SIGNALS):
+        log.signal(7, b"1")
+    log.end(7, Restart(WorkflowStatus(1), b"{}"))

@@ -76,7 +76,7 @@ class OutageDrill:
         self.report(f"{count} other tasks have succeeded")
 
     def kill_leader(self) -> None:
-        leader = eventually(self.cluster.leader, PATIENCE_S, "a leader")
+        leader = eventually(lambda: self.cluster.leader() or "", PATIENCE_S, "a leader")
         self.cluster.kill(leader)
         self.cluster.start(leader, env=_environment(self.cluster))
         self.cluster.wait_until_ready()
