@@ -80,7 +80,7 @@ def test_tool_that_exceeds_the_workflows_timeout_fails_the_run(cluster: Cluster)
     async def work(number: int) -> None:
         await asyncio.sleep(1_000 * number)
 
-    with pytest.raises(TimeoutError, match=r"step bot\.tool\.work exceeded"):
+    with pytest.raises(TimeoutError, match=r"step bot\.tool\.work timed out after 300 s"):
         submit_run(cluster, agent).result()
 
 
