@@ -435,10 +435,12 @@ def _keep_dependencies(store: Store, task: Task) -> list[FinishedDependency]:
         runtime_of(task).is_needed_for_retry = True  # Its dependents can be retried long after this task.
     outcomes = []
     for dependency in task.after:
-        if (ended := store.tombstones.records.get(dependency)) is None:
+        # Neither record exists if a minority partition's failure replaces the outcome of an old task.
+        unfinished, ended = store.tasks.records.get(dependency), store.tombstones.records.get(dependency)
+        if unfinished is not None:
             store.tasks.touch(dependency)
-            runtime_of(store.tasks.records[dependency]).is_needed_for_retry = True
-        elif ended.state is SUCCEEDED or task.run_after_failure:
+            runtime_of(unfinished).is_needed_for_retry = True
+        elif ended is not None and (ended.state is SUCCEEDED or task.run_after_failure):
             producer = ended.producer if (record := ended.record) is None else record.producer
             outcomes.append(FinishedDependency(ended.id, ended.state, ended.result, producer))
     return outcomes

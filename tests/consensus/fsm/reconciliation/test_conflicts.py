@@ -30,7 +30,7 @@ from quorate.scheduling.model.footprint import Footprint
 from quorate.scheduling.model.options import Compensation
 from quorate.scheduling.model.task import Task, TaskError, TaskId, TaskOptions
 from quorate.scheduling.policy.graph import fill_results
-from tests.consensus.fsm.harness import LogHarness, check_invariants, id_of
+from tests.consensus.fsm.harness import LogHarness, check_invariants, id_of, new
 from tests.consensus.fsm.reconciliation.builders import FAILED, episode, offline_result, outbox_task, upload, with_rule
 from tests.properties import examples
 
@@ -243,6 +243,22 @@ def test_manual_resolution_is_rejected_if_it_cannot_be_applied_to_the_conflict()
     log.wait(60_000)
     log.purge(1)
     log.rejected(ResolveConflict(number, "island"), "impossible", "keep")
+
+
+def test_failure_can_replace_the_outcome_of_a_task_whose_dependency_has_left_the_state() -> None:
+    log = LogHarness()
+    log.open("a")
+    log.submit(new(2), new(1, after=(2,), options=with_rule("ask")))
+    log.run(2)
+    log.run(1)
+    log.wait(60_000)
+    assert id_of(2) not in log.machine.tombstones
+    record = msgspec.msgpack.encode(log.row(1))
+    timed_out = offline_result(1, SetError(TaskError("TimeoutError", "too slow"), None), fence=1)
+    assert upload(log, msgspec.structs.replace(timed_out, record=record)) == ["conflict"]
+    log.done(ResolveConflict(only_conflict(log).number, "island"))
+    assert log.state(1) == "failed"
+    check_invariants(log.machine)
 
 
 def test_attempt_that_failed_in_minority_partition_does_not_replace_cluster_outcome() -> None:
