@@ -142,6 +142,16 @@ def test_dependents_follow_a_rerun_that_has_failed_again(cluster: Cluster, shop:
     assert (last.result(), shop.charges[5]) == (20, 1)
 
 
+def test_dependent_can_be_retried_weeks_after_the_rerun_has_succeeded(cluster: Cluster, shop: Shop) -> None:
+    failed = shop.saga.submit(5)
+    dependent = shop.ship.submit(failed)
+    cluster.run(HOUR)
+    shop.is_up = True
+    failed.retry(rerun=True).result()
+    cluster.run(timedelta(days=20))
+    assert dependent.retry().result() == 5
+
+
 def test_parent_is_resumed_and_its_compensated_descendant_runs_again(cluster: Cluster, shop: Shop) -> None:
     @quorate.workflow("shop.parent")
     def parent(depth: int) -> int:

@@ -324,7 +324,8 @@ def apply_submission(store: Store, plan: SubmissionPlan, lineage: Lineage | None
 def _link_to_earlier_tasks(store: Store, task: Task, rerun_of: Task | None) -> None:
     """Link a new task to the workflow that it runs again, and place it behind the tasks that have its unique key."""
     if rerun_of is not None:
-        runtime_of(task).rerun_of = rerun_of.id
+        runtime = runtime_of(task)
+        runtime.rerun_of, runtime.is_needed_for_retry = rerun_of.id, runtime_of(rerun_of).is_needed_for_retry
     if (key := unique_key_of(task)) is None or (latest := _holder_of(store, key)) is None:
         return
     holder = store.tasks.records[latest]
