@@ -30,6 +30,7 @@ from quorate.node.history.database import (
 from quorate.node.history.failures import FailureQuery, build_failure_query
 from quorate.scheduling.messages import MESSAGE_TAG
 from quorate.scheduling.model.history import ArchivedRecord, HistoryRow, RetentionFloor, decode_row
+from quorate.scheduling.model.lifecycle import DEPENDENCY_FAILED
 from quorate.scheduling.model.task import State, Task, TaskId, UniqueKey, unique_key_of
 
 SqlValue = str | int | bytes
@@ -42,8 +43,8 @@ def build_list_query(
 ) -> tuple[str, tuple[SqlValue, ...]]:
     """Return the SQL and parameters that select `(checksum, record)` for the matching tasks, in index order.
 
-    The query also selects some expired tasks and, for a search or a failed call, tasks that have the text in other
-    fields. The caller must filter them out.
+    The query also selects some expired tasks and, for a search or a retry, tasks that only their records can rule
+    out. The caller must filter them out.
     """
     index, labels = _choose_index(task_filter), task_filter.labels
     source, conditions = f"ended INDEXED BY {index}", list(_conditions(task_filter, window, floor))
@@ -66,18 +67,27 @@ def _choose_index(task_filter: TaskFilter) -> str:
     candidates = (
         ("ended_by_parent", task_filter.parent is not None),
         ("ended_by_root", task_filter.root is not None),
-        ("ended_by_failure_group", task_filter.failure_group is not None),
+        ("ended_by_failure_group", task_filter.failure_group is not None and not task_filter.includes_skipped),
         ("ended_retried", task_filter.retried),
         ("ended_by_schedule", task_filter.schedule is not None),
         ("ended_by_error", task_filter.error is not None),
         ("ended_workflows", task_filter.workflows and task_filter.handler is None and not task_filter.labels),
-        ("ended_by_state", task_filter.state not in (None, State.SUCCEEDED) or task_filter.open_failures),
+        ("ended_by_state", task_filter.state not in (None, State.SUCCEEDED) or task_filter.selects_failures),
         ("ended_by_seq", bool(task_filter.labels)),
         ("ended_by_handler", task_filter.handler is not None),
         ("ended_by_queue", task_filter.queue not in (None, "default")),
         ("ended_by_namespace", task_filter.namespace not in (None, "default")),
     )
     return next((index for index, usable in candidates if usable), "ended_by_seq")
+
+
+def _build_failure_condition(task_filter: TaskFilter) -> tuple[str, tuple[SqlValue, ...]]:
+    condition, group = "failure_group <> ''", task_filter.failure_group
+    if group is not None:
+        condition += " AND failure_group = ?"
+    if task_filter.includes_skipped:
+        condition = f"({condition} OR reason GLOB '{DEPENDENCY_FAILED}*')"
+    return f"state = 'failed' AND state <> 'succeeded' AND {condition}", () if group is None else (group,)
 
 
 def _conditions(
@@ -95,7 +105,6 @@ def _conditions(
         ("parent", task_filter.parent, ""),
         ("root", task_filter.root, ""),
         ("error", task_filter.error, ""),
-        ("failure_group", task_filter.failure_group, ""),
     ):
         if value is not None:
             yield f"{column} = ?", (value,)
@@ -109,8 +118,8 @@ def _conditions(
     if task_filter.search is not None:
         # The wording of a coded error is not in the record.
         yield "(instr(record, ?) OR error <> '' AND instr(record, ?))", (task_filter.search.encode(), _CODED)
-    if task_filter.open_failures:
-        yield "state = 'failed' AND state <> 'succeeded' AND failure_group <> ''", ()
+    if task_filter.selects_failures:
+        yield _build_failure_condition(task_filter)
     if task_filter.retried:
         yield "retried", ()
     for text in filter(None, astuple(task_filter.failed_call or CallFilter())):

@@ -1,12 +1,13 @@
 """Decides which failed tasks need an operator's attention, and groups them.
 
 Invariant: a failure counts once, for the task that the user submitted. A call that fails while its workflow waits for
-it is either handled by that workflow or becomes the cause of the workflow's failure.
+it is either handled by that workflow or becomes the cause of the workflow's failure. A task that is skipped
+because of a failed dependency is not counted either, but a bulk retry selects it together with that dependency.
 """
 
 from quorate.scheduling.model.lifecycle import is_skipped
 from quorate.scheduling.model.task import State, Task
-from quorate.scheduling.model.types import FailedCall
+from quorate.scheduling.model.types import MAX_FAILED_CALLS, FailedCall
 
 
 def is_open_failure(task: Task) -> bool:
@@ -32,18 +33,32 @@ def describe_as_call(task: Task) -> FailedCall:
     return FailedCall(task.handler, "" if task.error is None else task.error.type, task.queue)
 
 
-def failure_group_of(task: Task) -> str:
+def list_causes(task: Task) -> tuple[FailedCall, ...]:
+    """Return the calls that made a task fail, beginning with the original cause, and then the task itself."""
+    return (*failed_calls_of(task)[: MAX_FAILED_CALLS - 1], describe_as_call(task))
+
+
+def list_skip_causes(task: Task) -> tuple[FailedCall, ...]:
+    """Return `list_causes` of the failed dependency for which a task was skipped, if that is known."""
+    return task.runtime.skipped_for if task.runtime is not None and is_skipped(task.state, task.reason) else ()
+
+
+def failure_group_of(task: Task, *, includes_skipped: bool = False) -> str:
     """Return the name of an open failure's group, or "" for any other task.
 
     The name is `namespace/handler,error`. If a call has caused the failure, it is `namespace/handler,call,error`, and
-    the workflow's own error follows if it has another type.
+    the workflow's own error follows if it has another type. With `includes_skipped`, a skipped task belongs to the
+    group of its failed dependency.
     """
-    if not is_open_failure(task):
+    if is_open_failure(task):
+        *calls, failed = list_causes(task)
+    elif includes_skipped and (causes := list_skip_causes(task)):
+        *calls, failed = causes
+    else:
         return ""
-    error = describe_as_call(task).error
-    parts = [f"{task.namespace}/{task.handler}"]
-    if calls := failed_calls_of(task):
+    parts = [f"{task.namespace}/{failed.handler}"]
+    if calls:
         parts.append(calls[0].handler)
-        if calls[0].error != error:
+        if calls[0].error != failed.error:
             parts.append(calls[0].error)
-    return ",".join([*parts, error])
+    return ",".join([*parts, failed.error])

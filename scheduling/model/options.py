@@ -247,6 +247,9 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False, forbid_unknown_f
     """Whether the task has failed while a workflow waited for it, so that the workflow may have acted on the error."""
     failed_calls: FailedCalls = ()
     """`Raised.failed_calls`, if the task is a workflow whose function has raised an exception."""
+    skipped_for: FailedCalls = ()
+    """If the task is skipped, the calls that made a task of its namespace fail, and then that direct or indirect
+    dependency itself. A retry keeps them, because the record of the dependency may be missing the next time."""
     was_resumed: bool = False
     """Whether a manual retry has let the task continue under its own ID."""
     is_needed_for_retry: bool = False

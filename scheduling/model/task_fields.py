@@ -137,6 +137,7 @@ RUNTIME_FIELDS: Final[FieldDeclarations] = {
     "key_turn": (Size.FIXED, Visibility.READER),
     "successor_seq": (Size.FIXED, Visibility.READER),
     "failed_calls": (Size.SMALL, Visibility.READER),
+    "skipped_for": (Size.SMALL, Visibility.READER),
     "was_resumed": (Size.FIXED, Visibility.READER),
     "is_needed_for_retry": (Size.FIXED, Visibility.READER),
     "journal_length": (Size.FIXED, Visibility.READER),

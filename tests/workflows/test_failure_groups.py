@@ -147,3 +147,28 @@ def test_failure_stays_open_for_more_than_a_day(cluster: Cluster) -> None:
     order.submit("plain")
     cluster.run(3 * 86_400)
     assert summarize(cluster).total == 1
+
+
+@pytest.mark.parametrize(
+    "selection",
+    [
+        {"failure_group": "default/groups.order,groups.charge,ConnectionRefusedError"},
+        {"handler": "groups.charge"},
+        {"error": "ConnectionRefusedError", "queue": "payments"},
+        {"open_failures": True, "queue": "payments"},
+    ],
+    ids=lambda selection: next(iter(selection)),
+)
+def test_retry_includes_the_tasks_that_a_selected_failure_has_skipped(
+    cluster: Cluster, selection: dict[str, Any]
+) -> None:
+    direct = notify.options(after=[order.submit("plain")]).submit()
+    indirect = notify.options(after=[direct]).submit()
+    unrelated = notify.options(after=[order.submit("invalid")]).submit()
+    assert summarize(cluster).total == 2
+    direct.retry()  # It is skipped again, although its dependency has left the replicated state.
+    cluster.run(120)
+    down.clear()
+    assert cluster.bulk.preview("retry", **selection).done == cluster.bulk.retry(**selection).done == 3
+    cluster.run(120)
+    assert [each.info().state for each in (direct, indirect, unrelated)] == ["succeeded", "succeeded", "failed"]

@@ -28,7 +28,7 @@ from quorate.scheduling.model.failures import (
     describe_as_call,
     failed_calls_of,
     failure_group_of,
-    is_open_failure,
+    list_skip_causes,
     was_retried,
 )
 from quorate.scheduling.model.journal import JournalPage
@@ -117,7 +117,7 @@ class CallFilter(msgspec.Struct, frozen=True):
     error: str | None = None
 
     def matches(self, task: Task) -> bool:
-        calls = (describe_as_call(task), *failed_calls_of(task))
+        calls = (describe_as_call(task), *failed_calls_of(task), *list_skip_causes(task))
         return (
             self.handler in (None, *[call.handler for call in calls])
             and self.queue in (None, *[call.queue for call in calls])
@@ -162,18 +162,21 @@ class TaskFilter(msgspec.Struct, frozen=True, dict=True):
     failure_group: str | None = None
     retried: bool = False
     failed_call: CallFilter | None = None
-    """Selects the tasks that match it themselves, and the workflows that a matching call has made fail."""
+    """Selects the tasks that match it themselves, and those that a matching call or dependency has made fail."""
+    includes_skipped: bool = False
+    """Whether `open_failures` and `failure_group` also select the tasks that were skipped for such a failure."""
 
-    def include_failed_calls(self) -> "TaskFilter":
-        """Return a filter in which `handler`, `queue` and `error` can also describe the failed call of a workflow."""
+    def widen_for_retry(self) -> "TaskFilter":
+        """Return a filter that also selects the workflows and dependents that the matching failures have made fail."""
         call = CallFilter(self.handler, self.queue, self.error)
-        if call == CallFilter():
-            return self
-        return msgspec.structs.replace(self, handler=None, queue=None, error=None, failed_call=call)
+        failed_call = None if call == CallFilter() else call
+        return msgspec.structs.replace(
+            self, handler=None, queue=None, error=None, failed_call=failed_call, includes_skipped=True
+        )
 
     @property
     def selects_failures(self) -> bool:
-        """Whether only open failures can match."""
+        """Whether only open failures, and the tasks that were skipped for them, can match."""
         return self.open_failures or self.failure_group is not None
 
     @property
@@ -229,12 +232,15 @@ class TaskFilter(msgspec.Struct, frozen=True, dict=True):
             and (self.submitted_after_ms is None or submitted_ms > self.submitted_after_ms)
             and (self.ended_before_ms is None or 0 < ended_ms < self.ended_before_ms)
             and (self.ended_after_ms is None or ended_ms > self.ended_after_ms)
-            and (not self.open_failures or is_open_failure(task))
-            and (self.failure_group is None or self.failure_group == failure_group_of(task))
+            and (not self.selects_failures or self._matches_failure_group(task))
             and (not self.retried or was_retried(task))
             and (self.failed_call is None or self.failed_call.matches(task))
             and (self.search is None or _contains_text(task, self.search))
         )
+
+    def _matches_failure_group(self, task: Task) -> bool:
+        group = failure_group_of(task, includes_skipped=self.includes_skipped)
+        return bool(group) and self.failure_group in (None, group)
 
 
 def is_waiting(task: Task, record: WorkflowRecord | None) -> bool:

@@ -8,11 +8,13 @@ state machine. A peer that restores a snapshot continues from the stored progres
 from bisect import bisect_right
 
 from quorate.consensus.fsm.records.core import NotifyState, Tombstone
+from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import BLOCKED, SUCCEEDED, Store
 from quorate.consensus.fsm.tasks.failures import fail_task
 from quorate.consensus.fsm.tasks.tombstones import drop_if_unused
 from quorate.consensus.fsm.tasks.transitions import unblock
 from quorate.scheduling.messages import coded
+from quorate.scheduling.model.failures import list_causes, list_skip_causes
 from quorate.scheduling.model.lifecycle import DEPENDENCY_FAILED
 from quorate.scheduling.model.task import State, Task, TaskError
 
@@ -67,6 +69,9 @@ def fail_dependent(store: Store, task: Task, ended: Tombstone) -> None:
     """Fail a task with an error that names the unsuccessful dependency."""
     if ended.state is State.FAILED:
         message = coded("dependency.failed", task=ended.id)
+        if ended.namespace == task.namespace and (dependency := ended.record) is not None:
+            store.tasks.touch(task.id)
+            runtime_of(task).skipped_for = list_skip_causes(dependency) or list_causes(dependency)
     else:
         message = coded("dependency.cancelled", task=ended.id)
     fail_task(store, task, TaskError.detected("DependencyFailed", message), DEPENDENCY_FAILED + ended.id, "dependency")

@@ -42,7 +42,7 @@ from quorate.consensus.protocol.commands.entry import AttemptCommand
 from quorate.consensus.protocol.events import TaskEvent
 from quorate.conversion.blobs import BlobId, find_blobs
 from quorate.scheduling.messages import Detail, truncate
-from quorate.scheduling.model.failures import describe_as_call, failed_calls_of
+from quorate.scheduling.model.failures import list_causes
 from quorate.scheduling.model.footprint import Footprint
 from quorate.scheduling.model.journal import TEXT_MAX, Ended, JournalEvent
 from quorate.scheduling.model.lifecycle import RETRIED_HOLDS, RETRYING
@@ -57,7 +57,6 @@ from quorate.scheduling.model.task import (
     total_args_bytes,
     unique_key_of,
 )
-from quorate.scheduling.model.types import MAX_FAILED_CALLS
 from quorate.scheduling.policy.priority import is_promotion_turn
 
 DETAIL_CHARS = 200
@@ -308,9 +307,9 @@ def outcome_of(task: Task) -> Ended:
     """Describe an ended task for the journal of its workflow."""
     namespace = "" if task.lineage is None or task.lineage.parent_namespace == task.namespace else task.namespace
     error = task.error if task.state is FAILED else None
-    # The caller may have no access to the calls of a workflow in another namespace.
-    causes = () if namespace else failed_calls_of(task)[: MAX_FAILED_CALLS - 1]
-    failed_calls = () if error is None else (*causes, describe_as_call(task))
+    failed_calls = () if error is None else list_causes(task)
+    if namespace:
+        failed_calls = failed_calls[-1:]  # The caller may have no access to the calls of a workflow there.
     return Ended(task.id, task.result, error, None, task.peer[:TEXT_MAX], namespace[:TEXT_MAX], failed_calls)
 
 

@@ -107,7 +107,7 @@ async def post_bulk(service: HttpService, request: HttpRequest, body: BulkReques
     _validate_request(body, ACTIONS[body.action])
     task_filter = build_filter(body.filter, request.caller)
     if body.action == "retry":
-        task_filter = task_filter.include_failed_calls()  # A failed call is retried through its workflow.
+        task_filter = task_filter.widen_for_retry()
     request.authorize(task_filter.namespace, "filter.namespace")
     if body.dry_run:
         request.caller.check_permission("read", "dry_run")

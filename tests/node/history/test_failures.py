@@ -79,8 +79,8 @@ RESUMED = replace(row(4), runtime=TaskRuntime(was_resumed=True))
         (TaskFilter(failure_group=failure_group_of(ended(9))), [9]),
         (TaskFilter(retried=True), [4]),
         (TaskFilter(handler="bank.charge"), []),
-        (TaskFilter(handler="bank.charge", queue="payments", error="Refused").include_failed_calls(), [3]),
-        (TaskFilter(handler="Refused").include_failed_calls(), []),
+        (TaskFilter(handler="bank.charge", queue="payments", error="Refused").widen_for_retry(), [3]),
+        (TaskFilter(handler="Refused").widen_for_retry(), []),
     ],
 )
 async def test_filters_select_stored_rows(
