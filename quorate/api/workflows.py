@@ -157,7 +157,7 @@ class JournalEntryInfo(msgspec.Struct, omit_defaults=True):
 
 
 class JournalInfo(msgspec.Struct):
-    """A page of a workflow's journal. The journal of a workflow that has ended is empty once it has been evicted.
+    """A page of a workflow's journal. The journal of a workflow that has ended is retained as long as its task.
 
     Attributes:
         id: Task ID.

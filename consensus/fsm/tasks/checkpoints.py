@@ -4,7 +4,7 @@ Invariants:
 - Only the running attempt can save a checkpoint, using its fencing token. Only the most recent checkpoints are
   retained.
 - An attempt resumes from the newest checkpoint that was not rejected, unless an operator selected another.
-- When storage is full, checkpoints of ended tasks are evicted first, oldest first.
+- When storage is full, a new checkpoint is rejected. Those of ended tasks are in the history, and do not count.
 """
 
 from quorate.consensus.fsm.records.kv import TaskCheckpoints
