@@ -13,7 +13,7 @@ Invariants:
 """
 
 from bisect import bisect_left
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from operator import attrgetter
 
 from quorate.consensus.fsm.records.blobs import HistoryBlobs
@@ -300,13 +300,16 @@ def is_purged(store: Store, end_seq: int) -> bool:
 
 def purged_spans(store: Store) -> list[Span]:
     """Return the completion sequence numbers of the purged tasks, as ascending inclusive ranges."""
-    return spans_of(
-        number * PURGED_BLOCK_SIZE + offset * 8 + bit
-        for number, block in sorted(store.purged.records.items())
-        for offset, byte in enumerate(block.bits)
-        for bit in range(byte.bit_length())
-        if byte >> bit & 1
-    )
+    return spans_of(end_seq for _, block in sorted(store.purged.records.items()) for end_seq in _list_marked(block))
+
+
+def _list_marked(block: PurgedBlock) -> Iterator[int]:
+    """Visit only the bits that are set, because one old failure retains the blocks of all later rows."""
+    bits = int.from_bytes(block.bits, "little")
+    while bits:
+        lowest = bits & -bits
+        yield block.block * PURGED_BLOCK_SIZE + lowest.bit_length() - 1
+        bits ^= lowest
 
 
 def spans_of(ends: Iterable[int]) -> list[Span]:
