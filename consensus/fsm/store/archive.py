@@ -7,10 +7,12 @@ with `RestoreArchive` before it proposes a command that needs it.
 Invariants:
 - A new record stays in the replicated state for as long as a tombstone, and its removal raises `lookup_floor`.
 - An ended task has a journal or checkpoints in the replicated state only while it has a complete `ArchiveCopy`. Copies
-  expire within a minute, so the memory of a peer does not grow with the history.
+  expire within a minute, so the memory of a peer does not grow with the history. The exception is the copy in which
+  an operator has chosen a checkpoint, which stays until the retry.
 """
 
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 
 import msgspec
 
@@ -111,11 +113,16 @@ def save(store: Store, task: Task, dependencies: list[FinishedDependency]) -> li
     return find_blobs(b"".join(values))
 
 
+def _find_started_copy(store: Store, task: TaskId, footprint: Footprint | None) -> ArchiveCopy | None:
+    """Return the complete or partial copy of an archive. That of the task's earlier failure does not count."""
+    copy = store.archive_copies.records.get(task)
+    return copy if copy is not None and footprint is not None and copy.first_seq == footprint.first_seq else None
+
+
 def find_copy(store: Store, task: Task) -> ArchiveCopy | None:
     """Return the copy of an ended task's archive, if it is complete."""
-    copy = store.archive_copies.records.get(task.id)
-    is_current = copy is not None and task.archive is not None and copy.first_seq == task.archive.first_seq
-    return copy if copy is not None and is_current and not copy.received_parts else None
+    copy = _find_started_copy(store, task.id, task.archive)
+    return None if copy is None or copy.received_parts else copy
 
 
 def needs_restore(store: Store, task: Task) -> bool:
@@ -131,9 +138,8 @@ def check_restored(store: Store, task: Task) -> None:
 
 def count_received(store: Store, task: Task) -> int:
     """Return how many parts of an ended task's archive have been restored so far."""
-    copy = store.archive_copies.records.get(task.id)
-    is_current = copy is not None and task.archive is not None and copy.first_seq == task.archive.first_seq
-    return copy.received_parts if copy is not None and is_current else 0
+    copy = _find_started_copy(store, task.id, task.archive)
+    return 0 if copy is None else copy.received_parts
 
 
 def restore(store: Store, command: RestoreArchive) -> None:
@@ -141,15 +147,15 @@ def restore(store: Store, command: RestoreArchive) -> None:
     task, footprint = command.task, command.archive
     if task in store.tasks.records or not retention.is_retained(store, footprint):
         return
-    copy = store.archive_copies.records.get(task)
-    is_started = copy is not None and copy.first_seq == footprint.first_seq
-    received, size_bytes = (copy.received_parts, copy.size_bytes) if copy is not None and is_started else (0, 0)
-    if command.number != received or (is_started and not received):
+    started = _find_started_copy(store, task, footprint)
+    received, size_bytes = (0, 0) if started is None else (started.received_parts, started.size_bytes)
+    is_complete = started is not None and not received
+    if is_complete or command.number != received:
         return
     store.check_live_bytes(len(command.data))
     copy = ArchiveCopy(task, footprint.first_seq, store.now.elapsed + RESTORED_MS, size_bytes + len(command.data))
     if received + 1 < len(footprint.end_seqs):
-        if not is_started:
+        if started is None:
             drop_copy(store, task)
         copy.received_parts = received + 1
         store.restored_parts.put(RestoredPart(task, received, command.data))
@@ -162,19 +168,13 @@ def restore(store: Store, command: RestoreArchive) -> None:
 
 
 def _decode_valid(task: TaskId, parts: Sequence[bytes]) -> TaskArchive:
-    try:
+    with suppress(*DECODE_ERRORS):
         archive = decode_archive(b"".join(parts))
-        is_valid = archive.checkpoints is None or archive.checkpoints.task == task
-        is_valid = is_valid and journals.is_closed_journal(archive.workflow or _no_journal(task), archive.chunks, task)
-    except DECODE_ERRORS:
-        raise Rejection("malformed.history_record", field="data", task=task) from None
-    if not is_valid:
-        raise Rejection("malformed.history_record", field="data", task=task)
-    return archive
-
-
-def _no_journal(task: TaskId) -> WorkflowRecord:
-    return WorkflowRecord(task, is_closed=True)
+        workflow = archive.workflow or WorkflowRecord(task, is_closed=True)
+        has_own_checkpoints = archive.checkpoints is None or archive.checkpoints.task == task
+        if has_own_checkpoints and journals.is_closed_journal(workflow, archive.chunks, task):
+            return archive
+    raise Rejection("malformed.history_record", field="data", task=task)
 
 
 def _install(store: Store, copy: ArchiveCopy, archive: TaskArchive) -> None:

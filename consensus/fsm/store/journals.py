@@ -30,8 +30,6 @@ from quorate.scheduling.model.journal import (
 from quorate.scheduling.model.task import Task, TaskId
 
 CHUNK_BYTES = 2_048
-EXPIRY_STEP_MS = 60_000
-"""Expiry times are rounded up to this interval, so that one log entry removes many journals."""
 
 _decode = msgspec.msgpack.Decoder(list[JournalEntry]).decode
 
@@ -188,17 +186,15 @@ def close(store: Store, task: Task, *, has_succeeded: bool) -> None:
     uncache(store, record)
     if record.obstacle is None and record.cancellation is not None:
         record.obstacle = "interrupted"
+    runtime = runtime_of(task)
     if not has_succeeded:
-        runtime = runtime_of(task)
         runtime.obstacle = record.obstacle or ""
         runtime.repeated_workflows = () if record.obstacle else _list_repeated_workflows(store, record)
     if record.children and not has_succeeded:
         _abandon(store, task, record.children, to_cancel=record.children)
     elif record.children:
         abandon_cancelled(store, task, record)
-    if record.unread_signals:
-        runtime_of(task).unread_signals = record.unread_signals
-    runtime = runtime_of(task)
+    runtime.unread_signals = record.unread_signals
     runtime.journal_length, runtime.progress = record.length, record.progress
     with store.workflows.edit(record):
         record.children, record.waiting_for, record.hold, record.awaited = [], None, "", ()
@@ -227,11 +223,6 @@ def list_submitted_children(entries: Sequence[JournalEntry]) -> dict[TaskId, str
         for entry in entries
         if isinstance(event := entry.event, Called) and event.kind == "task" and (event.call, entry.at_ms) not in ends
     }
-
-
-def expiry_after(store: Store, retention_ms: int) -> int:
-    """Return the cluster monotonic time at which a retention period ends, rounded up to the next step."""
-    return ((store.now.elapsed + retention_ms) // EXPIRY_STEP_MS + 1) * EXPIRY_STEP_MS
 
 
 def abandon_cancelled(store: Store, task: Task, record: WorkflowRecord) -> None:

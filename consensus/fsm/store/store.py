@@ -75,6 +75,7 @@ from quorate.consensus.protocol.commands.entry import SessionCommand
 from quorate.consensus.protocol.events import Event
 from quorate.consensus.protocol.levels import OLDEST
 from quorate.conversion.blobs import REFERENCE_MARKER
+from quorate.scheduling.model import ulid
 from quorate.scheduling.model.configs import TaskConfigRecord
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.history import ArchivedRecord, HistoryRow, ShareId
@@ -323,6 +324,13 @@ class Store(Tables):
         for table in self._busiest:
             if len(table.touched) > MAX_UNHASHED:
                 self.rehash()
+
+    def derive_unused_id(self, origin: TaskId, label: str) -> TaskId:
+        """Return the ID for a new run of a workflow."""
+        run = ulid.derive(origin, label, self.now.id_key)
+        while run in self.tasks.records or run in self.tombstones.records or run in self.workflows.records:
+            run = ulid.derive(run, "run", self.now.id_key)
+        return run
 
     def next_ticket(self) -> int:
         """Return a new number for a lock request, barrier generation, barrier arrival, vote, update or signal."""

@@ -24,7 +24,6 @@ from quorate.consensus.fsm.records.workflows import InheritedFate, NextRun, Work
 from quorate.consensus.fsm.store import backlogs, journals, updates
 from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import Store
-from quorate.scheduling.model import ulid
 from quorate.scheduling.model.journal import JournalEntry, Observed, Raised, Retried, Signalled, SignalsWithdrawn
 from quorate.scheduling.model.task import NewTask, State, Task, TaskId, unique_key_of
 
@@ -179,9 +178,7 @@ def _keep_in_journal(store: Store, record: WorkflowRecord, dropped_until: int) -
 def _create_next_run(store: Store, task: Task, record: WorkflowRecord, dropped_until: int | None) -> WorkflowRecord:
     """Queue the request of the oldest signal. With `dropped_until`, the run fails at once and keeps those signals."""
     request, types_digest = _decode_start(backlogs.find_oldest(store, record).start)
-    run = ulid.derive(request.id, f"run/{task.seq}/{record.restarts}/{record.length}", store.now.id_key)
-    while run in store.tasks.records or run in store.tombstones.records or run in store.workflows.records:
-        run = ulid.derive(run, "run", store.now.id_key)
+    run = store.derive_unused_id(request.id, f"run/{task.seq}/{record.restarts}/{record.length}")
     store.next_runs.append(NextRun(replace(request, id=run), types_digest, "" if dropped_until is None else task.id))
     store.workflows.put(WorkflowRecord(run, inherited_until=dropped_until or store.now.tickets))
     return store.workflows.records[run]

@@ -23,7 +23,6 @@ from quorate.consensus.fsm.store.unread_signals import begin_rerun
 from quorate.consensus.fsm.tasks import submit, transitions, workflows
 from quorate.consensus.protocol.commands import Done, Rejection, RetryTask
 from quorate.consensus.protocol.commands.tasks import RERUN
-from quorate.scheduling.model import ulid
 from quorate.scheduling.model.task import NewTask, Task, TaskId, unique_key_of
 
 
@@ -144,11 +143,8 @@ def _resolve_dependencies(store: Store, submission: submit.SubmissionPlan, task:
 
 def _describe_rerun(store: Store, task: Task) -> NewTask:
     """Return the request for a new run. The idempotency key, start time and past time limits stay with the original."""
-    run = ulid.derive(task.id, f"rerun/{task.seq}", store.now.id_key)
-    while run in store.tasks.records or run in store.tombstones.records or run in store.workflows.records:
-        run = ulid.derive(run, "rerun", store.now.id_key)
     return NewTask(
-        run,
+        store.derive_unused_id(task.id, f"rerun/{task.seq}"),
         task.handler,
         task.args,
         task.namespace,

@@ -124,7 +124,7 @@ class RetentionLog:
         self._unlogged: Counter[tuple[bool, str, CapacityLimit]] = Counter()
         self._logged_lost_rows = self._logged_conflicts = 0
         self._next_at = 0.0
-        self._warned_at: dict[tuple[bool, CapacityLimit], float] = {}
+        self._warn_at: dict[tuple[bool, CapacityLimit], float] = {}
 
     def add(self, expiries: Iterable[EarlyExpiry]) -> None:
         for expiry in expiries:
@@ -156,8 +156,8 @@ class RetentionLog:
     def _warn(self, machine: StateMachine, now: float) -> None:
         for capacity in list_capacities(machine):
             key = capacity.is_failure, capacity.limit
-            if capacity.ratio < WARNING_RATIO or (now - self._warned_at.get(key, -REPORT_MS)) * 1000 < REPORT_MS:
+            if capacity.ratio < WARNING_RATIO or now < self._warn_at.get(key, now):
                 continue
-            self._warned_at[key] = now
+            self._warn_at[key] = now + REPORT_MS / 1000
             pool, hint = POOL_NAMES[capacity.is_failure], f"raise limits.{capacity.limit} before rows expire early"
             log.warning("retention_at_risk", pool=pool, used=f"{capacity.ratio:.0%}", limit=capacity.limit, hint=hint)
