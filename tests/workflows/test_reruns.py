@@ -144,7 +144,7 @@ def test_dependents_follow_a_rerun_that_has_failed_again(cluster: Cluster, shop:
 
 def test_dependent_can_be_retried_weeks_after_the_rerun_has_succeeded(cluster: Cluster, shop: Shop) -> None:
     failed = shop.saga.submit(5)
-    dependent = shop.ship.submit(failed)
+    dependent = cluster.submit("shop.ship", order=failed)
     cluster.run(HOUR)
     shop.is_up = True
     failed.retry(rerun=True).result()
