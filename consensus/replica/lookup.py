@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from quorate.consensus.fsm.records.keys import KeyUse
+from quorate.consensus.fsm.records.keys import KeyUse, name_superseded
 from quorate.consensus.fsm.store.updates import is_repeated
 from quorate.consensus.protocol.commands import FinishedDependency, Refused, Rejection, RetryTask
 from quorate.consensus.protocol.levels import pack
@@ -111,10 +111,10 @@ def look_up_submission(replica: Replica, tasks: Sequence[NewTask]) -> Submission
 
 
 def _note_superseded(replica: Replica, task: NewTask) -> NewTask:
-    """Mark a task that supersedes a failed one. Its row must last as long as that failure, to prevent the retry."""
+    """Name the failed task that a debounced one supersedes, so that the cluster rejects its retry."""
     key = unique_key_of(task)
     last = None if key is None else replica.ports.history.find_unique_key(key)
-    return msgspec.structs.replace(task, supersedes_failure=True) if last and last.state is State.FAILED else task
+    return msgspec.structs.replace(task, supersedes=last.id) if last and last.state is State.FAILED else task
 
 
 def check_dependency_scopes(
@@ -205,6 +205,7 @@ def look_up_retry(replica: Replica, task: Task, *, rerun: bool) -> RetryTask:
         has_child_obstacle(replica, task),
         _find_newest_seq(replica, task),
         reruns,
+        _is_replaced(replica, task),
     )
 
 
@@ -239,9 +240,23 @@ def has_child_obstacle(replica: Replica, task: Task) -> bool:
     return False
 
 
+def _is_replaced(replica: Replica, task: Task) -> bool:
+    """Return whether a call has failed a workflow that has since been run again from the start, at any depth."""
+    while task.lineage is not None and task.runtime is not None and task.runtime.failed_while_awaited:
+        parent = replica.find(task.lineage.parent)
+        if parent is None or parent.state is not State.FAILED or parent.runtime is None:
+            break
+        if parent.runtime.rerun_as:
+            return True
+        task = parent
+    return False
+
+
 def _find_newest_seq(replica: Replica, task: Task) -> int:
-    """Return the `seq` of the newest ended task that has the unique key of a debounced task, or 0."""
+    """Return a lower bound for the `seq` of the newest task that has had the unique key of a debounced task."""
     key = unique_key_of(task) if _is_debounced(task) else None
+    if key is not None and replica.find_record(name_superseded(task.id)) is not None:
+        return task.seq + 1
     last = None if key is None else replica.ports.history.find_unique_key(key)
     if last is None:
         return 0

@@ -23,6 +23,7 @@ MESSAGES: Final[Mapping[str, str]] = {
         "a large value of {size} bytes would exceed the cluster's limit of {limit} (`limits.blob_bytes`); purge "
         "finished tasks or raise the limit"
     ),
+    "call_replaced": "cannot retry the call {task}, because its workflow has been run again and makes the call anew",
     "children_running": (
         "cannot run workflow {task} again before the calls that it has left behind have stopped; retry later"
     ),

@@ -124,6 +124,8 @@ class Signalled(_Event, frozen=True, tag="signalled"):
 
     The workflow can read it from its start, although the entry may be appended only when it is needed.
     """
+    child: Text = ""
+    """The receiver's child that has sent the signal, itself or through a descendant. A rerun calls it again."""
 
 
 class SignalsWithdrawn(_Event, frozen=True, tag="signals_withdrawn"):

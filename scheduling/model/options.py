@@ -253,7 +253,7 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False, forbid_unknown_f
     was_resumed: bool = False
     """Whether a manual retry has let the task continue under its own ID."""
     is_needed_for_retry: bool = False
-    """Whether the retry of a failed workflow, dependent or superseded task needs the outcome of this task."""
+    """Whether the retry of a failed workflow or dependent needs the outcome of this task."""
     journal_length: Count = 0
     """The number of entries in the journal of a workflow that has ended."""
     progress: tuple[float, float | None, str] | None = None

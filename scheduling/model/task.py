@@ -189,8 +189,8 @@ class NewTask(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
     signal: StartSignal | None = None
     inherits_priority: bool = False
     """Whether the task is a workflow's call, and neither the call nor its handler sets a priority."""
-    supersedes_failure: bool = False
-    """Whether the last task with its unique key is a failed debounced one. The proposing peer looks this up."""
+    supersedes: TaskId | None = None
+    """For a debounced task, the last task with its unique key if that has failed. The proposer looks this up."""
 
 
 class Lineage(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):

@@ -232,7 +232,7 @@ def test_retries_with_one_unique_key_run_in_order_behind_its_holder(cluster: Clu
     assert shop.shipped == [9, 0, 1, 3]
 
 
-@pytest.mark.parametrize("newer", ["succeeded", "failed", "cancelled", "waiting", "expired"])
+@pytest.mark.parametrize("newer", ["succeeded", "failed", "cancelled", "waiting", "expired", "purged"])
 def test_debounced_task_is_not_retried_after_a_newer_one(cluster: Cluster, shop: Shop, newer: str) -> None:
     shop.ship.options(unique_key="tea", debounce=1).submit(1).exception()
     shop.shippable = set() if newer == "failed" else {2}
@@ -241,7 +241,9 @@ def test_debounced_task_is_not_retried_after_a_newer_one(cluster: Cluster, shop:
         second.cancel()
     cluster.run(timedelta(days=10 if newer == "expired" else 0))
     cluster.run(60)
-    assert cluster.info(second.id).id == second.id  # It must outlast other successes, or the retry would miss it.
+    if newer == "purged":
+        second.result()
+        assert cluster.bulk.purge(state="succeeded").done == 1
     assert shop.repair() == (int(newer == "failed"), 0, {"superseded_task": 1})
     assert shop.shipped == ([] if newer == "cancelled" else [2])
 
@@ -404,3 +406,87 @@ def test_rerun_does_not_apply_an_answered_update_again(cluster: Cluster, shop: S
     assert entity.submit().update(deposit, 5) == 5
     assert shop.repair() == (0, 1, {})
     assert shop.shipped == []
+
+
+@pytest.mark.quorate(peers=1)
+@pytest.mark.parametrize(
+    "selection",
+    [
+        {"error": "ConnectionError"},
+        {"open_failures": True},
+        {"failure_group": "default/shop.saga,shop.ship,ConnectionError"},
+    ],
+    ids=["error", "open", "group"],
+)
+def test_retry_of_a_failure_includes_the_tasks_that_were_skipped_for_it(
+    cluster: Cluster, shop: Shop, selection: dict[str, Any]
+) -> None:
+    first = shop.saga.submit(1)
+    shop.ship.options(after=[shop.plain.options(after=[first]).submit(2)]).submit(3).exception()
+    unwanted = shop.ship.options(held=True).submit(4)
+    shop.ship.options(after=[unwanted]).submit(5)
+    unwanted.cancel()
+    cluster.run(HOUR)
+    assert [task.id for task in cluster.tasks(open_failures=True)] == [first.id]
+    shop.is_up = True
+    assert cluster.bulk.retry(**selection).reasons == {"not_retryable": 1}
+    cluster.run(HOUR)
+
+    assert cluster.bulk.preview("retry", rerun=True, **selection).done == 3
+    assert cluster.bulk.retry(rerun=True, **selection).done == 3
+    cluster.run(HOUR)
+    assert shop.shipped == [1, 2, 3]
+
+
+@pytest.mark.quorate(peers=1)
+@pytest.mark.parametrize("is_child", [False, True])
+def test_selecting_every_failed_task_repeats_each_call_once(cluster: Cluster, shop: Shop, is_child: bool) -> None:
+    @quorate.workflow("shop.parent")
+    def parent(order: int) -> int:
+        return shop.saga(order)
+
+    cluster.register(parent)
+    (parent if is_child else shop.saga).submit(1).exception()
+    shop.is_up = True
+    assert cluster.bulk.retry(ids=[task.id for task in cluster.tasks(state="failed")], rerun=True).done == 1
+    cluster.run(HOUR)
+    assert (shop.shipped, shop.charges) == ([1], {1: 1})
+
+
+@pytest.mark.quorate(peers=1)
+def test_call_is_not_retried_after_its_workflow_has_run_again(cluster: Cluster, shop: Shop) -> None:
+    failed = shop.saga.submit(1)
+    failed.exception()
+    shop.is_up = True
+    (call,) = cluster.tasks(handler="shop.ship")
+    failed.retry(rerun=True).result()
+    with pytest.raises(quorate.ConflictError, match="its workflow has been run again"):
+        cluster.retry(call.id)
+    assert cluster.bulk.retry(parent=failed.id).reasons == {"call_replaced": 1}
+    assert shop.shipped == [1]
+
+
+@pytest.mark.quorate(peers=1)
+def test_rerun_receives_the_signals_of_its_own_children_once(cluster: Cluster, shop: Shop) -> None:
+    @quorate.workflow("shop.pick")
+    def pick(item: int) -> None:
+        context = quorate.current()
+        assert context.parent is not None
+        context.signal(context.parent, ITEM, item)
+
+    @quorate.workflow("shop.pack")
+    def pack() -> list[int]:
+        items: list[int] = []
+        pick(7)
+        with contextlib.suppress(TimeoutError):
+            while True:
+                items.append(ITEM.get(timeout=5))
+        shop.sell(1)
+        return sorted(items)
+
+    cluster.register(pick, pack)
+    failed = pack.submit()
+    failed.signal(ITEM, 8)
+    failed.exception()
+    shop.is_up = True
+    assert failed.retry(rerun=True).result() == [7, 8]

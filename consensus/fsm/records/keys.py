@@ -69,5 +69,10 @@ def name_update(task: TaskId, key: str) -> str:
     return _build_name("update", task, key)
 
 
+def name_superseded(task: TaskId) -> str:
+    """Name the empty record which says that a newer task has had the unique key of a failed one."""
+    return _build_name("superseded", task)
+
+
 def _build_name(kind: str, *scope: str) -> str:
     return f"{kind}/{hash_bytes(_encode(scope)).hex()}"

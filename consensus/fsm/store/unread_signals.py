@@ -24,7 +24,15 @@ from quorate.consensus.fsm.records.workflows import InheritedFate, NextRun, Work
 from quorate.consensus.fsm.store import backlogs, journals, updates
 from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import Store
-from quorate.scheduling.model.journal import JournalEntry, Observed, Raised, Retried, Signalled, SignalsWithdrawn
+from quorate.scheduling.model.journal import (
+    Called,
+    JournalEntry,
+    Observed,
+    Raised,
+    Retried,
+    Signalled,
+    SignalsWithdrawn,
+)
 from quorate.scheduling.model.task import NewTask, State, Task, TaskId, unique_key_of
 
 _decode_start = msgspec.msgpack.Decoder(tuple[NewTask, bytes]).decode
@@ -84,6 +92,10 @@ def list_unfinished_signals(store: Store, task: TaskId) -> list[Signalled]:
         elif isinstance(entry.event, Retried):
             unfinished = latest
     signals = {position: found.read[position] for position in unfinished if position in found.read} | found.unread
+    calls = {entry.event.call for entry in found.entries if isinstance(entry.event, Called)}
+    if all(position in signals or signal.child in calls for position, signal in found.read.items()):
+        # The rerun repeats every call, so its own children send their signals again.
+        signals = {position: signal for position, signal in signals.items() if signal.child not in calls}
     return [
         replace(signal, backlog_number=0) for _, signal in sorted(signals.items(), key=_by_arrival) if not signal.update
     ]

@@ -127,11 +127,23 @@ def _send_signal(store: Store, sender: Task, signal: OutgoingSignal) -> None:
     if transitions.live_task(store, signal.task).namespace != signal.namespace:
         raise Rejection("not_found.task", task=signal.task)
     try:
-        workflows.send_signal(store, SendSignal(signal.task, signal.name, signal.value))
+        child = _find_child(store, signal.task, sender)
+        workflows.send_signal(store, SendSignal(signal.task, signal.name, signal.value), child)
     except Rejection as rejection:
         if rejection.outcome.reason == "journal_full" and signal.task != sender.id:
             raise Rejection("delayed.signal", task=signal.task) from None
         raise
+
+
+def _find_child(store: Store, ancestor: TaskId, task: Task) -> str:
+    """Return the child of `ancestor` that is a task or leads to it through unfinished tasks, or else ""."""
+    for _ in range(MAX_DEPTH):
+        if task.lineage is not None and task.lineage.parent == ancestor:
+            return task.id
+        if task.lineage is None or task.lineage.parent not in store.tasks.records:
+            break
+        task = store.tasks.records[task.lineage.parent]
+    return ""
 
 
 def _settle_calls(store: Store, record: WorkflowRecord, command: AppendJournal, repeated: dict[TaskId, Task]) -> None:

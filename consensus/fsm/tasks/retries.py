@@ -54,6 +54,8 @@ def plan_retry(store: Store, command: RetryTask) -> RetryPlan:
     runtime = task.runtime or EMPTY_RUNTIME
     check_owned(store, (task.namespace,))
     namespaces.check_open(store, task.namespace)
+    if command.is_replaced:
+        raise Rejection("call_replaced", task=task.id)
     _check_superseded(store, task, command)
     obstacle = workflows.find_obstacle(store, task)
     is_rerun = bool(obstacle) or command.has_child_obstacle

@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from quorate.consensus.fsm.idempotency import find_key_use, record_duplicate
 from quorate.consensus.fsm.records.conflicts import NO_TASK
 from quorate.consensus.fsm.records.core import NotifyState, Tombstone, unpack_task
-from quorate.consensus.fsm.records.keys import KeyUse
+from quorate.consensus.fsm.records.keys import KeyUse, name_superseded
 from quorate.consensus.fsm.resources import namespaces
 from quorate.consensus.fsm.resources.configs import validate_config_reference
 from quorate.consensus.fsm.resources.priority import propagate_urgency, update_boost
@@ -410,8 +410,8 @@ def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ..
     if task.options is not None:
         start_expiry(store, task, new.waited_ms)
         postpone(store, task, new.waited_ms)
-    if new.supersedes_failure:
-        runtime_of(task).is_needed_for_retry = True
+    if new.supersedes is not None:  # The record outlasts this task, which may expire or be purged before the failure.
+        archive.put(store, name_superseded(new.supersedes), task.namespace, new.supersedes, b"", is_failure=True)
     return task
 
 

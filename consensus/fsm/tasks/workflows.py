@@ -289,7 +289,7 @@ def survive(store: Store, task: Task, record: WorkflowRecord, error: TaskError) 
     return True
 
 
-def send_signal(store: Store, command: SendSignal) -> None:
+def send_signal(store: Store, command: SendSignal, child: str = "") -> None:
     key = command.update_key
     if key:
         if updates.is_repeated(updates.find_recent(store, command.task, key), command.name, command.value):
@@ -305,7 +305,7 @@ def send_signal(store: Store, command: SendSignal) -> None:
         raise Rejection("journal_full", task=task.id)
     store.check_live_bytes(len(command.value))
     update = updates.create(store, task, key, command.name, command.value) if key else 0
-    _deliver_signal(store, task, Signalled(command.name, command.value, update))
+    _deliver_signal(store, task, Signalled(command.name, command.value, update, child=child))
 
 
 def check_start_signals(store: Store, signals: list[tuple[NewTask, TaskId]]) -> int:

@@ -228,3 +228,5 @@ class RetryTask(LogStruct, frozen=True, tag="retry"):
     """For a debounced task, the highest `seq` of an ended task with its unique key."""
     reruns: dict[TaskId, TaskId] = {}
     """The latest rerun of each dependency that has one."""
+    is_replaced: bool = False
+    """Whether the task is a call of a workflow whose rerun makes that call anew."""

@@ -270,8 +270,14 @@ class _BulkAction:
             if task.id in self.retried_early or (task.runtime.rerun_as and self.filter.ids is None):
                 return True
             # The workflow may have compensated a failed call, or made another one.
-            return task.runtime.failed_while_awaited and self.filter.ids is None and self.filter.parent is None
+            return task.runtime.failed_while_awaited and not self._is_selected_alone(task)
         return self.body.action == "cancel" and task.runtime.is_cancelling
+
+    def _is_selected_alone(self, call: Task) -> bool:
+        """Return whether the filter asks for a call without its workflow."""
+        if self.filter.ids is None or call.lineage is None:
+            return self.filter.parent is not None
+        return self.filter.ids.isdisjoint((call.lineage.parent, call.lineage.root))
 
     async def _find_matches(self, limit: int) -> list[Task]:
         service, task_filter, window, states = self.service, self.filter, self.window, ACTIONS[self.body.action].states

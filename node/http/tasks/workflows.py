@@ -114,6 +114,7 @@ def render_entry(number: int, entry: JournalEntry) -> JournalEntryInfo:
     elif isinstance(event, Signalled):
         fields["value"] = render_value(event.value)
         fields["start_bytes"] = len(fields.pop("start"))
+        del fields["child"]
     elif isinstance(event, TimedOut):
         fields["call"] = event.call or ""
     elif isinstance(event, Replied):
