@@ -26,6 +26,7 @@ from quorate.consensus.protocol.commands import (
 )
 from quorate.scheduling.model.breaker import BreakerRule
 from quorate.scheduling.model.effects import PutValue
+from quorate.scheduling.model.failures import describe_as_call
 from quorate.scheduling.model.journal import (
     MAX_DEPTH,
     MAX_UNFINISHED_CHILDREN,
@@ -333,8 +334,10 @@ def test_parent_receives_the_outcomes_of_children_but_not_of_detached_tasks(log:
     log.cancel(4)
     assert log.events()[-4:] == [
         Ended(id_of(2), b"1", peer="a"),
-        Ended(id_of(3), error=TaskError("Broken", "it broke"), peer="a"),
-        Ended(id_of(5), error=log.ended(5).error),
+        Ended(
+            id_of(3), error=TaskError("Broken", "it broke"), peer="a", failed_calls=(describe_as_call(log.ended(3)),)
+        ),
+        Ended(id_of(5), error=log.ended(5).error, failed_calls=(describe_as_call(log.ended(5)),)),
         Ended(id_of(4)),
     ]
 
@@ -382,7 +385,9 @@ def test_outcome_of_a_child_workflow_waits_until_its_descendants_have_stopped(
     check_invariants(log.machine)
     assert (log.state(1), log.state(4)) == ("blocked", "cancelled")
     log.done(ReportStop(id_of(4), fence, "", True))
-    assert (log.state(1), log.events()[-1]) == ("ready", Ended(ended.id, error=ended.error, peer=ended.peer))
+    calls = (describe_as_call(ended),) if ended.error else ()
+    assert log.state(1) == "ready"
+    assert log.events()[-1] == Ended(ended.id, error=ended.error, peer=ended.peer, failed_calls=calls)
 
 
 def test_manual_retry_voids_the_withheld_outcome_of_a_child(log: WorkflowHarness) -> None:
