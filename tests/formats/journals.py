@@ -10,6 +10,7 @@ import msgspec
 from msgspec.structs import replace
 
 import quorate
+from quorate.consensus.replica.archives import read_journal
 from quorate.conversion.plain import encode_json
 from quorate.node.http.tasks.workflows import render_entry
 from quorate.node.workers.workflows.check import create_context, dry_run
@@ -128,7 +129,9 @@ def _run_operated_workflows(cluster: Cluster) -> None:
 def _freeze(cluster: Cluster, task: str) -> FrozenJournal:
     peer = cluster._world.hosts[cluster.leader].peer
     assert peer is not None
-    entries = [_remove_paths(entry) for entry in peer.machine.workflows.read(TaskId(task), 0, 1 << 30).entries]
+    workflow = peer.find(TaskId(task))
+    assert workflow is not None
+    entries = [_remove_paths(entry) for entry in read_journal(peer.replica, workflow, 0, 1 << 30).entries]
     saved = download_journal(cluster, task)
     for info, entry in zip(saved.entries, entries, strict=True):
         info.error, info.stack = render_entry(info.number, entry).error, ""
