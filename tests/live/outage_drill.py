@@ -92,9 +92,7 @@ class OutageDrill:
         report = self.client.bulk.retry(rerun=True, error="ConnectionError")
         assert (report.unknown, report.stopped) == (0, ""), report
         # The interrupted action can still get ahead of its repetition.
-        assert set(report.reasons) <= {"not_ended", "not_failed", "already_rerun"}, (
-            report
-        )
+        assert set(report.reasons) <= {"not_ended", "not_failed", "already_rerun"}, report
         self.report(f"the preview promised {preview.rerun} reruns, and the repeated action retried {report.done} tasks")
 
     def repair_from_dashboard(self, page: "Page", count: int) -> None:

@@ -126,28 +126,27 @@ def test_workflow_needs_no_replay_under_a_backlog(site: Cluster) -> None:
     assert [handle.id] == STARTS
 
 
-def test_draining_peer_holds_no_step_back_and_gives_up_the_workflow_when_none_runs(site: Cluster) -> None:
+def test_draining_peer_finishes_parallel_steps_and_starts_no_more(site: Cluster) -> None:
     @quorate.step
     async def slow(seconds: float) -> None:
         site.effect("start")
         await asyncio.sleep(seconds)
         site.effect("end")
 
-    async def branch() -> None:
-        for _ in range(2):
-            await slow(1)
+    async def branch(seconds: float) -> None:
+        for _ in range(5):
+            await slow(seconds)
 
     @quorate.workflow("slots.branches")
     async def branches() -> None:
-        await asyncio.gather(slow(4), branch())
-        await slow(1)
+        await asyncio.gather(branch(4), branch(2.9))
 
     site.register(branches)
     handle = site.submit(branches)
     site.run_until(lambda: len(site.effects("start")) == 2)
     propose(site, Pause("peer", "a", drain_ms=6_000))
     site.run_until(lambda: site.info(handle.id).state == "ready")
-    assert len(site.effects("start")) == len(site.effects("end")) == 3
+    assert len(site.effects("start")) == len(site.effects("end")) == 2
     handle.cancel(force=True)
 
 

@@ -69,7 +69,7 @@ class Blocker(enum.Enum):
 
     JOURNAL_FULL = enum.auto()
     HANDOVER = enum.auto()
-    """No step is running, and the next attempt should make the calls."""
+    """The next attempt should make the calls."""
     CANCELLED_STEPS = enum.auto()
     """The workflow is cancelled, and its cleanup must not overlap with the steps that it may undo."""
 
@@ -199,10 +199,12 @@ class Driver:
         replay = self._replay
         if self._room < (1 if self._has_queued_calls else 0) or (replay.steps and not self.journal.page.room):
             return Blocker.JOURNAL_FULL
+        if self.journal.page.is_draining:
+            return Blocker.HANDOVER  # The end of the drain's grace period would interrupt a new step.
         if self.steps.running:
             return Blocker.CANCELLED_STEPS if replay.cancellation.has_fired and self.steps.has_cancelled else None
         has_had_turn = self.journal.writes > 0 and self._context.elapsed_ms > TURN_MS
-        return Blocker.HANDOVER if has_had_turn or self.steps.has_withdrawn or self.journal.page.is_draining else None
+        return Blocker.HANDOVER if has_had_turn or self.steps.has_withdrawn else None
 
     @property
     def _room(self) -> int:
