@@ -182,6 +182,7 @@ def parse_entry(info: JournalEntryInfo) -> JournalEntry:
         "retry_ms": None if info.retry_s is None else round(info.retry_s * 1000),
         "call": info.call or None,
         "update_key": "",
+        "child": "",
         "failed_calls": (),  # A replay does not compare them.
     }
     kind = _EVENTS[info.event]
