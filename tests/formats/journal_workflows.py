@@ -70,6 +70,20 @@ def timed_out() -> None:
     note(cancelled.find(key="cancelled").id)
 
 
+@quorate.task("frozen.late", total_timeout=1)
+def late() -> None:
+    raise quorate.Snooze(60)
+
+
+@quorate.workflow("frozen.detected")
+def detected() -> None:
+    """See an error that the state machine has detected, whose wording the journal records."""
+    try:
+        late()
+    except quorate.TaskFailedError as error:
+        note(error.message)
+
+
 def declare_deployed(receipt: Any, text: str) -> Any:
     @quorate.step
     def pay() -> receipt:

@@ -7,8 +7,9 @@ import pytest
 
 from quorate.consensus.admin.backup import verify_backup
 from quorate.consensus.fsm import dispatch
+from quorate.consensus.fsm.store import archive
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks import tombstones, transitions, workflows
+from quorate.consensus.fsm.tasks import workflows
 from quorate.consensus.protocol.commands import Cancel, Rejection, SendSignal, Submit
 from tests.consensus.fsm.harness import LogHarness, check_invariants, id_of, new
 from tests.formats import __main__ as recorder
@@ -64,7 +65,7 @@ def test_golden_replay_detects_a_new_limit_on_signals(monkeypatch: pytest.Monkey
 
 
 def test_golden_replay_detects_a_longer_retention(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(transitions, "TOMBSTONE_MS", 2 * tombstones.TOMBSTONE_MS)
+    monkeypatch.setattr(archive, "RECENT_MS", 2 * archive.RECENT_MS)
     assert any(read_log(path).find_divergence() for path in LOGS)
 
 
@@ -105,7 +106,7 @@ def test_recorder_only_adds_new_logs_between_releases(tmp_path: Path, monkeypatc
     (third,) = record(3) - {released, second}
     assert (second.parent.name, second.exists(), third.suffix) == ("unreleased", True, LOG)
 
-    monkeypatch.setattr(transitions, "TOMBSTONE_MS", 2 * tombstones.TOMBSTONE_MS)
+    monkeypatch.setattr(archive, "RECENT_MS", 2 * archive.RECENT_MS)
     assert record() == {released}, "only an unreleased log may be removed when a rule changes"
 
 

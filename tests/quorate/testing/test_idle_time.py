@@ -15,7 +15,6 @@ import pytest
 
 import quorate
 from quorate.api.cluster import DRAIN, DrainRequest
-from quorate.client.transport.http import LONG_POLL_S
 from quorate.testing import Cluster, WaitLimitError
 from quorate.testing.idle import skipper
 
@@ -328,7 +327,8 @@ def test_long_timer_fires_on_time_and_costs_at_most_three_times_a_short_one(wait
 
 def test_barrier_times_out_after_simulating_only_its_last_long_poll() -> None:
     steps = []
-    for seconds in (LONG_POLL_S, HOUR / 2):
+    # Both waits include the log entry that moves the session's idempotency key out of the replicated state.
+    for seconds in (HOUR / 6, 5 * HOUR):
         with started_cluster() as cluster:
             started = cluster.now
             with pytest.raises(quorate.ConflictError):

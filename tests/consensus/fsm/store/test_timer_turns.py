@@ -55,11 +55,11 @@ def test_neither_side_starves_if_tasks_start_one_at_a_time() -> None:
     assert max(len(list(run)) for _, run in groupby(started, WOKEN.__contains__)) <= 2
 
 
-def test_woken_workflows_do_not_overtake_older_tasks() -> None:
+def test_older_tasks_keep_every_second_place() -> None:
     log = sleeping()
     log.submit(*map(new, OTHERS))
     log.wait(SLEEP_MS)
-    assert order(log) == ids(OTHERS, WOKEN)
+    assert sorted([order(log)[0::2], order(log)[1::2]]) == [ids(WOKEN), ids(OTHERS)]
 
 
 @pytest.mark.parametrize(("priority", "expected"), [(1, ids(WOKEN, OTHERS)), (-1, ids(OTHERS, WOKEN))])

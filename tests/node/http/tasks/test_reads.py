@@ -256,7 +256,7 @@ async def test_response_of_each_task_action_endpoint_depends_on_current_task_sta
     status, data = await site.post(f"/v1/tasks/{task}/ready", {"not_before": "2035-01-01T00:00:00Z"})
     assert (status, data["state"]) == (200, "scheduled")
     status, data = await site.post(f"/v1/tasks/{task}/cancel", {"reason": "x" * 201})
-    assert (status, data["field"]) == (422, "reason")  # The task could store only a part of it.
+    assert (status, data["field"]) == (400, "reason")  # The task could store only a part of it.
     status, data = await site.post(f"/v1/tasks/{task}/cancel", {"reason": "changed my mind"})
     assert (status, data["state"]) == (200, "cancelled")
     assert site.peer.called[-1] == Cancel(task, "changed my mind")
