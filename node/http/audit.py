@@ -17,7 +17,7 @@ from quorate.api.cluster import FeatureLevelRequest, LeaderTransferRequest, Memb
 from quorate.api.endpoint import Endpoint
 from quorate.api.parameters import Query
 from quorate.api.pauses import BreakerResetRequest, PauseRequest, ResumeQuery
-from quorate.api.tasks import TaskRequest
+from quorate.api.tasks import TaskRequest, TaskRetryRequest
 from quorate.api.workflows import SIGNAL, UPDATE
 
 audit_log = structlog.get_logger("quorate.audit")
@@ -60,6 +60,8 @@ class AuditRecord:
                 self.target = peer or "any voter"
             case FeatureLevelRequest(to=level):
                 self.target = f"level {level}" if level else "next level"
+            case TaskRetryRequest(rerun=True):
+                self.details["rerun"] = True
             case BulkRequest() as bulk:
                 self._describe_bulk(bulk)
 

@@ -2,7 +2,8 @@
 
 from typing import NamedTuple
 
-from quorate.consensus.replica.lookup import has_child_obstacle
+from quorate.consensus.protocol.commands import Refused
+from quorate.consensus.replica.lookup import has_child_obstacle, preview_retry
 from quorate.consensus.replica.replica import Replica
 from quorate.node.security.authorization import Caller
 from quorate.scheduling.model.task import State, Task
@@ -13,11 +14,15 @@ class RetryAdvice(NamedTuple):
 
     obstacle: str | None = None
     failed_workflow: str | None = None
+    is_superseded: bool = False
+    """Whether the task is debounced and a newer one has had its unique key, so that it cannot be retried."""
 
 
 def advise_retry(replica: Replica, task: Task, caller: Caller) -> RetryAdvice:
-    if task.state is not State.FAILED or task.runtime is None or not caller.allows("read", task.namespace):
+    if task.state is not State.FAILED or not caller.allows("read", task.namespace):
         return RetryAdvice()
+    if task.runtime is None:
+        return RetryAdvice(is_superseded=_is_superseded(replica, task))
     obstacle = replica.machine.find_obstacle(task) or ("child" if has_child_obstacle(replica, task) else None)
     outermost = task
     while outermost.lineage is not None and outermost.runtime is not None and outermost.runtime.failed_while_awaited:
@@ -25,4 +30,11 @@ def advise_retry(replica: Replica, task: Task, caller: Caller) -> RetryAdvice:
         if parent is None or parent.state is not State.FAILED or not caller.allows("read", parent.namespace):
             break
         outermost = parent
-    return RetryAdvice(obstacle, None if outermost is task else outermost.id)
+    return RetryAdvice(obstacle, None if outermost is task else outermost.id, _is_superseded(replica, task))
+
+
+def _is_superseded(replica: Replica, task: Task) -> bool:
+    if task.options is None or not task.options.debounce_ms:
+        return False
+    verdict = preview_retry(replica, task, rerun=True)
+    return isinstance(verdict, Refused) and verdict.reason == "superseded_task"

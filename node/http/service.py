@@ -156,10 +156,10 @@ class HttpService:
         task = task or self.require_task(request)
         info = render_task(task, self.peer.machine, request.caller)
         if task.state is State.FAILED:
-            obstacle, failed_workflow = advise_retry(self.peer.replica, task, request.caller)
-            info.failed_workflow = failed_workflow or OMITTED
+            advice = advise_retry(self.peer.replica, task, request.caller)
+            info.failed_workflow = advice.failed_workflow or OMITTED
             if info.workflow:
-                info.workflow.obstacle = obstacle
+                info.workflow.obstacle = advice.obstacle
         if not has_args:
             info.args = OMITTED
         return info

@@ -22,7 +22,8 @@ def test_early_expiry_appears_in_status_doctor_overview_and_log(
     ):
         for _ in range(13):
             client.run("builtin.noop")
-        loss = "Namespace default has lost 3 of its finished tasks and idempotency keys to `limits.history_rows`."
+        loss = "Namespace default has lost 3 of its finished tasks and idempotency keys, "
+        loss += "because `limits.history_rows` was reached."
         assert main(["--cluster", str(peer.file), "-o", "table", "status"]) == 0
         assert loss in " ".join(capsys.readouterr().out.split())
         assert main(["doctor", str(peer.file), "-o", "table"]) == 0

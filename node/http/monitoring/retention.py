@@ -93,9 +93,10 @@ def check_retention(replica: Replica, namespaces: Collection[str] | None) -> Ite
     recent.sort(key=lambda share: not share.is_failure)
     for share in recent[:MAX_NAMED_NAMESPACES]:
         loss = f"{share.expired_early:,} of its {_CONTENTS[share.is_failure]}"
-        yield "expired_early", f"Namespace {share.namespace} has lost {loss} to `limits.{share.expired_early_limit}`."
+        cause = f"`limits.{share.expired_early_limit}` was reached"
+        yield "expired_early", f"Namespace {share.namespace} has lost {loss}, because {cause}."
     if others := {share.namespace for share in recent[MAX_NAMED_NAMESPACES:]}:
-        yield "expired_early", f"There are further losses in {len(others):,} namespaces."
+        yield "expired_early", f"There are further losses in {len(others):,} namespace{'s' if len(others) > 1 else ''}."
     for capacity in list_capacities(replica.machine):
         if capacity.ratio >= WARNING_RATIO and (sentence := _describe_risk(capacity, namespaces)):
             yield "retention_at_risk", sentence
@@ -108,13 +109,17 @@ def describe_retention(replica: Replica, namespaces: Collection[str] | None) -> 
 def _describe_risk(capacity: Capacity, namespaces: Collection[str] | None) -> str:
     """Describe a limit that is nearly reached, or return "" if the namespaces are well within their fair share."""
     usage, contents = capacity.by_namespace(), _CONTENTS[capacity.is_failure]
-    room = f"their room in `limits.{capacity.limit}`"
+    setting = f"`limits.{capacity.limit}`"
+    # Large values of unfinished tasks and of the other pool count towards the same setting.
+    limit = f"their part of {setting}" if capacity.limit == "blob_bytes" else setting
     if namespaces is None:
         largest = max(usage, key=usage.__getitem__)
-        return f"The {contents} use {capacity.ratio:.0%} of {room}, and namespace {largest} would lose its oldest next."
+        return f"The {contents} use {capacity.ratio:.0%} of {limit}. Those of namespace {largest} would expire first."
     threshold = WARNING_RATIO * capacity.allowed / len(usage)
-    names = ", ".join(sorted([name for name in namespaces if usage.get(name, 0) >= threshold]))
-    return names and f"The {contents} of namespace {names} are about to exceed {room}."
+    names = sorted([name for name in namespaces if usage.get(name, 0) >= threshold])
+    return " ".join(
+        [f"The {contents} of namespace {name} may soon expire early because of {setting}." for name in names]
+    )
 
 
 class RetentionLog:

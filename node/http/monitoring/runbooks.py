@@ -120,7 +120,7 @@ RUNBOOKS: Final = {
     "expired_early": _warning(
         "Finished tasks have expired early",
         "monitoring.md",
-        Step("Retry or purge the remaining failures before they expire too.", "quorate task list --state failed"),
+        Step("Retry or purge the remaining failures before they expire too.", "quorate task failures"),
         *_MAKE_ROOM,
         Step("The expired tasks can no longer be retried, and a repeated request with their keys runs again."),
     ),

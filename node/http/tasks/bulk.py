@@ -233,6 +233,8 @@ class _BulkAction:
             descendants += sum([line.descendants for line in lines])
             reasons.update(line.reason for line in lines if line.outcome == "refused")
             stopped = self._stop_reason(lines, counts.total())
+        if stopped == "limit" and await self._is_complete():
+            stopped = ""
         self.audit.finish(stopped)
         outcomes = counts["done"], counts["refused"], counts["unknown"]
         info = BulkSummaryInfo(counts.total(), *outcomes, self._cursor if stopped else None, stopped)
@@ -240,6 +242,13 @@ class _BulkAction:
         await stream.write(encode(BulkTrailerInfo(info)) + b"\n")
         await stream.write_eof()
         return response
+
+    async def _is_complete(self) -> bool:
+        """Return whether it is certain that no matching task is left."""
+        try:
+            return not self.obstacle and not await self._fetch_page(1)
+        except ProblemError:
+            return False
 
     def _stop_reason(self, lines: Sequence[BulkResultInfo], processed: int) -> str:
         if self.service.waiters.is_stopping:

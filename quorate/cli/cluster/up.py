@@ -121,7 +121,9 @@ class PeerSupervisor:
             return
         where = f"--cluster {self._file}"
         process = self._processes.get(leader)  # None if the leader is a peer that joined later.
-        to_kill = f"  kill -9 {process.pid}    # Kill the leader; the other peers elect a new one.\n" if process else ""
+        to_kill = ""
+        if process and len(config.peers) >= 3:  # Fewer peers cannot elect another leader.
+            to_kill = f"  kill -9 {process.pid}    # Kill the leader; the other peers elect a new one.\n"
         self._print(
             f"\nCluster {self._config.cluster} is up, with leader {leader}. Try in another terminal:\n\n  "
             f"quorate {where} submit builtin.echo hello=world --wait\n  quorate {where} member list\n  "

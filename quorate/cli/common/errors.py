@@ -86,7 +86,10 @@ def _advise(error: QuorateError) -> tuple[str, ExitCode]:
         case OutcomeUnknownError():
             return "The request may have been applied. It is safe to retry with the same --key.", ExitCode.UNKNOWN
         case NotFoundError():
-            hint = "Check the name or ID, and --namespace. Finished tasks are retained for up to 7 days by default."
+            hint = (
+                "Check the name or ID, and --namespace. By default, failed tasks are retained for 30 days, and other "
+                "finished tasks for 7 days."
+            )
             return hint, ExitCode.NOT_FOUND
         case ConflictError():
             hint = "Check the current state with the corresponding `show` or `get` command."
@@ -134,5 +137,8 @@ _CONFLICT_HINTS = {
     "timed_out": "All parties must try again, with a longer --wait-timeout.",
     "broken": "All parties must wait at the barrier again.",
     "version_mismatch": "Run `quorate kv get KEY` to see the current version.",
+    "not_retryable": "Add --rerun, after checking that it is safe to repeat the calls that have succeeded.",
+    "already_rerun": "Inspect the new run with `quorate task show`, and retry that one if it has failed too.",
+    "superseded_task": "To dismiss the failure, run `quorate task bulk purge --id ID`.",
 }
 """Hints for HTTP 409 responses, by problem kind."""

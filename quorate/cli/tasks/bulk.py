@@ -24,6 +24,7 @@ _SELECTION = (
     click.option("--yes", type=click.IntRange(0), metavar="COUNT", help="Confirm a change of up to COUNT tasks."),
 )
 SAMPLE_COLUMNS = ("id", "state", "handler", "namespace", "queue")
+_REMEDIES = {"not_retryable": " with --rerun", "superseded_task": "; purge such tasks to dismiss their failures"}
 
 
 @click.group(cls=ClientGroup)
@@ -63,27 +64,40 @@ def _execute(
 
 
 def _print_preview(preview: BulkPreviewInfo, *, err: bool = False) -> None:
-    lines = [f"{preview.matched}{' and more' if preview.more else ''} tasks match"]
-    if preview.action == "retry" and preview.matched:
-        lines.append(f"  {preview.done - preview.rerun} would be resumed, and {preview.rerun} run again from the start")
+    lines = [f"{'More than ' if preview.more else ''}{_format_matches(preview.matched)}"]
+    if preview.action == "retry":
+        lines += _list_retries(preview.done, preview.rerun, "would be ")
     if preview.descendants:
-        lines.append(f"  {preview.descendants} descendants of workflows would be purged too")
+        lines.append(f"  {_format_count(preview.descendants, 'descendant')} would be purged too")
     lines += _list_reasons(preview.reasons, "would be left")
     click.echo("\n".join(lines), err=err)
+
+
+def _format_count(count: int, noun: str = "task") -> str:
+    return f"{count} {noun}{'' if count == 1 else 's'}"
+
+
+def _format_matches(count: int) -> str:
+    return f"{_format_count(count)} {'matches' if count == 1 else 'match'}"
+
+
+def _list_retries(done: int, rerun: int, verb: str = "") -> list[str]:
+    counts = {"resumed": done - rerun, "run again from the start": rerun}
+    return [f"  {count} {verb}{outcome}" for outcome, count in counts.items() if count]
 
 
 def _list_reasons(reasons: Mapping[str, int], verb: str) -> list[str]:
     lines = []
     for reason, count in sorted(reasons.items()):
         description = f": {REASON_DESCRIPTIONS[reason]}" if reason in REASON_DESCRIPTIONS else ""
-        lines.append(f"  {count} {verb} ({reason}){description}{' with --rerun' if reason == 'not_retryable' else ''}")
+        lines.append(f"  {count} {verb} ({reason}){description}{_REMEDIES.get(reason, '')}")
     return lines
 
 
 def _confirm(action: BulkAction, count: int, yes: int | None) -> None:
     if yes is not None and count > yes:
-        raise CommandError(f"{count} tasks match, but --yes allows only {yes}.", "Nothing was changed.")
-    question = f"Apply `{action}` to {count} tasks? Type the number to confirm"
+        raise CommandError(f"{_format_matches(count)}, but --yes allows only {yes}.", "Nothing was changed.")
+    question = f"Apply `{action}` to {_format_count(count)}? Type the number to confirm"
     if yes is None and count and click.prompt(question, err=True) != str(count):
         message = "The action was cancelled, because the number that you typed is not the number of matching tasks."
         raise CommandError(message, "Nothing was changed.")
@@ -95,9 +109,9 @@ def _print_report(connection: CliConnection, action: BulkAction, report: BulkRep
     else:
         click.echo(f"{report.matched} matched: {report.done} done, {report.refused} rejected, {report.unknown} unknown")
         if action == "retry" and report.done:
-            click.echo(f"  {report.done - report.rerun} resumed, {report.rerun} run again from the start")
+            click.echo("\n".join(_list_retries(report.done, report.rerun)))
         if report.descendants:
-            click.echo(f"  {report.descendants} descendants of workflows were purged too")
+            click.echo(f"  {_format_count(report.descendants, 'descendant')} purged too")
         for text in _list_reasons(report.reasons, "left"):
             click.echo(text)
         for line in report.problems:
@@ -106,12 +120,14 @@ def _print_report(connection: CliConnection, action: BulkAction, report: BulkRep
             warn(f"Only the first {len(report.problems)} problems are listed.")
         if report.cursor is not None:
             click.echo(f"Stopped early ({report.stopped}). Continue with --cursor {report.cursor}")
+        if action == "purge" and report.done:
+            warn("The purged values can stay in the peers' files until you run `quorate cluster erase`.")
     if report.unknown:
-        message = f"The cluster did not confirm whether {report.unknown} tasks were changed."
+        message = f"The cluster did not confirm the change of {_format_count(report.unknown)}."
         raise CommandError(message, "It is safe to repeat the command.", ExitCode.UNKNOWN)
     if report.refused:
-        message = f"The change was rejected for {report.refused} tasks."
-        raise CommandError(message, "Those tasks are unchanged.", ExitCode.CONFLICT)
+        message = f"The change was rejected for {_format_count(report.refused)}."
+        raise CommandError(message, "A rejection leaves the task unchanged.", ExitCode.CONFLICT)
     if report.stopped and not (report.stopped == "limit" and is_limit_chosen):
         message = f"The action stopped early ({report.stopped}), so some tasks may be left."
         raise CommandError(message, "It is safe to repeat the command.", ExitCode.CONFLICT)

@@ -219,6 +219,8 @@ def choose_columns(tasks: list[dict[str, Any]], terminal_width: int | None) -> l
         columns, optional = ["id", "state", "handler"], ["waiting_for", "reason", "error"]
     else:
         columns, optional = list(COLUMNS), ["waiting_for", "error"]
+        if len({info.get("namespace", "default") for info in tasks}) > 1:
+            columns.insert(columns.index("handler"), "namespace")
         if tasks and all(info.get("attempt", 0) is None for info in tasks):
             columns.remove("attempt")
     return columns + [name for name in optional if any(info.get(name) for info in tasks)]

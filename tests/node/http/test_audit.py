@@ -42,6 +42,14 @@ async def test_bulk_action_and_its_dry_run_differ(site: Site, logs: Logs) -> Non
     assert select(logs, "bulk_start")[0].items() >= common.items()
 
 
+async def test_event_of_a_retry_says_whether_it_allowed_a_rerun(site: Site, logs: Logs) -> None:
+    for rerun in (False, True):
+        task = site.peer.put()
+        site.peer.fail(task)
+        await site.post(f"/v1/tasks/{task}/retry", {"rerun": rerun})
+    assert [event.get("rerun", False) for event in select(logs, "retry")] == [False, True]
+
+
 async def test_interrupted_bulk_action_logs_how_far_it_got(
     site: Site, logs: Logs, monkeypatch: pytest.MonkeyPatch
 ) -> None:

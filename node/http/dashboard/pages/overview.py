@@ -19,7 +19,7 @@ RELATED_PAGES: Final[dict[str, tuple[str, dict[str, str]]]] = {
     "no_suitable_peer": ("tasks", {"state": "ready", "reason": "no_suitable_peer"}),
     "needs_intervention": ("tasks", {"state": "held"}),
     "workflows_diverged": ("tasks", {"reason": "diverged"}),
-    "signals_dropped": ("tasks", {"state": "failed"}),
+    "signals_dropped": ("tasks", {"state": "failed", "open_failures": "true"}),
     "schedules_blocked": ("schedules", {}),
     "outbox_undelivered": ("reconciliation", {}),
     "conflicts_open": ("reconciliation", {}),

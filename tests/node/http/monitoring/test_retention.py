@@ -50,13 +50,14 @@ async def test_health_warns_before_the_first_task_expires_and_reports_the_loss_f
     assert await problems(site) == {}
     succeed(site, OWN, 1)
     assert await problems(site) == {
-        "retention_at_risk": "The finished tasks and idempotency keys use 80% of their room in "
-        f"`limits.history_rows`, and namespace {OWN} would lose its oldest next."
+        "retention_at_risk": "The finished tasks and idempotency keys use 80% of "
+        f"`limits.history_rows`. Those of namespace {OWN} would expire first."
     }
     succeed(site, OWN, 5)
     assert list(await problems(site)) == ["expired_early", "retention_at_risk"]
     site.peer._apply(SetLimits(Limits()))
-    loss = f"Namespace {OWN} has lost 3 of its finished tasks and idempotency keys to `limits.history_rows`."
+    loss = f"Namespace {OWN} has lost 3 of its finished tasks and idempotency keys, "
+    loss += "because `limits.history_rows` was reached."
     assert await problems(site) == {"expired_early": loss}
     assert await read_status(site, CALLER) == [loss]
     site.peer.advance_time(REPORT_MS / 1000)
@@ -67,9 +68,9 @@ async def test_failures_are_reported_with_their_own_limit(site: Site) -> None:
     for _ in range(4):
         site.peer.fail(site.peer.put(namespace=OWN))
     site.peer._apply(SetLimits(Limits(failure_bytes=site.peer.machine.history.failures.size_bytes)))
-    assert "The failed tasks use 100% of their room in `limits.failure_bytes`" in str(await problems(site))
+    assert "The failed tasks use 100% of `limits.failure_bytes`" in str(await problems(site))
     site.peer.fail(site.peer.put(namespace=OWN))
-    assert "of its failed tasks to `limits.failure_bytes`" in (await problems(site))["expired_early"]
+    assert "of its failed tasks, because `limits.failure_bytes`" in (await problems(site))["expired_early"]
 
 
 async def test_budget_of_large_values_is_reported_before_and_after_it_is_exceeded(site: Site) -> None:
@@ -82,9 +83,9 @@ async def test_budget_of_large_values_is_reported_before_and_after_it_is_exceede
     await fail_with_large_arguments("a")
     assert await problems(site) == {}
     await fail_with_large_arguments("b")
-    assert "89% of their room in `limits.blob_bytes`" in (await problems(site))["retention_at_risk"]
+    assert "89% of their part of `limits.blob_bytes`" in (await problems(site))["retention_at_risk"]
     await fail_with_large_arguments("c")
-    assert "1 of its failed tasks to `limits.blob_bytes`" in (await problems(site))["expired_early"]
+    assert "1 of its failed tasks, because `limits.blob_bytes`" in (await problems(site))["expired_early"]
 
 
 async def test_tenant_learns_only_of_the_risks_and_losses_of_its_own_namespace(site: Site) -> None:

@@ -89,6 +89,13 @@ async def test_bulk_purge_refuses_task_that_an_unfinished_task_depends_on(site: 
     assert states(site, [dependency, dependent]) == ["succeeded", "held"]
 
 
+async def test_bulk_does_not_report_an_early_stop_if_the_limit_covers_all_matches(site: Site) -> None:
+    for _ in range(2):
+        site.peer.fail(site.peer.put())
+    _, summary = await post_bulk(site, action="retry", all=True, limit=2)
+    assert (summary["done"], summary["stopped"], summary["cursor"]) == (2, "", None)
+
+
 async def test_bulk_stops_at_limit_and_resumes_from_cursor(site: Site) -> None:
     """Resuming a bulk operation from its cursor must not affect tasks that were submitted after the operation began."""
     tasks = [site.peer.put() for _ in range(5)]

@@ -301,6 +301,16 @@ async def test_explanation_of_a_wait_mentions_unread_signals(site: Site) -> None
     assert f"has not read 1 of its signals; see `quorate task show {task}`" in await explain(site, task)
 
 
+async def test_explanation_does_not_suggest_the_retry_of_a_superseded_task(site: Site) -> None:
+    body = {"handler": "shop.charge", "unique_key": "price", "debounce": 0.5}
+    task = (await site.post("/v1/tasks", body))[1]["id"]
+    site.peer.advance_time(1)
+    site.peer.fail(task)
+    assert "Retry it with" in await explain(site, task)
+    await site.post("/v1/tasks", body)
+    assert "It cannot be retried, because it is debounced" in await explain(site, task)
+
+
 @pytest.mark.parametrize("obstacle", ["", "compensated"])
 async def test_explanation_of_a_failure_suggests_only_a_possible_retry(site: Site, obstacle: journal.Obstacle) -> None:
     task = site.peer.put(handler=FLOW)
