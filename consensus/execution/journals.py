@@ -20,6 +20,7 @@ from quorate.consensus.protocol.levels import pack
 from quorate.consensus.replica.archives import restore_archives
 from quorate.consensus.replica.lookup import HISTORY_INCOMPLETE, SubmissionLookup, look_up_current
 from quorate.consensus.replica.replica import Replica
+from quorate.scheduling.model.failures import has_failed_for_caller
 from quorate.scheduling.model.journal import Called, Ended, JournalPage, name_receivers
 from quorate.scheduling.model.task import NewTask, State, Task, TaskId
 
@@ -120,7 +121,7 @@ class JournalService:
     def _append_looked_up(self, request: AppendJournal, respond: Respond, lookup: SubmissionLookup | Refused) -> None:
         replica = self._replica
         repeated = [event.call for event in request.records if isinstance(event, Called) and event.round]
-        if lookup is HISTORY_INCOMPLETE or (repeated and not replica.history_complete):
+        if lookup is HISTORY_INCOMPLETE or ((repeated or request.ignored) and not replica.history_complete):
             respond(Refused("overloaded", HISTORY_INCOMPLETE.detail))
             return
         if isinstance(lookup, Refused):
@@ -144,13 +145,14 @@ class JournalService:
                 respond(_as_delay_if_temporary(problem))
 
         ended = [old for old in map(replica.find, repeated) if old is not None]
+        ended += [old for old in map(replica.find, request.ignored) if old is not None and has_failed_for_caller(old)]
         archived = [old for old in ended if old.state is not State.SUCCEEDED and replica.machine.needs_restore(old)]
         if archived:
             restore_archives(replica, archived, replica.now() + RPC_TIMEOUT_S, on_restored)
             return
         # The results of lookups are always replaced, because a worker could forge them.
-        has_tasks = lookup.new_tasks or lookup.duplicates
-        stage = StageTasks(lookup.new_tasks, replica.machine.index, lookup.found) if has_tasks else None
+        has_lookups = lookup.new_tasks or lookup.duplicates or request.ignored
+        stage = StageTasks(lookup.new_tasks, replica.machine.index, lookup.found) if has_lookups else None
         history = {old.id: pack(old) for old in ended}
         records = name_receivers(request.records, lookup.duplicates)
         command = replace(request, records=records, tasks=stage, history=history)

@@ -4,13 +4,14 @@ Invariant: the state machine never reads the history database. The peer that rec
 instead. It adds the results to the proposed command, together with the log index at which they were valid.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import accumulate, pairwise
 from typing import NamedTuple
 
 import msgspec
 
 from quorate.consensus.fsm.records.keys import KeyUse, name_superseded
+from quorate.consensus.fsm.store.indexes import EMPTY_RUNTIME
 from quorate.consensus.fsm.store.updates import is_repeated
 from quorate.consensus.protocol.commands import FinishedDependency, Refused, Rejection, RetryTask
 from quorate.consensus.protocol.levels import pack
@@ -20,6 +21,7 @@ from quorate.consensus.replica.replica import Replica
 from quorate.conversion.blobs import find_blobs
 from quorate.conversion.plain import TAG
 from quorate.scheduling.model.addresses import Address
+from quorate.scheduling.model.failures import has_failed_for_caller
 from quorate.scheduling.model.shards import ShardMap
 from quorate.scheduling.model.task import NewTask, State, Task, TaskId, unique_key_of
 
@@ -206,6 +208,7 @@ def look_up_retry(replica: Replica, task: Task, *, rerun: bool) -> RetryTask:
         _find_newest_seq(replica, task),
         reruns,
         _is_replaced(replica, task),
+        _find_abandoning_workflow(replica, task),
     )
 
 
@@ -240,16 +243,33 @@ def has_child_obstacle(replica: Replica, task: Task) -> bool:
     return False
 
 
+def _list_callers(replica: Replica, task: Task) -> Iterator[tuple[Task, Task]]:
+    """Yield a failed call with the workflow that has received its error, and so on while that has failed too."""
+    while task.lineage is not None and has_failed_for_caller(task):
+        if (workflow := replica.find(task.lineage.parent)) is None:
+            return
+        yield task, workflow
+        task = workflow
+
+
 def _is_replaced(replica: Replica, task: Task) -> bool:
     """Return whether a call has failed a workflow that has since been run again from the start, at any depth."""
-    while task.lineage is not None and task.runtime is not None and task.runtime.failed_while_awaited:
-        parent = replica.find(task.lineage.parent)
-        if parent is None or parent.state is not State.FAILED or parent.runtime is None:
-            break
-        if parent.runtime.rerun_as:
+    for call, workflow in _list_callers(replica, task):
+        runtime = workflow.runtime or EMPTY_RUNTIME
+        if runtime.rerun_as or runtime.reruns > (call.runtime or EMPTY_RUNTIME).caller_reruns:
             return True
-        task = parent
     return False
+
+
+def _find_abandoning_workflow(replica: Replica, task: Task) -> TaskId | None:
+    """Return the outermost caller that cannot be resumed. A compensation is exempt, because no rerun repeats it."""
+    found = None
+    for call, workflow in _list_callers(replica, task):
+        if call.runtime is not None and call.runtime.is_compensation:
+            break
+        if workflow.state in (State.FAILED, State.CANCELLED) and replica.machine.find_obstacle(workflow):
+            found = workflow.id
+    return found
 
 
 def _find_newest_seq(replica: Replica, task: Task) -> int:

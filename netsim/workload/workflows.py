@@ -36,7 +36,15 @@ OPERATOR_POLL_S = 0.3
 SIGNAL_GAP_S = 0.4
 TIMEOUT_MS = 800
 """The timeout of an attempt. It is short, so that faults and series of steps often exceed it."""
-FINAL_REJECTIONS = ("already_ended", "not_found", "not_failed", "not_retryable", "already_rerun", "call_replaced")
+FINAL_REJECTIONS = (
+    "already_ended",
+    "not_found",
+    "not_failed",
+    "not_retryable",
+    "already_rerun",
+    "call_replaced",
+    "call_abandoned",
+)
 RERUN_DELAYS_S = (0.0, 0.0, 2.0)
 """The first two requests for a rerun are concurrent, usually through different peers."""
 REPEAT_AFTER_S = 17.0

@@ -36,6 +36,7 @@ REASON_DESCRIPTIONS: Final = {
     "not_retryable": "cannot be resumed, and can only be run again from the start",
     "already_rerun": "already run again",
     "superseded_task": "debounced, and superseded by a newer task",
+    "call_abandoned": "a call of a workflow that cannot be resumed; run that workflow again",
     "call_replaced": "a call of a workflow that has been run again",
     "children_running": "some calls are still being cancelled; repeat the action later",
     "dependency_lost": "a dependency is no longer retained",

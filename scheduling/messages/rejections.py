@@ -23,6 +23,10 @@ MESSAGES: Final[Mapping[str, str]] = {
         "a large value of {size} bytes would exceed the cluster's limit of {limit} (`limits.blob_bytes`); purge "
         "finished tasks or raise the limit"
     ),
+    "call_abandoned": (
+        "cannot retry the call {task} alone, because its workflow {workflow} cannot continue from it and may have "
+        "compensated its other calls; retry that workflow with `rerun`"
+    ),
     "call_replaced": "cannot retry the call {task}, because its workflow has been run again and makes the call anew",
     "children_running": (
         "cannot run workflow {task} again before the calls that it has left behind have stopped; retry later"
@@ -106,6 +110,7 @@ MESSAGES: Final[Mapping[str, str]] = {
         "a {kind} rollout cannot be limited to peers, because it applies before a task has a peer"
     ),
     "malformed.same_variants": "the old and new variants must differ, but both are {variant!r}",
+    "malformed.ignored": "a write that reports ignored children cannot have tasks or side effects",
     "malformed.wanted_signal": "a write that loads signals cannot record anything else",
     "malformed.signal": "a submission with a signal needs a unique key, and cannot be debounced or have dependencies",
     "namespace_closed": "namespace {namespace!r} is closed and accepts no submissions",

@@ -1,8 +1,9 @@
 """Decides which failed tasks need an operator's attention, and groups them.
 
 Invariant: a failure counts once, for the task that the user submitted. A call that fails while its workflow waits for
-it is either handled by that workflow or becomes the cause of the workflow's failure. A task that is skipped
-because of a failed dependency is not counted either, but a bulk retry selects it together with that dependency.
+it is either handled by that workflow or becomes the cause of the workflow's failure. If the workflow returns or
+restarts without having read it, it counts by itself from then on. A task that is skipped because of a failed
+dependency is not counted, but a bulk retry selects it together with that dependency.
 """
 
 from quorate.scheduling.model.lifecycle import is_skipped
@@ -15,6 +16,11 @@ def is_open_failure(task: Task) -> bool:
     if task.state is not State.FAILED or is_skipped(task.state, task.reason):
         return False
     return task.runtime is None or not (task.runtime.failed_while_awaited or task.runtime.rerun_as)
+
+
+def has_failed_for_caller(task: Task) -> bool:
+    """Return whether a task has failed, and has passed its error to the workflow that called it."""
+    return task.state is State.FAILED and task.runtime is not None and task.runtime.failed_while_awaited
 
 
 def was_retried(task: Task) -> bool:

@@ -287,6 +287,12 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False, forbid_unknown_f
     """The task's position among those that wait for its unique key, or 0 if it does not wait."""
     successor_seq: Count = 0
     """The `seq` of a later task that was submitted with the unique key while this one was unfinished."""
+    is_ignored: bool = False
+    """Whether the task is a child whose workflow has returned or restarted without reading its outcome."""
+    is_compensation: bool = False
+    """Whether the task is a child that undoes an earlier call of a saga."""
+    caller_reruns: Count = 0
+    """The `reruns` of the workflow when it called the task."""
 
     @property
     def published_bytes(self) -> int:

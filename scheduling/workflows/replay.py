@@ -104,6 +104,10 @@ class Call(Trigger):
     """How many calls the code had requested, including this one."""
     observed_at: int | None = None
     """How many calls the code had requested when it first saw the outcome or cancelled the call."""
+    is_read: bool = False
+    """Whether the code has asked for the result or the error, or has left a saga that undoes the call."""
+    dependencies: tuple[TaskId, ...] = ()
+    """The tasks whose failure would make this one fail."""
     races: int = 0
     """How many of the callbacks only note the call's place in a race, for which the code may no longer wait."""
 
@@ -479,7 +483,8 @@ class Replay:
 
     def repeat(self, ended: Call) -> Call:
         """Request a failed call again, with the same ID."""
-        return self._add(Call(replace(ended.record, round=ended.record.round + 1), ended.payload))
+        record = replace(ended.record, round=ended.record.round + 1)
+        return self._add(Call(record, ended.payload, is_read=ended.is_read))
 
     def _add(self, call: Call) -> Call:
         record = self._last_requested = call.record
@@ -595,6 +600,15 @@ class Replay:
             return replace(raised, obstacle="answered" if last == self._requests_at_reply else "continued")
         repeated = [call.id for call in self.calls.values() if self._is_repeatable(call, last, causes)]
         return replace(raised, repeated=tuple(repeated))
+
+    def list_ignored_children(self) -> list[TaskId]:
+        """List the children that have failed or may still fail, and whose error the code has not taken care of."""
+        handled: set[TaskId] = set()
+        for call in sorted(self.calls.values(), key=lambda call: call.number, reverse=True):
+            if call.is_read or call.id in handled:
+                handled.update((call.id, *call.dependencies))
+        children = [call.id for call in self.calls.values() if call.record.kind == "task" and not call.is_cancelled]
+        return [child for child in children if child not in handled and child not in self._succeeded]
 
     def list_failed_calls(self, calls: Iterable[TaskId]) -> FailedCalls:
         """Describe those of the given calls that have failed, each after the calls that made it fail."""

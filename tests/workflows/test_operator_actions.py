@@ -72,7 +72,7 @@ def test_bulk_retry_does_not_repeat_a_compensated_call(cluster: Cluster, style: 
     report = cluster.bulk.retry(state="failed")
     cluster.run(60)
     assert (report.done, report.refused, Outside.calls()) == (1, 1, ["charge", "refund", "plain", "plain"])
-    assert cluster.bulk.retry(parent=handle.id).done == 1
+    assert cluster.bulk.retry(parent=handle.id).reasons == {"call_abandoned": 1}
 
 
 @pytest.mark.parametrize("is_purged", [False, True])

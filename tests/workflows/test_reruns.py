@@ -490,3 +490,84 @@ def test_rerun_receives_the_signals_of_its_own_children_once(cluster: Cluster, s
     failed.exception()
     shop.is_up = True
     assert failed.retry(rerun=True).result() == [7, 8]
+
+
+@pytest.mark.quorate(peers=1)
+@pytest.mark.parametrize("inner", ["call", "workflow"])
+def test_call_of_a_compensated_saga_is_not_retried_alone(cluster: Cluster, shop: Shop, inner: str) -> None:
+    @quorate.workflow("shop.deliver")
+    def deliver() -> None:
+        shop.ship(1)
+
+    @quorate.workflow("shop.outer")
+    def outer() -> None:
+        with quorate.saga() as undo:
+            undo(shop.charge, 1, -1)
+            shop.charge(1, 1)
+            deliver() if inner == "workflow" else shop.ship(1)
+
+    cluster.register(deliver, outer)
+    failed = outer.submit()
+    failed.exception()
+    shop.is_up = True
+    (call,) = cluster.tasks(handler="shop.ship")
+    with pytest.raises(quorate.ConflictError, match=f"its workflow {failed.id} cannot continue"):
+        cluster.retry(call.id)
+    assert cluster.bulk.preview("retry", parent=failed.id).reasons == {"call_abandoned": 1}
+    assert shop.repair() == (0, 1, {})
+    assert (shop.shipped, shop.charges) == ([1], {1: 1})
+
+
+@pytest.mark.quorate(peers=1)
+def test_call_is_not_retried_after_its_child_workflow_has_run_again(cluster: Cluster, shop: Shop) -> None:
+    @quorate.workflow("shop.parent")
+    def parent() -> int:
+        return shop.saga(1)
+
+    cluster.register(parent)
+    parent.submit().exception()
+    (call,) = cluster.tasks(handler="shop.ship")
+    shop.repair()
+    assert cluster.bulk.retry(ids=[call.id]).reasons == {"call_replaced": 1}
+    assert shop.shipped == [1]
+
+
+@pytest.mark.quorate(peers=1)
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("wait_s", [0, 5, 3_600])
+def test_failure_of_an_ignored_child_is_open(cluster: Cluster, shop: Shop, wait_s: int, restarts: bool) -> None:
+    @quorate.workflow("shop.notify")
+    def notify(is_done: bool = False) -> None:
+        if is_done:
+            return
+        for order in range(35):  # This is more than one write reports.
+            shop.ship.submit(order)
+        shop.ship.submit(100).exception()
+        shop.ship.submit(shop.ship.submit(101)).exception()  # type: ignore[arg-type]
+        shop.saga.submit(35)
+        if wait_s:
+            quorate.sleep(wait_s)
+        if restarts:
+            quorate.restart(is_done=True)
+
+    cluster.register(notify)
+    notify.submit().result()
+    cluster.run(HOUR)
+    assert Counter(task.handler for task in cluster.tasks(open_failures=True)) == {"shop.ship": 35, "shop.saga": 1}
+    assert shop.repair() == (35, 1, {})
+    assert (sorted(shop.shipped), shop.charges) == (list(range(36)), {35: 1})
+    assert not list(cluster.tasks(open_failures=True))
+
+
+@pytest.mark.quorate(peers=1)
+def test_ignored_child_workflow_keeps_its_journal_for_as_long_as_its_failure(cluster: Cluster, shop: Shop) -> None:
+    @quorate.workflow("shop.parent")
+    def parent() -> None:
+        shop.plain.submit(1)
+        quorate.sleep(timedelta(days=20))
+
+    cluster.register(parent)
+    parent.submit()
+    cluster.run(timedelta(days=35))
+    assert shop.repair() == (1, 0, {})
+    assert (shop.shipped, shop.charges) == ([1], {1: 1})

@@ -27,6 +27,7 @@ from quorate.consensus.protocol.commands import (
     StageTasks,
 )
 from quorate.consensus.protocol.commands.workflows import OutgoingSignal
+from quorate.scheduling.model.failures import has_failed_for_caller
 from quorate.scheduling.model.journal import (
     MAX_DEPTH,
     MAX_UNFINISHED_CHILDREN,
@@ -70,6 +71,7 @@ def append(store: Store, command: AppendJournal) -> Done:
         store, record, command, [new.id for new in stage.tasks if new.id in calls and calls[new.id].round]
     )
     _check_forgotten(store, record, [new for new in children if calls[new.id].round and new.id not in repeated])
+    ignored = _find_ignored(store, command)
     staged = effects.StagedEffects(store, attempt_lease(task), task.id, command.number)
     staged.validate(command.effects)
     if stage.tasks:
@@ -82,16 +84,18 @@ def append(store: Store, command: AppendJournal) -> Done:
     record = workflows.start(store, task)
     _append_records(store, task, record, command)
     _restart_timeout(store, task, command.step_timeout_ms)
+    for child_task in ignored:
+        _mark_ignored(store, child_task)
     record.children += [new.id for new in children]
     staged.apply(task)
     for child in children:
-        _link_child(store, task, child)
+        _link_child(store, task, child, calls[child.id])
     _settle_calls(store, record, command, repeated)
     return Done()
 
 
 def _load_signals(store: Store, task: Task, command: AppendJournal) -> None:
-    if command.records or command.tasks or command.effects or command.signal:
+    if command.records or command.tasks or command.effects or command.signal or command.ignored:
         raise Rejection("malformed.wanted_signal", field="wanted_signal")
     record = workflows.start(store, task)
     backlogs.load_page(store, record, command.wanted_signal)
@@ -111,7 +115,7 @@ def _restart_timeout(store: Store, task: Task, step_timeout_ms: int) -> None:
         store.timers.adjust(task, 1)
 
 
-def _link_child(store: Store, workflow: Task, new: NewTask) -> None:
+def _link_child(store: Store, workflow: Task, new: NewTask, call: Called) -> None:
     """Give a child the place of its workflow in the ready queue, whose priority may have changed during the attempt."""
     child = store.tasks.records.get(new.id)
     if child is None:
@@ -119,6 +123,7 @@ def _link_child(store: Store, workflow: Task, new: NewTask) -> None:
     with store.reorder(child):
         runtime = runtime_of(child)
         runtime.start_rank, runtime.inherits_priority = runtime_of(workflow).start_rank, new.inherits_priority
+        runtime.is_compensation, runtime.caller_reruns = call.compensates, runtime_of(workflow).reruns
         if new.inherits_priority:
             child.priority = effective_priority(workflow)
 
@@ -180,13 +185,7 @@ def _find_repeated(
     """Return the ended tasks of the calls that a retried workflow makes again. Omit those that no longer exist."""
     found: dict[TaskId, Task] = {}
     for call in calls:
-        lookup_index = (command.tasks or NO_TASKS).lookup_index
-        try:
-            task = submit.find_ended(store, RetryTask(call, command.history.get(call, b""), lookup_index))
-        except Rejection as rejection:
-            if rejection.outcome.reason != "not_found":
-                raise
-            store.check_lookup(lookup_index)
+        if (task := _find_ended(store, command, call)) is None:
             continue
         if task.lineage is None or task.lineage.parent != command.task:
             raise Rejection("duplicate_id.task", field="id", task=call)
@@ -196,6 +195,44 @@ def _find_repeated(
                 raise Rejection("not_retryable", task=call, obstacle=obstacle)
         found[call] = task
     return found
+
+
+def _find_ended(store: Store, command: AppendJournal, call: TaskId) -> Task | None:
+    lookup_index = (command.tasks or NO_TASKS).lookup_index
+    try:
+        return submit.find_ended(store, RetryTask(call, command.history.get(call, b""), lookup_index))
+    except Rejection as rejection:
+        if rejection.outcome.reason != "not_found":
+            raise
+    store.check_lookup(lookup_index)
+    return None
+
+
+def _find_ignored(store: Store, command: AppendJournal) -> list[Task]:
+    """Return the ignored children that are unfinished, or whose failure is not counted yet."""
+    if command.ignored and (command.effects or (command.tasks or NO_TASKS).tasks):
+        raise Rejection("malformed.ignored", field="ignored")
+    found = []
+    for call in dict.fromkeys(command.ignored):
+        child = store.tasks.records.get(call) or _find_ended(store, command, call)
+        if child is None or child.lineage is None or child.lineage.parent != command.task:
+            continue
+        if has_failed_for_caller(child):
+            archive.check_restored(store, child)
+            found.append(child)
+        elif call in store.tasks.records:
+            found.append(child)
+    return found
+
+
+def _mark_ignored(store: Store, child: Task) -> None:
+    is_unfinished = child.id in store.tasks.records
+    if is_unfinished:
+        store.tasks.touch(child.id)
+    runtime = runtime_of(child)
+    runtime.is_ignored, runtime.failed_while_awaited = True, False
+    if not is_unfinished:
+        transitions.renew_failure(store, child)
 
 
 def _check_forgotten(store: Store, record: WorkflowRecord, forgotten: list[NewTask]) -> None:

@@ -56,6 +56,8 @@ def plan_retry(store: Store, command: RetryTask) -> RetryPlan:
     namespaces.check_open(store, task.namespace)
     if command.is_replaced:
         raise Rejection("call_replaced", task=task.id)
+    if command.abandoned_by is not None:
+        raise Rejection("call_abandoned", task=task.id, workflow=command.abandoned_by)
     _check_superseded(store, task, command)
     obstacle = workflows.find_obstacle(store, task)
     is_rerun = bool(obstacle) or command.has_child_obstacle

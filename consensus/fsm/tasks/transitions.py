@@ -421,7 +421,7 @@ def _note_caller(store: Store, task: Task, parent: TaskId) -> None:
     record, abandoned = journals.find_open(store, parent), store.abandoned.records.get(parent)
     if record is not None and task.id in record.children:
         if task.state is FAILED:
-            runtime_of(task).failed_while_awaited = True
+            runtime_of(task).failed_while_awaited = not runtime_of(task).is_ignored
     elif task.state is SUCCEEDED:
         was_retried_alone = task.runtime is not None and task.runtime.failed_while_awaited
         if was_retried_alone or (abandoned is not None and task.id in abandoned.children):
@@ -457,6 +457,14 @@ def replace_row(store: Store, task: Task, footprint: Footprint | None = None) ->
         _add_row(store, task, blobs, COMPLETE)
     else:
         _add_row(store, task, blobs, tombstone.notify_state, tombstone.notified_seq)
+
+
+def renew_failure(store: Store, task: Task) -> None:
+    """Store a changed copy of a failed task. Its restored archive is saved again, so that the two expire together."""
+    if task.archive is not None and (copy := archive.find_copy(store, task)) is not None:
+        retention.delete_rows(store, task.archive)
+        archive.save(store, task, copy.dependencies)  # The row already retains the blobs.
+    replace_row(store, task)
 
 
 def _add_row(

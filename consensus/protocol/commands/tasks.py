@@ -230,3 +230,5 @@ class RetryTask(LogStruct, frozen=True, tag="retry"):
     """The latest rerun of each dependency that has one."""
     is_replaced: bool = False
     """Whether the task is a call of a workflow whose rerun makes that call anew."""
+    abandoned_by: TaskId | None = None
+    """The workflow that has received the task's error, directly or through child workflows, and cannot be resumed."""

@@ -29,7 +29,7 @@ class AppendJournal(AttemptCommand, frozen=True, tag="append_journal"):
     tasks: StageTasks | None = None
     effects: tuple[Effect, ...] = ()
     history: dict[TaskId, bytes] = {}
-    """The ended tasks of the calls whose `round` is above 0, as in `RetryTask.record`. The peer fills this in."""
+    """The ended tasks of the repeated calls and of `ignored`, as in `RetryTask.record`. The peer fills this in."""
     signal: OutgoingSignal | None = None
     """The signal of the `Called` record of the kind `send`. If its task rejects it, the whole command is rejected."""
     wanted_signal: Text = ""
@@ -39,6 +39,8 @@ class AppendJournal(AttemptCommand, frozen=True, tag="append_journal"):
     """
     step_timeout_ms: Ms = 0
     """Every write restarts the timeout of its attempt, with this length if it is longer than the task's timeout."""
+    ignored: tuple[TaskId, ...] = ()
+    """Children whose outcome the function has not read before it returned or restarted. Their failures are open."""
 
 
 class SendSignal(LogStruct, frozen=True, tag="signal"):

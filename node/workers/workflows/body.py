@@ -153,6 +153,7 @@ class ChildHandle(_HandleInBody):
             with self._workflow.timeout(timeout, f"task {self.id} did not finish") as wait:
                 wait(self._call)
         self._workflow.replay.observe(self._call)
+        self._call.is_read = True
         outcome = self._call.outcome
         assert outcome is not None
         if outcome.error is not None:
@@ -495,8 +496,10 @@ class Body:
         if step is not None and request.get("after"):
             raise TypeError(f"step {step.name} cannot receive a handle; pass the result instead")
         line, converter = find_source_line(), find_converter(request)
-        args = normalize_request(request).get("args") or {}
+        normalized = normalize_request(request)
+        args = normalized.get("args") or {}
         arguments = CallArguments(args, converter)
+        dependencies = () if request.get("run_after_failure") else tuple(normalized.get("after") or ())
         if step is None:
             payload: Any = ChildPayload(copy.deepcopy(request), contextvars.copy_context())
         else:
@@ -505,7 +508,7 @@ class Body:
 
         def start() -> ChildHandle | ExternalHandle:
             call = self._request(kind, request["handler"], arguments, line, compensates=compensates)
-            call.payload = payload
+            call.payload, call.dependencies, call.is_read = payload, dependencies, compensates
             if kind == "detached":
                 return ExternalHandle(self, call.id, ExternalPayload(_find_address(request) or call.id))
             return ChildHandle(self, call, converter)
@@ -788,6 +791,7 @@ class Body:
         for call in (calls := [each for each in started if isinstance(each, Call)]):
             self.replay.cancel(call)
             self.replay.observe(call)  # A retry must not repeat it after its compensation.
+            call.is_read = True
             self.replay.signal_work.note_undo(call.id)
         yield from calls
         interventions = self.execution.report.interventions

@@ -13,6 +13,7 @@ import enum
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
+from quorate.consensus.protocol.commands import Refused
 from quorate.node.handlers.context import Context
 from quorate.node.handlers.signals import LEASE_POLL_S
 from quorate.node.workers.workflows.actions import (
@@ -52,13 +53,15 @@ from quorate.scheduling.model.journal import (
     WorkflowStatus,
     encode_subset,
 )
-from quorate.scheduling.model.task import Failed, Returned
+from quorate.scheduling.model.task import Failed, Returned, TaskId
 from quorate.scheduling.workflows.replay import Replay
 
 REPORT_MS = 2_000
 """How long the records of running async steps wait for a write that carries them. Operators see them afterwards."""
 DECIDED_KINDS = ("argument", "result", "signal")
 """The kinds of `Observed` records whose value a replay of the same code could decide differently."""
+IGNORED_PER_WRITE = 32
+"""The peer adds the whole record of each failed child to the command."""
 TURN_MS = 30_000
 """An older attempt hands over to a new one when no step is running, so that its slot and its worker can be freed."""
 HANDOVER = "continuing in a new attempt"
@@ -104,6 +107,7 @@ class Driver:
         self._final_records: Sequence[Record] | None = None
         """Set when the function has ended."""
         self._has_result = self._has_sent_final_records = False
+        self._reported_ignored: set[TaskId] = set()
 
     @property
     def status(self) -> WorkflowStatus:
@@ -257,6 +261,8 @@ class Driver:
             return Proceed()
         if self.journal.page.room < sum([not isinstance(record, Observed) for record in outbox]):
             self._replay.drop_unwritten_calls()  # Only steps and timers that were never waited for are lost.
+        if not records and (action := self._report_ignored()):
+            return action
         # Only a replay needs the types of values, and none follows unless the function has failed.
         has_news = any(not isinstance(record, Observed) or record.kind != "types" for record in outbox)
         is_reported = (status.signals_read, status.progress) == (reported.signals_read, reported.progress)
@@ -269,6 +275,20 @@ class Driver:
             self.final_write = FinalWrite(self.journal.report(len(outbox)), tuple(notes))
             return Proceed()
         return self.journal.write(records)
+
+    def _report_ignored(self) -> Action | None:
+        """Report the next children that the function has ignored before it returned or restarted, if any."""
+        ignored = [child for child in self._replay.list_ignored_children() if child not in self._reported_ignored]
+        if not (batch := ignored[:IGNORED_PER_WRITE]):
+            return None
+
+        def on_answer(rejection: Refused | None) -> None:
+            if rejection is None:
+                self._reported_ignored.update(batch)
+            else:
+                self.journal.give_up(rejection)
+
+        return self.journal.write_ignored(batch, on_answer)
 
     # --- Why the attempt waits ---
 

@@ -22,7 +22,7 @@ from quorate.node.workers.arguments import stall
 from quorate.node.workers.workflows.actions import Action, EndAttempt, Send, Wait
 from quorate.scheduling.model.effects import Effect
 from quorate.scheduling.model.journal import Called, Hold, JournalPage, Record, Suspend, WorkflowStatus
-from quorate.scheduling.model.task import NewTask, Returned, TaskError
+from quorate.scheduling.model.task import NewTask, Returned, TaskError, TaskId
 from quorate.scheduling.workflows.replay import Replay
 
 BATCH_RECORDS = 256
@@ -142,6 +142,13 @@ class JournalClient:
     def write(self, records: Sequence[Record] = ()) -> Action:
         """Write the outbox followed by `records`, which are omitted until the rest of the outbox fits into a write."""
         return self._follow(self.prepare(records if records and self.fits_outbox else ()))
+
+    def write_ignored(self, children: Sequence[TaskId], on_answer: OnAnswer) -> Action:
+        """Write the outbox, and report children whose outcome the function will never read."""
+        request = self.prepare((), on_answer=on_answer)
+        assert isinstance(request.message, AppendJournal)
+        request.message = replace(request.message, ignored=tuple(children))
+        return self._follow(request)
 
     def prepare(
         self,

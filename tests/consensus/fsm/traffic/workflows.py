@@ -122,6 +122,9 @@ def _append(
     number = rng.choice((machine.index, machine.index, 0))
     if machine.index % 11 == 0:
         return AppendJournal(task.id, task.fence, number, status, tuple(records[3:]), wanted_signal="go")
+    if known and machine.index % 7 == 0:
+        ignored = tuple([each.call for each in known])
+        return AppendJournal(task.id, task.fence, number, status, (), StageTasks((), machine.index), ignored=ignored)
     signal = None if machine.index % 5 else OutgoingSignal(call, task.namespace, "go", b"1")
     stage = StageTasks(tuple(tasks), machine.index)
     if machine.index % 11 == 0:
