@@ -179,6 +179,26 @@ def test_repeated_cancellation_does_not_reach_a_later_run(cluster: Cluster, monk
     assert with_fixed_key(monkeypatch, lambda: cluster.cancel(ADA)).id == first.id
 
 
+@pytest.mark.quorate(peers=1)
+def test_repeated_cancellation_does_not_reach_a_retry(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    @quorate.workflow("keys.billing")
+    def billing() -> int:
+        return echo.options(delay=30 * DAY)(5)
+
+    cluster.register(billing)
+    handle = billing.submit()
+    cluster.run(5)
+    (child,) = cluster.tasks(parent=handle.id)
+    with_fixed_key(monkeypatch, lambda: cluster.cancel(child.id))
+    assert handle.exception() is not None
+    let_days_pass(cluster, 3)
+    cluster.retry(handle.id)
+    let_days_pass(cluster, 3)
+    assert cluster.info(child.id).state == "scheduled"
+    with_fixed_key(monkeypatch, lambda: cluster.cancel(child.id))
+    assert handle.result() == 5
+
+
 def test_repeated_retry_does_not_run_the_task_again(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     handle = broken.submit()
     for _ in range(2):
