@@ -229,6 +229,8 @@ class PurgedBlock(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fiel
 
     block: Count
     bits: bytes
+    last_seqs: tuple[tuple[bool, str, Count], ...] = ()
+    """For each share of the history with a marked row, its `is_failure`, its namespace and the last such row."""
 
 
 unpack_task = msgspec.msgpack.Decoder(Task).decode

@@ -267,29 +267,37 @@ def delete_rows(store: Store, footprint: Footprint) -> None:
     store.history_shares.touch(share.id)
     _add_usage(store, share, block, footprint, -1)
     for end_seq in footprint.end_seqs:
-        mark_purged(store, end_seq)
+        _mark_purged(store, share, end_seq)
         for table in (store.history_blobs, store.recent_records):
             if end_seq in table.records:
                 table.drop(end_seq)
 
 
-def mark_purged(store: Store, end_seq: int) -> None:
+def _mark_purged(store: Store, share: HistoryShare, end_seq: int) -> None:
     number, bit = divmod(end_seq, PURGED_BLOCK_SIZE)
     block = store.purged.records.get(number)
     if block is None:
         _trim_bitmap(store)
     bits = bytearray(PURGED_BLOCK_SIZE // 8 if block is None else block.bits)
     bits[bit >> 3] |= 1 << (bit & 7)
-    store.purged.put(PurgedBlock(number, bytes(bits)))
+    last_seqs = {} if block is None else {(pool, namespace): seq for pool, namespace, seq in block.last_seqs}
+    last_seqs[share.id] = max(end_seq, last_seqs.get(share.id, 0))
+    store.purged.put(PurgedBlock(number, bytes(bits), tuple([(*key, seq) for key, seq in last_seqs.items()])))
     store.output.purged.append(end_seq)
 
 
 def _trim_bitmap(store: Store) -> None:
-    """Delete the parts of the bitmap that cover only expired rows, so that it does not grow forever."""
-    shares = store.history_shares.records.values()
-    oldest = min([share.blocks[0].first_seq for share in shares if share.blocks], default=0)
-    for number in [number for number in store.purged.records if (number + 1) * PURGED_BLOCK_SIZE <= oldest]:
-        store.purged.drop(number)
+    """Delete the parts of the bitmap that mark only expired rows, so that it does not grow forever."""
+    for block in [block for block in store.purged.records.values() if not _marks_unexpired_row(store, block)]:
+        store.purged.drop(block.block)
+
+
+def _marks_unexpired_row(store: Store, block: PurgedBlock) -> bool:
+    for is_failure, namespace, last_seq in block.last_seqs:
+        share = store.history_shares.records.get((is_failure, namespace))
+        if share is not None and share.blocks and share.blocks[0].first_seq <= last_seq:
+            return True
+    return False
 
 
 def is_purged(store: Store, end_seq: int) -> bool:
@@ -304,7 +312,7 @@ def purged_spans(store: Store) -> list[Span]:
 
 
 def _list_marked(block: PurgedBlock) -> Iterator[int]:
-    """Visit only the bits that are set, because one old failure retains the blocks of all later rows."""
+    """Visit only the bits that are set, because a block often has very few."""
     bits = int.from_bytes(block.bits, "little")
     while bits:
         lowest = bits & -bits

@@ -141,6 +141,23 @@ def test_state_machine_stops_tracking_purged_tasks_once_they_are_past_history_re
     assert purge(log, (3, 5)) == ["not_found"], "outside history retention"
 
 
+@pytest.mark.parametrize("is_failure_purged", [False, True])
+def test_old_failure_keeps_only_the_block_of_the_bitmap_that_marks_it(is_failure_purged: bool) -> None:
+    log = started()
+    log.done(SetLimits(Limits(history_rows=1)))
+    store = log.machine._store
+    log.submit(new(1))
+    log.claim(1)
+    log.fail(1)
+    if is_failure_purged:
+        log.done(PurgeTasks((target(1, store.now.end_seq, is_failure=True),), log.machine.index))
+    for number in (2, 4, 6):
+        store.now.end_seq += PURGED_BLOCK_SIZE
+        ends = ended(log, number + 1, number)
+        assert purge(log, (number, ends[number])) == [""]
+    assert sorted(store.purged.records) == ([0, 3] if is_failure_purged else [3])
+
+
 @given(st.lists(st.sets(st.integers(1, 60), max_size=12), max_size=6))
 def test_bitmap_of_purged_rows_behaves_like_a_python_set(batches: list[set[int]]) -> None:
     log = started()
