@@ -51,7 +51,8 @@ print(*backup_format.write(backup_format.BackupHeader(1, "1.0", "sim", "a", 0, 1
 
 
 def append_field(root: Path, kind: levels.Kind) -> None:
-    path = root / f"{kind.__module__.replace('.', '/')}.py"
+    module = root / kind.__module__.replace(".", "/")
+    path = module / "__init__.py" if module.is_dir() else module.with_suffix(".py")
     tree = ast.parse(path.read_text())
     (definition,) = [node for node in tree.body if isinstance(node, ast.ClassDef) and node.name == kind.__name__]
     definition.body += ast.parse("trial: int = 0").body
