@@ -30,6 +30,7 @@ from quorate.consensus.replica.proposer import PendingOp, Proposer
 from quorate.consensus.replica.reactor import Reactor
 from quorate.consensus.storage.wal import WriteAheadLog
 from quorate.netsim.world.history import SimHistory
+from quorate.scheduling.model.history import HistoryRow
 from quorate.scheduling.model.task import Task
 from tests.mutation.mutants.elections import grant_two_votes_in_a_term
 from tests.mutation.patch import Patcher
@@ -237,12 +238,9 @@ def skew_history_timestamps(patch: Patcher) -> None:
     """Store different times in the history of one peer."""
     append, instances = SimHistory.append, FirstInstance()
 
-    def append_late(self: SimHistory, index: int, rows: Sequence[Task]) -> None:
-        append(
-            self,
-            index,
-            [replace(row, ended_stamp=row.ended_stamp + 1) for row in rows] if instances.first(self) else rows,
-        )
+    def append_late(self: SimHistory, index: int, rows: Sequence[HistoryRow]) -> None:
+        late = [replace(row, ended_stamp=row.ended_stamp + 1) if isinstance(row, Task) else row for row in rows]
+        append(self, index, late if instances.first(self) else rows)
 
     patch.setattr(SimHistory, "append", append_late)
 
