@@ -4,8 +4,11 @@ from collections.abc import Callable, Collection, Sequence
 
 from quorate.consensus.fsm.resources import blobs as registry
 from quorate.consensus.fsm.store import retention
+from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.tasks import actions
 from quorate.consensus.replica.blob_scrubber import BlobScrubber
 from quorate.consensus.replica.blobs import BlobStore
+from quorate.scheduling.model.footprint import Footprint
 from tests.mutation.mutants.replication import always
 from tests.mutation.patch import Patcher
 
@@ -28,7 +31,7 @@ def propose_with_one_blob_copy(patch: Patcher) -> None:
 
 def delete_blobs_of_finished_tasks(patch: Patcher) -> None:
     """Delete the blobs of a finished task, although the task is still in the history."""
-    patch.setattr(retention, "_retain_blobs", always(None))
+    patch.setattr(retention, "retain_blobs", always(None))
 
 
 def promote_peer_without_blobs(patch: Patcher) -> None:
@@ -43,7 +46,14 @@ def keep_unregistered_blob_files(patch: Patcher) -> None:
 
 def keep_blobs_of_purged_tasks(patch: Patcher) -> None:
     """Keep the references of a purged task until its retention period ends."""
-    patch.setattr(retention, "release_history_blobs", always(None))
+
+    def delete_rows_only(store: Store, footprint: Footprint) -> None:
+        references = store.history_blobs.records.get(footprint.last_seq)
+        retention.delete_rows(store, footprint)
+        if references is not None:
+            store.history_blobs.put(references)
+
+    patch.setattr(actions, "delete_rows", delete_rows_only)
 
 
 def verify_blobs_only_when_read(patch: Patcher) -> None:
