@@ -235,7 +235,6 @@ ALL_CHECKERS: tuple[type[Checker], ...] = (
     CheckpointResumes,
     KvLinearizable,
     PermanentPurge,
-    ErasureCompletes,
     FencedWrites,
     AtomicAcquire,
     OneElected,
@@ -255,6 +254,7 @@ ALL_CHECKERS: tuple[type[Checker], ...] = (
     OfflineResultsAccounted,
     ConflictResolutionChecker,
     BlobsSettle,
+    ErasureCompletes,
 )
 """The checkers for the simulator's own workloads. If several would fail, the first one reports the violation."""
 WORKFLOW_CHECKERS: tuple[type[Checker], ...] = (

@@ -290,23 +290,23 @@ def test_workflow_is_replayed_after_its_worker_was_replaced(tmp_path: Path) -> N
         assert site.metric("workflow_replay_seconds_count") == 2
 
 
-def test_async_workflows_continue_together_after_their_worker_was_killed(tmp_path: Path) -> None:
+def test_async_workflows_need_only_one_more_attempt_after_their_worker_was_killed(tmp_path: Path) -> None:
     with run_peer(tmp_path, "processes: 1, max: 2") as site:
         handles = [site.client.submit(flows.await_step, "killed") for _ in range(100)]
         site.wait_until_inside({"step killed": 100})
         os.kill(site.probe()["pid"], signal.SIGKILL)
         eventually(lambda: all(handle.info().attempt == 2 for handle in handles), 30, "all workflows run again")
-        site.wait_until_inside({"step killed": 100})
         site.open("killed")
         assert [handle.result(30) for handle in handles] == [None] * 100
+        assert {handle.info().attempt for handle in handles} == {2}
 
 
-def test_async_workflow_that_crashes_two_workers_is_isolated_and_then_held(tmp_path: Path) -> None:
+def test_async_workflow_that_crashes_its_worker_is_isolated_and_then_held(tmp_path: Path) -> None:
     with run_peer(tmp_path) as site:
         crashes = tmp_path / "crashes"
         handle = site.client.submit(flows.await_crash, str(crashes))
         eventually(lambda: handle.state == "held", 60, "the workflow is held")
-        shared, isolated = 2, Limits().poison_limit
+        shared, isolated = 1, Limits().poison_limit
         assert crashes.read_text().split() == ["crash"] * (shared + isolated)
 
 

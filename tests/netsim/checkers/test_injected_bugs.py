@@ -88,8 +88,14 @@ COORDINATION_CHECKERS = {each.name for each in ALL_CHECKERS if each.trigger is C
 
 
 @pytest.fixture(autouse=True)
-def short_convergence_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Shorten the time that the cluster gets to converge after a run, so that liveness bugs fail sooner."""
+def short_convergence_timeout(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Shorten the time that the cluster gets to converge after a run, so that liveness bugs fail sooner.
+
+    Workflows keep the usual time, because their timers and retries can outlast the shorter one.
+    """
+    parameters = request.node.callspec.params.values() if hasattr(request.node, "callspec") else ()
+    if any(isinstance(each, Scenario) and each.conditions.workflows for each in parameters):
+        return
     monkeypatch.setattr("quorate.netsim.runner.play.SETTLE_WITHIN_S", 25.0)
 
 
