@@ -93,6 +93,17 @@ async def await_step(gate: str) -> None:
     await async_step(gate)
 
 
+@quorate.step("hosted.hang_in_worker")
+async def hang_in_worker(pid: int) -> None:
+    if os.getpid() == pid:
+        await async_step("killed")
+
+
+@quorate.workflow("hosted.await_kill")
+async def await_kill(pid: int) -> None:
+    await hang_in_worker(pid)
+
+
 @quorate.step("hosted.crash_worker")
 async def crash_worker(path: str) -> None:
     with Path(path).open("a") as file:

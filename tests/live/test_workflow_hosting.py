@@ -292,11 +292,10 @@ def test_workflow_is_replayed_after_its_worker_was_replaced(tmp_path: Path) -> N
 
 def test_async_workflows_need_only_one_more_attempt_after_their_worker_was_killed(tmp_path: Path) -> None:
     with run_peer(tmp_path, "processes: 1, max: 2") as site:
-        handles = [site.client.submit(flows.await_step, "killed") for _ in range(100)]
+        pid = site.probe()["pid"]
+        handles = [site.client.submit(flows.await_kill, pid) for _ in range(100)]
         site.wait_until_inside({"step killed": 100})
-        os.kill(site.probe()["pid"], signal.SIGKILL)
-        eventually(lambda: all(handle.info().attempt == 2 for handle in handles), 30, "all workflows run again")
-        site.open("killed")
+        os.kill(pid, signal.SIGKILL)
         assert [handle.result(30) for handle in handles] == [None] * 100
         assert {handle.info().attempt for handle in handles} == {2}
 
