@@ -207,16 +207,12 @@ def test_workflow_is_retried_after_its_dependency_has_left_the_history(cluster: 
 @pytest.mark.parametrize("style", ["sync"], indirect=True)
 @pytest.mark.parametrize("size", [1, 10_000])
 @pytest.mark.usefixtures("style")
-def test_retry_needs_a_purged_dependency_only_if_its_result_is_large(cluster: Cluster, size: int) -> None:
+def test_retry_keeps_the_result_of_a_purged_dependency(cluster: Cluster, size: int) -> None:
     Outside.broken = {"A" * size}
     handle = work.submit(work.submit("a" * size).output)
     assert handle.exception() is not None
     assert cluster.bulk.purge(state="succeeded").done == 1
-    if size == 1:
-        assert retry(cluster, handle).result() == "A"
-    else:
-        with pytest.raises(quorate.errors.ConflictError, match="submit the task again"):
-            retry(cluster, handle)
+    assert retry(cluster, handle).result() == "A" * size
 
 
 def test_explanation_does_not_present_a_timeout_as_the_expected_start(cluster: Cluster) -> None:
