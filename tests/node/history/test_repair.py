@@ -25,7 +25,7 @@ ROWS = [
     msgspec.structs.replace(row(end, key=f"key-{end:05d}", queue="slow", state=State.FAILED), labels={"day": str(end)})
     for end in range(1, 601)
 ]
-TREES = ["ended_by_id", "ended_by_key", "ended_by_seq", "ended_by_queue", "failed_by_time", "label", "label_by_seq"]
+TREES = ["ended_by_id", "ended_by_key", "ended_by_seq", "ended_by_queue", "ended_by_share", "label", "label_by_seq"]
 Damage = Callable[[bytearray], None]
 
 
