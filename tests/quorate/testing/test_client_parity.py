@@ -200,6 +200,7 @@ def pauses_and_breakers(cluster: Cluster) -> None:
     cluster.register(broken)
     cluster.submit(broken).exception()
     assert ("parity.broken", "open") in [(breaker.name, breaker.state) for breaker in cluster.operations.breakers()]
+    assert "parity.broken" in [group.handler for group in cluster.diagnostics.open_failures().groups]
     cluster.operations.reset_breaker("handler", "parity.broken")
     assert "open" not in [breaker.state for breaker in cluster.operations.breakers()]
 
