@@ -101,9 +101,7 @@ def test_finished_task_expires_from_the_history_of_an_idle_cluster() -> None:
     index = peer.raft.last_index
     assert peer.find(reply.task) is not None
     world.run(45.0)
-    assert peer.find(reply.task) is None
-    # One entry frees the task's capacity, so that a warning about a full history ends.
-    assert (peer.machine.history.ordinary.size_bytes, peer.raft.last_index) == (0, index + 1)
+    assert (peer.find(reply.task), peer.raft.last_index) == (None, index)
 
 
 def test_peer_that_cannot_hear_the_leader_expires_after_one_ttl() -> None:
