@@ -42,6 +42,12 @@ DYNAMIC_CALLS = {"eval", "exec"}
 
 # Files whose sleeps use virtual time.
 VIRTUAL_SLEEPS: dict[str, str] = {
+    "tests/agents/test_usage.py": "handlers of a simulated cluster",
+    "tests/workflows/test_backlog_order.py": "handlers of a simulated cluster",
+    "tests/workflows/test_failure_groups.py": "handlers of a simulated cluster",
+    "tests/workflows/test_step_timeouts.py": "handlers of a simulated cluster",
+    "tests/live/threaded_steps.py": "steps that outlast their timeout or block their event loop",
+    "tests/node/workers/bad_handlers.py": "handlers that block their worker, and their slow neighbours",
     "tests/agents/test_cancellation.py": "handlers of a simulated cluster",
     "tests/agents/test_runs.py": "handlers of a simulated cluster",
     "tests/agents/test_values.py": "handlers of a simulated cluster",
