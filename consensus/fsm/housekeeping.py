@@ -137,14 +137,15 @@ def _expire_history(pool: str, *, is_failure: bool) -> tuple[Job, Job]:
     rows_due, rows_step = partial(retention.next_expiry, is_failure), partial(retention.expire, is_failure)
     return (
         Job(f"blob_index.{pool}.rows.head", blobs_due, blobs_step, is_cleanup=True),
-        # Only new rows need the capacity, so an idle cluster appends no entry to free it.
+        # Only new rows need the capacity, so an idle cluster appends no entry to free it. The blocks of failures also
+        # count the dropped signals that health reports, so they must expire on time.
         Job(
             f"history_index.{pool}.expiring.head",
             rows_due,
             rows_step,
             is_cleanup=True,
             is_tracked=True,
-            idle_due=_never,
+            idle_due=None if is_failure else _never,
         ),
     )
 
