@@ -1,0 +1,1 @@
+"""Integration with SQLAlchemy 2. It needs the ``sqlalchemy`` extra."""
