@@ -22,7 +22,6 @@ from quorate.scheduling.model.journal import (
     TEXT_MAX,
     Replied,
 )
-from quorate.scheduling.model.outcomes import RestartRequested
 from quorate.scheduling.model.published import PublishedValue
 from quorate.scheduling.model.task import Retry
 from quorate.tasks import (
@@ -200,7 +199,8 @@ def patched(name: str) -> bool:
 def restart(*args: Any, **kwargs: Any) -> NoReturn:
     """Run the workflow again with the same ID, new arguments, an empty journal and the current version of its code.
 
-    Unread signals are kept. Unfinished children keep running, but their results are not delivered.
+    Unread signals, published values, the progress and a pending cancellation are kept. Unfinished children keep running
+    until the workflow is cancelled, but their results are not delivered.
 
     Args:
         *args: Positional arguments for the workflow function.
@@ -209,10 +209,11 @@ def restart(*args: Any, **kwargs: Any) -> NoReturn:
     Raises:
         TypeError: The arguments do not match the function's signature or annotations, or contain a handle.
     """
-    request = ConfiguredTask(_require_workflow("quorate.restart").handler, {}).request(*args, **kwargs)
+    workflow = _require_workflow("quorate.restart")
+    request = ConfiguredTask(workflow.handler, {}).request(*args, **kwargs)
     if request.get("after"):
         raise TypeError("quorate.restart cannot pass a handle; pass the result instead")
-    raise RestartRequested(encode_json(normalize_request(request)["args"]))
+    workflow.restart(encode_json(normalize_request(request)["args"]))
 
 
 class Signal(SignalDefinition, Generic[T]):

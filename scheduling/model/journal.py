@@ -16,6 +16,8 @@ MAX_UNFINISHED_CHILDREN = 1_000
 MAX_DEPTH = 32
 """The maximum number of workflows in a chain of parents and children."""
 MAX_REPORTED_SIGNALS = 1_000
+MAX_CANCELLED_RESTARTS = 100
+"""How often a cancelled workflow may restart while it reads the signals that were sent before the cancellation."""
 TEXT_MAX = 200
 FINGERPRINT_MAX = 4_096
 REJECTION_MAX = 1_000
@@ -182,6 +184,8 @@ class Observed(_Event, frozen=True, tag="observed"):
 
 class CancelRequested(_Event, frozen=True, tag="cancel_requested"):
     reason: Text = ""
+    restarts: Count = 0
+    """How often the workflow has restarted since the request."""
 
 
 class TimedOut(_Event, frozen=True, tag="timed_out"):
@@ -252,6 +256,8 @@ class JournalPage(msgspec.Struct, frozen=True, array_like=True, tag="journal"):
     """Why the peer cannot decode the requested entries, in which case the page has none."""
     backlog: tuple[Text, ...] = ()
     """The names of the signals that arrived before the journal began, and are not in it yet."""
+    signals_read: Count = 0
+    """How many of the journal's signals the cluster counts as read."""
 
 
 class WorkflowStatus(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):

@@ -8,6 +8,7 @@ Invariants:
   Every replay therefore decides every race in the same way.
 - The signals of a backlog can be read from the start. The caller loads the next ones before the code looks for them,
   so the code cannot tell where their entries are.
+- A cancellation keeps its place among the signals, even if it precedes `Started`.
 - A call matches the oldest unmatched record with its name and its arguments, whatever the position of that record.
 - Calls of one name are recorded in the order in which they were requested.
 """
@@ -156,6 +157,8 @@ class Replay:
         self.release = Trigger()
         """Fires with the next `Released` entry."""
         self.cancellation = Trigger()
+        self.early_cancellation: CancelRequested | None = None
+        """The cancellation that was requested before this journal started, which happens only after a restart."""
         self.last_expired: list[TaskId] = []
         """The timer that has fired last, if any."""
         self.replies: dict[int, Replied] = {}
@@ -166,6 +169,8 @@ class Replay:
         """How many of the `signals` of each name arrived before the journal began. They come first."""
         self._answered: set[int] = set()
         """The positions of the updates that the code has answered."""
+        self._postponed: deque[int] = deque()
+        """The undelivered positions of an early cancellation, and of the signals between it and `Started`."""
         self._requests_at_reply = 0
         self._task = task
         self._waits: dict[TaskId, Called] = {}
@@ -177,7 +182,7 @@ class Replay:
         """A number of entries, and the number and bytes of those among them that are not signals or observations."""
         self._signal_bytes_read = 0
         self._timers_fired = 0
-        """How many timers have fired since the last entry was delivered."""
+        """How many timers and postponed entries the code has seen since the cursor last moved."""
         self._requests = 0
         self._requests_at_cancellation: int | None = None
         self._last_requested: Called | None = None
@@ -291,9 +296,26 @@ class Replay:
         return max(entries / self._limits[0], (size + self._signal_bytes_read) / self._limits[1])
 
     def start(self) -> None:
-        """Deliver the entries up to `Started`, which must have been loaded."""
-        while self.advance() and not isinstance(self.entries[self.cursor - 1].event, Started):
-            pass
+        """Deliver the entries up to `Started`, which must have been loaded.
+
+        A cancellation and the signals after it are postponed until the code waits, as they would be without a restart.
+        """
+        for position, entry in enumerate(self.entries):
+            self.cursor = self.position = position + 1
+            self._set_clock(entry.at_ms)
+            if isinstance(entry.event, Started):
+                return
+            is_request = isinstance(entry.event, CancelRequested | Tick)  # A retry has made a tick of a voided one.
+            if is_request or (self._postponed and isinstance(entry.event, Signalled)):
+                self._postponed.append(position)
+            else:
+                self._deliver(position)
+            if isinstance(entry.event, CancelRequested):
+                self.early_cancellation = entry.event
+
+    @property
+    def has_undelivered(self) -> bool:
+        return self.cursor < len(self.entries) or bool(self._postponed)
 
     def advance(self) -> bool:
         """Fire one timer or deliver one entry. Return False if every entry has been delivered.
@@ -301,13 +323,14 @@ class Replay:
         Raises:
             DivergenceError: The next entry is a call that the code has not requested.
         """
+        if self._postponed:
+            self._timers_fired += 1
+            self._deliver(self._postponed.popleft())
+            return True
         if self.cursor == len(self.entries):
             return False
         entry, self.position = self.entries[self.cursor], self.cursor + 1
-        if (setback_ms := self.now_ms - entry.at_ms) >= CLOCK_RESET_MS:
-            self._timers = [(due_ms - setback_ms, number, call) for due_ms, number, call in self._timers]
-        if not 0 < setback_ms < CLOCK_RESET_MS:
-            self.now_ms = entry.at_ms
+        self._set_clock(entry.at_ms)
         if (due_ms := self.next_due_ms) is not None and due_ms <= self.now_ms:
             call = heapq.heappop(self._timers)[2]
             self._timers_fired += 1
@@ -320,8 +343,14 @@ class Replay:
             return True
         self._check_requested(entry, "blocked")
         self.cursor, self._timers_fired = self.cursor + 1, 0
-        self._deliver(entry)
+        self._deliver(self.cursor - 1)
         return True
+
+    def _set_clock(self, at_ms: int) -> None:
+        if (setback_ms := self.now_ms - at_ms) >= CLOCK_RESET_MS:
+            self._timers = [(due_ms - setback_ms, number, call) for due_ms, number, call in self._timers]
+        if not 0 < setback_ms < CLOCK_RESET_MS:
+            self.now_ms = at_ms
 
     @property
     def moment(self) -> str:
@@ -331,12 +360,13 @@ class Replay:
     def publish(self, name: str, value: bytes) -> None:
         self.publications.set(name, value, (self.cursor, self._timers_fired))
 
-    def _deliver(self, entry: JournalEntry) -> None:
+    def _deliver(self, position: int) -> None:
+        entry = self.entries[position]
         match event := entry.event:
             case Ended() if (call := self.calls.get(event.call)) is not None and not call.has_fired:
                 self._end(call, event)
-            case Signalled() if not event.backlog_number and self.cursor - 1 not in self.withdrawn:
-                self.signals[event.name].append((self.cursor - 1, event.value))
+            case Signalled() if not event.backlog_number and position not in self.withdrawn:
+                self.signals[event.name].append((position, event.value))
                 if event.name in self.arrivals:
                     self.arrivals.pop(event.name).fire(self.cursor)
             case CancelRequested() if not self.cancellation.has_fired:
@@ -378,6 +408,7 @@ class Replay:
         for entry in self.entries[self.cursor :]:
             self._check_requested(entry, how)
         self.cursor = self.position = len(self.entries)
+        self._postponed.clear()
         self._timers.clear()
         self.external_calls.clear()
         self.steps.clear()
@@ -546,6 +577,12 @@ class Replay:
     def on_records_written(self, count: int) -> None:
         for _ in range(count):
             self.outbox.popleft()
+
+    def move_replies_last(self) -> None:
+        """Reorder the outbox. A replay accepts the record of a reply at any later position."""
+        records = sorted(self.outbox, key=lambda record: isinstance(record, Replied))
+        self.outbox.clear()
+        self.outbox.extend(records)
 
     def on_children_written(self, count: int) -> None:
         for _ in range(count):

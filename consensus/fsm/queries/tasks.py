@@ -368,7 +368,9 @@ class WorkflowQueries:
             problem = f"this release of Quorate cannot decode the journal ({error}); use the release that wrote it"
             return JournalPage((), record.length, room, record.seen, start, record.size_bytes, problem=problem)
         page = JournalPage(entries, record.length, room, record.seen, start, record.size_bytes, awaited=record.awaited)
-        return replace(page, backlog=backlogs.list_names(store, record)) if record.backlog_signals else page
+        if not (record.signals or record.backlog_signals):
+            return page
+        return replace(page, backlog=backlogs.list_names(store, record), signals_read=sum(record.signals_read.values()))
 
     def wakeable(self, task: TaskId) -> Task | None:
         """Return a workflow if a new journal entry would wake it, either at once or when its attempt suspends."""

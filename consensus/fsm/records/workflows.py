@@ -85,6 +85,12 @@ class WorkflowRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_f
     """Identifies the unread signals that are not in the journal yet, or is 0. See `store/backlogs.py`."""
     backlog_signals: Count = 0
     backlog_bytes: Count = 0
+    earlier_children: list[TaskId] = []
+    """The unfinished children from before the latest restart, whose outcomes no journal receives."""
+
+    @property
+    def all_children(self) -> list[TaskId]:
+        return self.earlier_children + self.children
 
     @property
     def awaited_signals(self) -> tuple[str, ...]:
@@ -118,7 +124,7 @@ class JournalChunk(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fie
 class AbandonedChildren(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     """The children of a failed or cancelled workflow, until they and their descendants have stopped.
 
-    A workflow that holds a throttle also leaves the children that it has cancelled here when it returns or restarts.
+    A workflow that holds a throttle also leaves the children that it has cancelled here when it returns.
     """
 
     parent: TaskId

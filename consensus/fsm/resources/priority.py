@@ -121,7 +121,7 @@ def pass_priority_to_children(store: Store, workflow: Task) -> None:
     while parents and budget > 0:
         parent = parents.pop()
         record = store.workflows.records.get(parent.id)
-        for child in filter(None, map(store.tasks.records.get, () if record is None else record.children)):
+        for child in filter(None, map(store.tasks.records.get, () if record is None else record.all_children)):
             budget -= 1
             if child.runtime is not None and child.runtime.inherits_priority:
                 with store.reorder(child):

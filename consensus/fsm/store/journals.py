@@ -27,7 +27,7 @@ from quorate.scheduling.model.journal import (
     Retried,
     Signalled,
 )
-from quorate.scheduling.model.task import Task, TaskId
+from quorate.scheduling.model.task import State, Task, TaskId
 
 CHUNK_BYTES = 2_048
 
@@ -144,7 +144,7 @@ def is_closed_journal(record: WorkflowRecord, chunks: Sequence[JournalChunk], ta
         length += len(_decode_chunk(chunk))
     size_bytes = sum([len(chunk.data) for chunk in chunks])
     has_backlog = record.backlog or record.backlog_signals or record.backlog_bytes
-    is_idle = record.is_closed and not (record.children or has_backlog) and record.waiting_for is None
+    is_idle = record.is_closed and not (record.all_children or has_backlog) and record.waiting_for is None
     return is_idle and (record.task, record.chunks, record.length, record.size_bytes) == (
         task, len(chunks), length, size_bytes
     )  # fmt: skip
@@ -190,15 +190,13 @@ def close(store: Store, task: Task, *, has_succeeded: bool) -> None:
     if not has_succeeded:
         runtime.obstacle = record.obstacle or ""
         runtime.repeated_workflows = () if record.obstacle else _list_repeated_workflows(store, record)
-    if record.children and not has_succeeded:
-        _abandon(store, task, record.children, to_cancel=record.children)
-    elif record.children:
-        abandon_cancelled(store, task, record)
+    if record.children or record.earlier_children:
+        _leave_children(store, task, record, has_succeeded=has_succeeded)
     runtime.unread_signals = record.unread_signals
     runtime.journal_length, runtime.progress = record.length, record.progress
     with store.workflows.edit(record):
         record.children, record.waiting_for, record.hold, record.awaited = [], None, "", ()
-        record.backlog = 0
+        record.backlog, record.earlier_children = 0, []
         record.is_closed = True
 
 
@@ -225,13 +223,18 @@ def list_submitted_children(entries: Sequence[JournalEntry]) -> dict[TaskId, str
     }
 
 
-def abandon_cancelled(store: Store, task: Task, record: WorkflowRecord) -> None:
-    """Let a workflow that returns or restarts keep its throttle, if any, until its cancelled children have stopped."""
-    if held_key_of(task) is None:
-        return
-    cancelled = [child for child in record.children if _is_stopping(store.tasks.records.get(child))]
-    if cancelled:
-        _abandon(store, task, cancelled, to_cancel=[])
+def _leave_children(store: Store, task: Task, record: WorkflowRecord, *, has_succeeded: bool) -> None:
+    """Cancel the children of a workflow that ends. It keeps its throttle until the cancelled ones have stopped."""
+    if has_succeeded:
+        to_cancel, spared = [], record.all_children
+    elif task.state is State.CANCELLED or record.cancellation is not None:
+        to_cancel, spared = record.all_children, []
+    else:
+        to_cancel, spared = record.children, record.earlier_children  # A retry could not repeat the earlier ones.
+    has_throttle = held_key_of(task) is not None
+    stopping = [child for child in spared if has_throttle and _is_stopping(store.tasks.records.get(child))]
+    if to_cancel or stopping:
+        _abandon(store, task, to_cancel + stopping, to_cancel=to_cancel)
 
 
 def _is_stopping(child: Task | None) -> bool:

@@ -26,6 +26,7 @@ from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import Store
 from quorate.scheduling.model.journal import (
     Called,
+    CancelRequested,
     JournalEntry,
     Observed,
     Raised,
@@ -127,16 +128,33 @@ def _note_progress(record: WorkflowRecord, found: JournalSignals) -> None:
 
 
 def begin_new_journal(store: Store, record: WorkflowRecord) -> None:
-    """Replace the journal of a workflow that restarts with one that has the first of its unread signals."""
+    """Replace the journal of a workflow that restarts with one that has the first of its unread signals.
+
+    A pending cancellation keeps its place among them. The signals that follow it stay out of the backlog, which the
+    function can read without waiting.
+    """
     found = read_signals(store, record)
     _note_progress(record, found)
     for signal in found.read.values():
         updates.settle(store, signal.update, "unanswered", "restarted")
+    cancelled_at, kept = _carry_cancellation(store, record)
     for position, signal in found.unread.items():
-        backlogs.add(store, record, found.entries[position].at_ms, signal)
-    journals.replace_entries(store, record, ())
+        if position < cancelled_at or signal.backlog_number:
+            backlogs.add(store, record, found.entries[position].at_ms, signal)
+        else:
+            kept.append(found.entries[position])
+    journals.replace_entries(store, record, kept)
     record.version = ""
     backlogs.load_page(store, record)
+
+
+def _carry_cancellation(store: Store, record: WorkflowRecord) -> tuple[int, list[JournalEntry]]:
+    """Return the position of a pending cancellation and its entry for the next journal, or else the journal's end."""
+    entries = [] if record.cancellation is None else journals.read(store, record, 0, record.size_bytes)
+    for position, entry in reversed(list(enumerate(entries))):
+        if isinstance(request := entry.event, CancelRequested):
+            return position, [replace(entry, event=replace(request, restarts=request.restarts + 1))]
+    return record.length, []
 
 
 def hand_over(store: Store, task: Task, record: WorkflowRecord, state: State) -> Handover | None:

@@ -162,7 +162,7 @@ def _settle_calls(store: Store, record: WorkflowRecord, command: AppendJournal, 
 
 
 def _check_children(store: Store, record: WorkflowRecord, children: list[NewTask]) -> None:
-    if len(record.children) + len(children) > MAX_UNFINISHED_CHILDREN:
+    if len(record.all_children) + len(children) > MAX_UNFINISHED_CHILDREN:
         raise Rejection("delayed.children", limit=MAX_UNFINISHED_CHILDREN)
     if any(child.key or unique_key_of(child) for child in children):
         raise Rejection("malformed.child_key")

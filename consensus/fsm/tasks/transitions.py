@@ -324,7 +324,8 @@ def end_call(store: Store, parent: TaskId, outcome: Ended) -> None:
         parent, child = call[0], call[1].call
         record, abandoned = store.workflows.records.get(parent), store.abandoned.records.get(parent)
         is_awaited = record is not None and child in record.children
-        if not is_awaited and (abandoned is None or child not in abandoned.children):
+        is_earlier = record is not None and child in record.earlier_children
+        if not (is_awaited or is_earlier) and (abandoned is None or child not in abandoned.children):
             return
         if withhold_outcome(store, child, call):
             return
@@ -332,6 +333,9 @@ def end_call(store: Store, parent: TaskId, outcome: Ended) -> None:
             store.workflows.touch(parent)
             record.children.remove(child)
             deliver(store, record, call[1])
+        elif record is not None and is_earlier:
+            store.workflows.touch(parent)
+            record.earlier_children.remove(child)
         call = None if abandoned is None else _forget_abandoned(store, abandoned, child)
 
 

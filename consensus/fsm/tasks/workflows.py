@@ -4,6 +4,7 @@ Invariants:
 - No wake-up is lost. A workflow is suspended only if it has seen its whole journal, and every later event wakes it.
 - An attempt may continue only the cached function of the attempt directly before it, and only after an ordinary wait.
 - A started workflow is cancelled by request, so that it can clean up. Only `force` ends it at once.
+- A restart replaces only the journal and the arguments. A cancellation, the progress and the children outlast it.
 - A workflow fails if its function raises an exception. A timeout, a crash or a faulty deploy only interrupts it.
 """
 
@@ -251,13 +252,10 @@ def restart(store: Store, task: Task, outcome: Restart) -> None:
     record_status(store, task, record, outcome.status, advanced=True)
     record.signals_read = outcome.status.signals_read
     unread_signals.begin_new_journal(store, record)
-    if record.cancellation is not None:
-        journals.append(store, record, CancelRequested(record.cancellation))
-    journals.abandon_cancelled(store, task, record)
     record.restarts += 1
     if record.published_moments:
         record.published_moments = dict.fromkeys(record.published_moments, BEFORE_START)
-    record.children, record.progress, record.obstacle = [], None, None
+    record.earlier_children, record.children, record.obstacle = record.all_children, [], None
     record.seen, record.signals_read, record.awaited = 0, {}, ()
     transitions.stop(store, task)
     store.live_bytes += len(outcome.args) - len(task.args)

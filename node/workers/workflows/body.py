@@ -49,6 +49,7 @@ from quorate.node.workers.workflows.values import RandomStream, RecordedValues
 from quorate.scheduling.model.addresses import Address, build_address
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.journal import (
+    MAX_CANCELLED_RESTARTS,
     REPLY_MAX_BYTES,
     SIGNAL_NAME_DESCRIPTION,
     SIGNAL_NAME_PATTERN,
@@ -419,6 +420,17 @@ class Body:
         if is_due and (self.loop is None or asyncio.current_task() is self.main):
             self.has_seen_cancellation = True
             raise Cancelled if self.loop is None else asyncio.CancelledError
+
+    def restart(self, arguments: bytes) -> NoReturn:
+        """End the function for a restart, or raise a cancellation that further restarts would only postpone.
+
+        A function that never waits still reads the signals that precede the cancellation, up to a limit.
+        """
+        request = self.replay.early_cancellation
+        if request is not None and (not self.replay.signals_read or request.restarts >= MAX_CANCELLED_RESTARTS):
+            self.block(self.replay.cancellation, is_shielded=True)
+            self._check_cancellation()
+        raise RestartRequested(arguments)
 
     async def until(self, trigger: Trigger) -> None:
         self.check_active()

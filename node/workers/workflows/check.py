@@ -76,7 +76,7 @@ class _DryDriver(Driver):
     on_blocked: Callable[[], None] = staticmethod(lambda: None)
 
     def next_action(self) -> Action:
-        if self._final_records is not None or self._replay.cursor < len(self._replay.entries):
+        if self._final_records is not None or self._replay.has_undelivered:
             return Proceed()
         self.on_blocked()
         return EndAttempt(_BLOCKED)

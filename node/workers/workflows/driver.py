@@ -2,6 +2,7 @@
 
 Invariants:
 - Nothing is started until every committed entry has been delivered, so a divergent replay starts nothing.
+- A step starts only when the cluster knows which signals the function has read.
 - The outcome of a step is written before any further entry is delivered.
 - No entry is delivered while a request is in flight, or while a synchronous step runs.
 - The attempt suspends only while no step is running. The exception is a step that has changed a variable of the body,
@@ -179,7 +180,7 @@ class Driver:
         # After a rejected step, a body that catches the error must not see the change.
         if self._has_rejected_step or (self.forces_replay and self.steps.has_recorded and not self.steps.running):
             return EndAttempt(Suspend(self.status, 0, HANDOVER))
-        if replay.cursor < len(replay.entries):
+        if replay.has_undelivered:
             return Proceed()
         return self.steps.stop_unwanted() or self._start_work()
 
@@ -235,6 +236,8 @@ class Driver:
         # Without steps, the published values wait for the next write or the suspension, which follows at once.
         if replay.publications.pending and (self.steps.running or (blocker is None and replay.steps)):
             return True
+        if blocker is None and replay.steps and not self.journal.has_reported_reads:
+            return True  # If the workflow ended during the step, its signal would count as unread.
         if not is_full and self._must_report_waits():
             return True
         # An idle workflow writes its replies together with its next wait.

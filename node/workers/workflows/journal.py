@@ -3,6 +3,7 @@
 Invariants:
 - One request is in flight at a time. Entries that the peer pushes meanwhile are loaded when it has been answered.
 - A write is repeated with the same number until its outcome is known.
+- A reply is written no earlier than the values that the function has published before it.
 """
 
 import itertools
@@ -21,7 +22,7 @@ from quorate.node.handlers.rpc import OperationTimeoutError, to_error
 from quorate.node.workers.arguments import stall
 from quorate.node.workers.workflows.actions import Action, EndAttempt, Send, Wait
 from quorate.scheduling.model.effects import Effect
-from quorate.scheduling.model.journal import Called, Hold, JournalPage, Record, Suspend, WorkflowStatus
+from quorate.scheduling.model.journal import Called, Hold, JournalPage, Record, Replied, Suspend, WorkflowStatus
 from quorate.scheduling.model.task import NewTask, Returned, TaskError, TaskId
 from quorate.scheduling.workflows.replay import Replay
 
@@ -92,6 +93,12 @@ class JournalClient:
         """Whether one write can take the whole outbox."""
         return _count_batch(self._replay.outbox) == len(self._replay.outbox)
 
+    @property
+    def has_reported_reads(self) -> bool:
+        """Whether the cluster knows of every signal that the function has read."""
+        read = self._replay.signals_read
+        return read.total() == self.page.signals_read or read == self.reported.signals_read
+
     def report(self, written: int = 0) -> WorkflowStatus:
         """Return the status for a command that has the first `written` records of the outbox.
 
@@ -99,7 +106,7 @@ class JournalClient:
         """
         status, pending = self._find_status(), self._replay.publications.pending
         unwritten = itertools.islice(self._replay.outbox, written, None)
-        if pending and all(isinstance(record, Called) for record in unwritten):
+        if pending and all(isinstance(record, Called | Replied) for record in unwritten):
             return replace(status, published=dict(pending))
         return status
 
@@ -159,6 +166,8 @@ class JournalClient:
         signal: OutgoingSignal | None = None,
     ) -> Request:
         """Create the next request, a write. Without `on_answer`, a rejection suspends the workflow."""
+        if self._replay.publications.pending and not self.fits_outbox:
+            self._replay.move_replies_last()  # The values wait for the decisions, and the replies for the values.
         self.writes += 1
         outbox, attempt = self._replay.outbox, self._context.assignment
         batch = list(itertools.islice(outbox, _count_batch(outbox)))

@@ -487,7 +487,7 @@ def test_cancellation_during_an_attempt_prevents_the_hold_and_survives_a_restart
     log.end(1, Suspend(status, None, "full", "journal_full"))
     log.claim(1)
     log.end(1, Restart(status, b"[]"))
-    assert log.events() == [CancelRequested("enough")]
+    assert log.events() == [CancelRequested("enough", restarts=1)]
 
 
 def test_force_ends_a_workflow_at_once_and_success_leaves_children_running(log: WorkflowHarness) -> None:
