@@ -68,6 +68,10 @@ class Containment:
         handler = job.attempt.handler
         return job.attempt.group_size > 0 or handler in self.suspected or handler in self._blocking
 
+    def is_bystander(self, job: WorkerJob) -> bool:
+        """Return whether an attempt is a suspect only because it was executing when a worker was lost."""
+        return job.attempt.group_size > 1 and job.attempt.handler not in self.suspected
+
     # --- Workers that are alive ---
 
     def check(self, now: float, elapsed_s: float) -> None:
@@ -254,7 +258,9 @@ class Containment:
             suspects = [job for job in suspects if job.is_async or job.is_workflow]
         is_exact = len(suspects) == 1 or fault == SPINS
         for job in suspects:
-            job.next_group_size = 1 if is_exact else max(1, len(suspects) // 2)
+            # A first doubt does not isolate an attempt, which would then queue behind every known culprit.
+            smallest_size = 1 if job.attempt.group_size else 2
+            job.next_group_size = 1 if is_exact else max(smallest_size, len(suspects) // 2)
             job.is_culprit = is_exact
             if is_exact:
                 self._name(worker, job, executing.get(job), fault)

@@ -367,13 +367,13 @@ class WorkerPool:
             worker.flush()
 
     def _assign_queue(self, free_threads: int) -> None:
-        queue, self._queue = sorted(self._queue, key=lambda job: -max(0, job.attempt.priority)), []
+        queue, self._queue = sorted(self._queue, key=self._rank), []
         free_async = self.settings.max_async - self._async_jobs + sum([not job.needs_thread for job in queue])
         may_prefetch, waiting_for_isolated = True, 0
         serving = self.supervisor.serving(isolated=False)
         waiting_namespaces: set[str] = set()
         waiting_suspects: list[WorkerJob] = []
-        suspects = SuspectPlacement(self.supervisor, self.settings, filter(self.containment.is_suspect, queue))
+        suspects = SuspectPlacement(self.supervisor, self.containment, self.settings, queue)
         for job in queue:
             if job.stop_reason:
                 self._report(job, Returned(job.stop_reason))
@@ -410,6 +410,10 @@ class WorkerPool:
         suspects.request_workers(waiting_suspects)
         if waiting_namespaces:
             self.supervisor.request_shared(len(waiting_namespaces))
+
+    def _rank(self, job: WorkerJob) -> tuple[int, bool]:
+        """Order the queue. Bystanders go first, because each culprit ahead of them would use up a worker."""
+        return -max(0, job.attempt.priority), not (job.attempt.group_size and self.containment.is_bystander(job))
 
     def _select_shared(
         self, job: WorkerJob, serving: list[Worker], suspects: SuspectPlacement | None

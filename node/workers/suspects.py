@@ -2,6 +2,7 @@
 
 Invariants:
 - A worker never holds more attempts than the `group_size` of any of them.
+- Bystanders share a worker only with each other.
 - Suspects are spread over all workers that they may have, so that several culprits are found at once.
 """
 
@@ -9,6 +10,7 @@ import math
 from collections.abc import Iterable
 from functools import cached_property
 
+from quorate.node.workers.containment import Containment
 from quorate.node.workers.culprits import COMPUTING_CPU
 from quorate.node.workers.ipc import WorkerSettings
 from quorate.node.workers.supervisor import WorkerSupervisor
@@ -23,18 +25,21 @@ def may_isolate_suspect(jobs: Iterable[WorkerJob], settings: WorkerSettings) -> 
 
 
 class SuspectPlacement:
-    """Serves one pass over the pool's queue, of which the `queued` attempts need a shared worker for suspects."""
+    """Serves one pass over the pool's queue."""
 
-    def __init__(self, supervisor: WorkerSupervisor, settings: WorkerSettings, queued: Iterable[WorkerJob]) -> None:
+    def __init__(
+        self, supervisor: WorkerSupervisor, containment: Containment, settings: WorkerSettings, queue: list[WorkerJob]
+    ) -> None:
         self._supervisor = supervisor
+        self._containment = containment
         self._settings = settings
-        self._queued = queued
+        self._queue = queue
 
     @cached_property
     def _limits(self) -> dict[Worker, float]:
         """The number of attempts that each worker may hold."""
         workers = self._supervisor.serving(isolated=False, for_suspects=True)
-        total = len(list(self._queued)) + sum([len(worker.jobs) for worker in workers])
+        total = sum(map(self._containment.is_suspect, self._queue)) + sum([len(worker.jobs) for worker in workers])
         share = math.ceil(total / self._settings.max_suspect_workers)
         return {
             each: min([share, *[job.attempt.group_size or share for job in each.jobs.values()]]) for each in workers
@@ -44,11 +49,16 @@ class SuspectPlacement:
         """Return the worker for a suspect, if one has room. Prefer `holder`, which has cached the workflow."""
         size = job.attempt.group_size or math.inf
         fitting = [each for each, limit in self._limits.items() if len(each.jobs) < min(limit, size) and each.has_room]
+        fitting = [each for each in fitting if self._is_of_same_kind(job, each)]
         if not fitting:
             return []
         worker = min(fitting, key=lambda each: (each is not holder, not each.suits(job), len(each.jobs)))
         self._limits[worker] = min(self._limits[worker], size)
         return [worker]
+
+    def _is_of_same_kind(self, job: WorkerJob, worker: Worker) -> bool:
+        first = next(iter(worker.jobs.values()), job)
+        return self._containment.is_bystander(first) == self._containment.is_bystander(job)
 
     def has_isolated_worker(self, job: WorkerJob) -> bool:
         return self._supervisor.find_isolated(job) is not None and self._may_isolate()

@@ -133,3 +133,25 @@ async def test_handler_of_a_culprit_stays_out_of_the_ordinary_worker() -> None:
         assert requeued(await harness.run("b.on_loop", {"fault": "segfault"})).group_size == 1
         harness.open_gates()
         assert value_of(await harness.outcome(neighbour))
+
+
+@pytest.mark.slow
+async def test_first_doubt_about_a_few_attempts_isolates_none_of_them() -> None:
+    async with pool_harness(processes=True, modules=MODULES) as harness:
+        attempts = [harness.start_gated(name) for name in ("first", "second")]
+        await harness.wait_until_started(*attempts)
+        os.kill(harness.pid_of(attempts[0]), signal.SIGKILL)
+        assert [requeued(await harness.outcome(attempt)).group_size for attempt in attempts] == [2, 2]
+
+
+@pytest.mark.slow
+async def test_bystander_does_not_wait_for_the_attempts_of_a_suspected_handler() -> None:
+    async with pool_harness(processes=True, modules=MODULES) as harness:
+        await harness.run("b.on_loop", {"fault": "segfault"})
+        culprits = [harness.start("b.on_loop", {"fault": "segfault"}) for _ in range(20)]
+        bystander = harness.start("b.wait_forever", group_size=2)
+        await harness.wait_until_started(bystander)
+        job = harness.pool._jobs[bystander.task, bystander.fence]
+        assert job.worker is not None
+        assert list(job.worker.jobs.values()) == [job]
+        assert any((culprit.task, culprit.fence) in harness.pool._jobs for culprit in culprits)
