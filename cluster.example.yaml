@@ -65,6 +65,9 @@ workers:
   #recycle_above_bytes: 1073741824 # Replace a worker above this resident memory. Off by default.
   #unresponsive_s: 5               # Replace a shared worker whose GIL or event loop is blocked for this long.
 
+# Use less memory and CPU while idle, at the cost of a slower failover (docs/operations/capacity.md).
+#small_device: false
+
 # Default task placement (docs/guide/placement.md). The strategy is spread, round-robin, load, capability, geographic,
 # cost, or the name of a plugin. The weights of the placement score are relative to each other.
 placement:

@@ -38,7 +38,7 @@ class BenchCluster:
         module: Python module and arguments that start a peer, such as PLAIN or INSTRUMENTED.
         modules: Handler modules.
         network: Proxies through which the peers connect to each other. By default, they connect directly.
-        limits: The `limits` section of the cluster file. Defaults to the default limits.
+        settings: Further keys of the cluster file, such as `limits`.
         peers: IDs of the peers.
         shards: Shard of each peer. Each shard owns the namespace of the same name, and the first peer's shard is the
             default. If omitted, the cluster file has no shards.
@@ -51,7 +51,7 @@ class BenchCluster:
         module: Sequence[str] = PLAIN,
         modules: Sequence[str] = (),
         network: LoopbackNetwork | None = None,
-        limits: Mapping[str, float] | None = None,
+        settings: Mapping[str, object] | None = None,
         *,
         peers: Sequence[str] = IDS,
         shards: Mapping[str, str] | None = None,
@@ -60,7 +60,7 @@ class BenchCluster:
         self.peers = peers
         self.shards = dict(shards or {})
         self._bind = bind
-        self._limits = dict(limits or {})
+        self._settings = dict(settings or {})
         self._network = network
         self._parent = parent
         self._module = module
@@ -97,7 +97,7 @@ class BenchCluster:
         network = self._network
         if network is not None:
             self.ports = {name: int(network.http(name).rpartition(":")[2]) for name in self.peers}
-        config: dict[str, object] = {"cluster": "bench", "modules": list(self._modules), "limits": self._limits}
+        config: dict[str, object] = {"cluster": "bench", "modules": list(self._modules), **self._settings}
         if self.shards:
             config["default_shard"] = self.shards[self.peers[0]]
             config["shards"] = {shard: {"namespaces": [shard]} for shard in self.shards.values()}

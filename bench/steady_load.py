@@ -52,9 +52,10 @@ async def async_order(number: int, attachment: bytes) -> int:
 @click.option("--rate", type=click.FloatRange(0.1), default=3, show_default=True, help="Workflows per second.")
 def main(minutes: int, rate: float) -> None:
     """Run workflows with steps, children, timers, signals, published state and blobs, and check each result."""
-    limits = {"history_days": RETENTION_S / 86_400}
+    settings = {"limits": {"history_days": RETENTION_S / 86_400}}
+    modules = ["bench.handlers", "bench.steady_load"]
     with (
-        BenchCluster(Path(__file__).parent, modules=["bench.handlers", "bench.steady_load"], limits=limits) as cluster,
+        BenchCluster(Path(__file__).parent, modules=modules, settings=settings) as cluster,
         quorate.Client(cluster.urls, timeout=120) as client,
     ):
         click.echo("".join(f"{column:>12}" for column in COLUMNS))

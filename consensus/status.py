@@ -78,8 +78,8 @@ class PeerStatus(msgspec.Struct, frozen=True):
         return all(check.ok for check in self.checks.values())
 
 
-STALE_READY_S = 3.0
-"""The seconds without contact with a leader after which a peer fails its readiness check."""
+STALE_READY_INTERVALS = 3
+"""A peer fails its readiness check after this many times `max_silence_s` without contact with a leader."""
 LAG_READY = 10_000
 """The number of committed but unapplied log entries at which a peer fails its readiness check."""
 
@@ -120,7 +120,7 @@ def status_of(
     hung = f"a write to the data disk has not completed for {raft.flush_ms / 1000:,.1f} s"
     history = "complete" if replica.history_complete else "missing task history is being fetched from another peer"
     checks = {
-        "quorum": _check_quorum(raft, silent_s, island.members),
+        "quorum": _check_quorum(raft, silent_s, replica.settings.max_silence_s, island.members),
         "member": _check_membership(raft, replica.superseded),
         "applied": ReadinessCheck(
             lag < LAG_READY and not replica.undecodable,
@@ -158,7 +158,7 @@ def status_of(
     )
 
 
-def _check_quorum(raft: Raft, silent_s: float, island: tuple[str, ...]) -> ReadinessCheck:
+def _check_quorum(raft: Raft, silent_s: float, max_silence_s: float, island: tuple[str, ...]) -> ReadinessCheck:
     leader = raft.leader
     contact = f"leader {leader or 'unknown'}, " + (
         "no contact yet" if isinf(silent_s) else f"last contact {silent_s:.1f} s ago"
@@ -169,7 +169,7 @@ def _check_quorum(raft: Raft, silent_s: float, island: tuple[str, ...]) -> Readi
         contact += f"; peer {raft.forks.voter_ahead} has committed entries that this peer lacks"
     if island:
         return ReadinessCheck(False, f"no quorum; in a minority partition of {', '.join(island)}; {contact}")
-    return ReadinessCheck(leader is not None and silent_s < STALE_READY_S, contact)
+    return ReadinessCheck(leader is not None and silent_s < STALE_READY_INTERVALS * max_silence_s, contact)
 
 
 def _check_membership(raft: Raft, superseded: str) -> ReadinessCheck:

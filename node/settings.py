@@ -65,7 +65,7 @@ def load_plugins(config: ClusterConfig) -> plugins.Installed:
 def peer_settings(config: ClusterConfig, peer_id: str, installed: plugins.Installed) -> PeerSettings:
     peer, recoveries = config.peer(peer_id), asdict(config.failures.recovery)
     return PeerSettings(
-        **asdict(config.timeouts),
+        **asdict(config.effective_timeouts),
         me=peer_id,
         voters=tuple(member.id for member in config.group_of(peer_id)),
         address=str(peer.raft),
@@ -174,6 +174,7 @@ def worker_settings(config: ClusterConfig, peer_id: str, host: HostResources, lo
         blob_directory=str(config.peer(peer_id).data.absolute() / blobs.DIRECTORY_NAME),
         endpoints=local_endpoints(config, peer_id),
         ca=None if config.tls is None else str(config.tls.ca.absolute()),
+        stops_last_worker=config.small_device,
     )
 
 

@@ -41,7 +41,7 @@ def million(options: BenchOptions) -> Iterator[Measurement]:
     count = options.choose(1_000_000, 100_000)
     # The backlog alone reaches the default limit, which would leave no room for the tasks that measure latency.
     limits = {"live_tasks": 1_100_000}
-    with BenchCluster(options.directory, INSTRUMENTED, limits=limits) as cluster:
+    with BenchCluster(options.directory, INSTRUMENTED, settings={"limits": limits}) as cluster:
         with quorate.Client(cluster.urls, timeout=TIMEOUT_S) as client:
             with monitor_host(options.directory) as monitor:
                 idle_ms = _latency_ms(client)

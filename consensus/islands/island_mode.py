@@ -53,9 +53,8 @@ from quorate.scheduling.policy.priority import LocalQueue
 from quorate.scheduling.policy.retry import next_retry_ms
 
 NO_TASKS: frozenset[TaskId] = frozenset()
-QUORUM_SUSPECT_S = 1.0
-"""The time without a quorum after which a peer starts sending heartbeats to find other peers that are cut off."""
 HEARTBEAT_S = 0.5
+"""The interval at which a peer looks for other peers that are cut off, after `max_silence_s` without a quorum."""
 HEARTBEAT_TIMEOUT_S = 3 * HEARTBEAT_S + 0.1
 """The time without a heartbeat after which a peer counts as unreachable."""
 
@@ -194,7 +193,7 @@ class Island:
     # --- steps
 
     def step(self, now: float) -> None:
-        if now >= self._check_at or (self.active and self.without_quorum_s < QUORUM_SUSPECT_S):
+        if now >= self._check_at or (self.active and self.without_quorum_s < self._replica.settings.max_silence_s):
             self._check_quorum(now)
         if self.active:
             self._dispatch()
@@ -213,12 +212,13 @@ class Island:
         Also send heartbeats if needed, and schedule the next check.
         """
         without_quorum_s, after_s = self.without_quorum_s, self._replica.settings.island_after_s
-        if without_quorum_s < QUORUM_SUSPECT_S or (self.active and self._can_elect(now)):
+        max_silence_s = self._replica.settings.max_silence_s
+        if without_quorum_s < max_silence_s or (self.active and self._can_elect(now)):
             self._leave()
         elif not (self.active or self._replica.raft.is_replaying or without_quorum_s < after_s or self._can_elect(now)):
             self._enter(now)
-        if without_quorum_s < QUORUM_SUSPECT_S:
-            self._check_at = now + QUORUM_SUSPECT_S - without_quorum_s
+        if without_quorum_s < max_silence_s:
+            self._check_at = now + max_silence_s - without_quorum_s
             return
         if self.active:
             self.members = self._reachable(now)

@@ -26,7 +26,8 @@ from quorate.consensus.replica.cluster_time import ClusterTime
 from quorate.scheduling.model import hlc
 from quorate.scheduling.model.hlc import EARLIEST_PLAUSIBLE_MS
 
-SAMPLE_TTL_S = 10.0
+SAMPLE_TTL_INTERVALS = 10
+"""A sample of a wall clock is ignored once this many later ones should have arrived."""
 MAX_DOWNTIME_MS = 180 * 86_400_000
 """A longer gap between the last log entry and the host time after a restart is treated as a jump."""
 SETTLE_MS = 3_600_000
@@ -136,7 +137,8 @@ class SkewTracker:
     the monotonic clock, which exposes a jump of the local wall clock immediately.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, report_interval_s: float) -> None:
+        self._sample_ttl_s = SAMPLE_TTL_INTERVALS * report_interval_s
         self._origins: dict[PeerId, tuple[float, int]] = {}
 
     def record(self, peer: PeerId, wall_ms: int, now: float) -> None:
@@ -149,7 +151,7 @@ class SkewTracker:
 
     def recent_origins(self, now: float) -> list[int]:
         """Return, for each voter that reported recently, its wall clock minus this peer's monotonic clock."""
-        return [origin for at, origin in self._origins.values() if now - at < SAMPLE_TTL_S]
+        return [origin for at, origin in self._origins.values() if now - at < self._sample_ttl_s]
 
     def is_known(self, now: float, voters: int) -> bool:
         """Return whether the wall clocks of a majority of voters are known, counting this peer."""
@@ -171,6 +173,6 @@ class SkewTracker:
     def from_median_ms(self, peer: PeerId, own_wall_ms: int, now: float, voters: int) -> int:
         """Return how far another peer's wall clock is ahead of the median, or 0 without a recent sample."""
         at, origin = self._origins.get(peer, (-inf, 0))
-        if now - at >= SAMPLE_TTL_S:
+        if now - at >= self._sample_ttl_s:
             return 0
         return origin - origin_ms(own_wall_ms, now) + self.own_from_median_ms(own_wall_ms, now, voters)

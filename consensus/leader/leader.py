@@ -68,7 +68,7 @@ class Leader:
         self._clock: LeaderClock | None = None
         """The clock of this term, or None unless this peer is a confirmed leader."""
         self._clock_term = 0
-        self._skew = SkewTracker()
+        self._skew = SkewTracker(replica.settings.max_silence_s)
         self.skew_ms = 0
         """This peer's wall clock minus the voters' median, as measured by the leader."""
         self._limits_term = 0

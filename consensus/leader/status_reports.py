@@ -1,4 +1,4 @@
-"""Report this peer's wall clock, disk latency, event-loop lag, load and broken links to the leader once per second."""
+"""Report this peer's wall clock, disk latency, event-loop lag, load and broken links to the leader periodically."""
 
 from math import inf
 
@@ -7,8 +7,6 @@ from quorate.consensus.leader.leader import Leader
 from quorate.consensus.protocol.messages import StatusReport
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.replica.replica import Replica
-
-REPORT_INTERVAL_S = 1.0
 
 
 class StatusReporter:
@@ -29,7 +27,8 @@ class StatusReporter:
         if now < self._next_at and leader == self._leader:
             return
         lag_s = now - self._due if now >= self._due > 0 else 0.0
-        self._leader, self._due, self._next_at = leader, now + REPORT_INTERVAL_S, now + REPORT_INTERVAL_S
+        self._leader = leader
+        self._due = self._next_at = now + self._replica.settings.max_silence_s
         if leader is None:
             return
         flush_ms, lag_ms = self._replica.raft.sustained_flush_ms, int(lag_s * 1000)

@@ -29,8 +29,8 @@ LEAVING_RETRY_S = 3.0
 """How often a stopping or draining leader tries to transfer leadership. Each attempt briefly blocks writes."""
 STABLE_S = 4.0
 """How long a peer must stay healthy or slow before that affects a transfer."""
-REPORT_TTL_S = 3.0
-"""The age at which a status report is ignored. Reports arrive every second."""
+REPORT_TTL_INTERVALS = 3
+"""A status report is ignored once this many later ones should have arrived."""
 MIN_IMPROVEMENT = 4.0
 MAX_SUCCESSOR_LAG = 1_000
 """The maximum replication lag of a successor, in entries. Writes are blocked while it catches up."""
@@ -54,6 +54,7 @@ class TransferPolicy:
         self._is_clock_in_sync = is_clock_in_sync
         self._replica = replica
         self._rules = replica.settings.leadership
+        self._report_ttl_s = REPORT_TTL_INTERVALS * replica.settings.max_silence_s
         self._samples: dict[PeerId, HealthSample] = {}
         self._leads_since: float | None = None
         self._check_at = -inf
@@ -69,7 +70,8 @@ class TransferPolicy:
         """Record the disk latency and event-loop lag of any peer, including this one."""
         rules, before = self._rules, self._samples.get(peer)
         slowness = max(flush_ms / rules.max_fsync_ms, loop_lag_ms / rules.max_loop_lag_ms)
-        unchanged = before is not None and now - before.at < REPORT_TTL_S and (before.slowness < 1) == (slowness < 1)
+        is_recent = before is not None and now - before.at < self._report_ttl_s
+        unchanged = before is not None and is_recent and (before.slowness < 1) == (slowness < 1)
         self._samples[peer] = HealthSample(slowness, before.since if before is not None and unchanged else now, now)
 
     def reset(self) -> None:
@@ -126,7 +128,7 @@ class TransferPolicy:
     def _is_slow(self, peer: PeerId, now: float) -> bool:
         """Return whether a peer is slow or has stopped reporting."""
         sample = self._samples.get(peer)
-        return sample is None or sample.slowness >= 1 or now - sample.at >= REPORT_TTL_S
+        return sample is None or sample.slowness >= 1 or now - sample.at >= self._report_ttl_s
 
     def _region_rank(self, peer: PeerId) -> int:
         """Return the position of a peer's region in the preference list. Lower is better."""

@@ -158,6 +158,11 @@ class TimeoutsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, di
         return self.heartbeat_ms / 1000
 
     @cached_property
+    def max_silence_s(self) -> float:
+        """How long a peer can hear nothing from a healthy leader. Peers also report their status at this interval."""
+        return max(1.0, 3 * self.heartbeat_s)
+
+    @cached_property
     def election_min_s(self) -> float:
         return self.election_min_ms / 1000
 

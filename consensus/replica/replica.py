@@ -49,7 +49,6 @@ from quorate.scheduling.model.task import TERMINAL_STATES, Task, TaskId
 from quorate.scheduling.model.types import Count, FencingToken
 from quorate.scheduling.placement.score import PeerLoad
 
-MAX_LEADER_SILENCE_S = 1.0
 STATELESS_MESSAGES = RaftMessage | BlobRequest | BlobChunk | Ping | StateHashReport | StatusReport
 """The messages that a quarantined peer still exchanges, because a wrong state cannot spread through them."""
 DISK_HUNG = Refused("disk_hung", "this peer's data disk is not completing writes; use another peer")
@@ -270,8 +269,8 @@ class Replica:
         )
 
     def has_responsive_leader(self, now: float) -> bool:
-        """Return whether a leader is known, and this peer heard from it or from a quorum within the last second."""
-        return self.raft.leader is not None and now - self.raft.leader_contact <= MAX_LEADER_SILENCE_S
+        """Return whether a leader is known, and this peer heard from it or from a quorum within `max_silence_s`."""
+        return self.raft.leader is not None and now - self.raft.leader_contact <= self.settings.max_silence_s
 
     def own_session(self) -> PeerSession | None:
         """Return the session of this process in the local state."""

@@ -288,6 +288,11 @@ class FailuresConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Recovery plugins by failure type."""
 
 
+SMALL_DEVICE_TIMEOUTS = TimeoutsConfig(
+    heartbeat_ms=1_000, election_min_ms=4_000, election_max_ms=8_000, session_ttl_s=25.0, session_renew_s=5.0
+)
+
+
 class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The contents of a cluster file. A configuration built in code must be passed through `validate` before use."""
 
@@ -303,6 +308,12 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
     """Modules whose `@quorate.task` functions become handlers. The cluster file's directory is searched first."""
     workers: WorkersConfig = WorkersConfig()
     """Size of each peer's handler thread pool."""
+    small_device: bool = False
+    """Use less memory and CPU while idle, at the cost of a slower failover and a slower first task.
+
+    The peer stops its last worker after 30 seconds without work. The heartbeat, election and session settings in
+    `timeouts` get slower defaults. All peers must have the same value.
+    """
     placement: PlacementConfig = PlacementConfig()
     """Default task placement."""
     leader: LeaderConfig = LeaderConfig()
@@ -382,6 +393,19 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
         """
         shard = self.shard_of(peer_id)
         return self.cluster if shard == (self.default_shard or "") else f"{self.cluster}/{shard}"
+
+    @property
+    def effective_timeouts(self) -> TimeoutsConfig:
+        """The `timeouts` section. With `small_device`, the keys that it does not set have slower values."""
+        if not self.small_device:
+            return self.timeouts
+        defaults = TimeoutsConfig()
+        chosen = {
+            name: value
+            for name, value in msgspec.structs.asdict(self.timeouts).items()
+            if value != getattr(defaults, name) or f"timeouts.{name}" in self.source.lines
+        }
+        return msgspec.structs.replace(SMALL_DEVICE_TIMEOUTS, **chosen)
 
     def workers_of(self, peer_id: str) -> WorkersConfig:
         return self.peer(peer_id).workers or self.workers

@@ -114,7 +114,7 @@ def _check_scheduling(config: ClusterConfig) -> Iterator[Finding]:
 
 
 def _check_limits(config: ClusterConfig) -> Iterator[Finding]:
-    limits, timeouts = asdict(config.limits), config.timeouts
+    limits, timeouts = asdict(config.limits), config.effective_timeouts
     for part, total, harm in (
         ("request_tasks", "live_tasks", "one request could exceed the limit on unfinished tasks"),
         ("connections_per_address", "connections", "the per-address connection limit exceeds the total limit"),
@@ -140,7 +140,7 @@ def _find_risks(config: ClusterConfig) -> Iterator[Finding]:
         elif count and count % 2 == 0:
             message = f"{count} peers tolerate no more failures than {count - 1}"
             yield key, message, f"list {count - 1} or {count + 1} peers"
-    timeouts = config.timeouts
+    timeouts = config.effective_timeouts
     if timeouts.session_ttl_s <= (minimum_s := timeouts.session_renew_s + 2 * timeouts.election_max_ms / 1000):
         message = f"with a TTL of {timeouts.session_ttl_s:g} s, a peer's session may expire during a leader election"
         fix = f"raise it above {minimum_s:g} s (one renewal and two elections) so that healthy peers keep their tasks"

@@ -71,6 +71,8 @@ class WorkerSettings(WorkersConfig, frozen=True):
     ca: str | None = None
     interrupt_in_process: bool = False
     """Whether `Interrupted` is also raised in handlers that run in the process of an embedded peer."""
+    stops_last_worker: bool = False
+    """Whether even the last shared worker process is stopped when it is idle."""
 
     @property
     def max_draining(self) -> int:

@@ -657,6 +657,11 @@ class WorkerPool:
     # --- Periodic checks ---
 
     @property
+    def has_work(self) -> bool:
+        """Whether an attempt has not ended, or a message waits for a shared worker."""
+        return bool(self._jobs or self._failures or self._deliveries)
+
+    @property
     def is_idle(self) -> bool:
         """Whether there is no attempt, and every worker is healthy."""
         if self._jobs or self.problem or not self.supervisor.can_isolate:

@@ -8,6 +8,7 @@ cores, it merely gives this peer a larger share of the CPU, which pays off only 
 
 Invariants:
 - There is always one shared worker that serves or is starting, except while the peer waits to retry a failed start.
+  With `stops_last_worker`, that holds only while there is work.
 - A worker process that crashes, hangs during startup, stops responding or has a handler interrupted is replaced.
 - A worker is never killed because of a stopping handler while it runs a healthy attempt.
 - The number of workers is bounded.
@@ -131,6 +132,8 @@ class WorkerSupervisor:
         self._restart_at = 0.0
         self._served_at = float("-inf")
         """The last time at which a shared worker was serving."""
+        self._is_resting = False
+        """Whether the last shared worker was stopped because it was idle, and no other has become ready since."""
         self._changed = asyncio.Event()
 
     async def start(self, wait_s: float | None) -> None:
@@ -183,7 +186,7 @@ class WorkerSupervisor:
         if self._start_problem:
             return f"a worker failed to start: {self._start_problem}"
         now = time.monotonic()
-        if now - self._served_at <= self._settings.unresponsive_s:
+        if self._is_resting or now - self._served_at <= self._settings.unresponsive_s:
             return ""
         for worker in self.workers:
             if not worker.ready and not worker.isolated:
@@ -259,6 +262,8 @@ class WorkerSupervisor:
             self._spawn(isolated=True)
 
     def _ensure_shared(self) -> None:
+        if self._is_resting and not (self._pool.has_work or self.problem):
+            return
         if not self.serving(isolated=False) and not self._count_starting(isolated=False):
             self._spawn(isolated=False)
 
@@ -320,8 +325,11 @@ class WorkerSupervisor:
         if shared or self.is_backed_up:
             self._served_at = now
         for worker in (*shared[1:], *self.serving(isolated=True), *self.serving(isolated=False, for_suspects=True)):
-            if not worker.jobs and not worker.stopping and now - worker.active_at >= worker.idle_timeout_s:
+            if worker.has_idled(now):
                 worker.retired = True
+        may_rest = self._settings.stops_last_worker and len(shared) == 1 and shared[0].is_process
+        if may_rest and shared[0].has_idled(now) and not self._pool.has_work:
+            shared[0].retired = self._is_resting = True
         self._ensure_shared()
         if not self.can_isolate or (shared and self._installation_problem):
             self.request_isolated(1)  # The peer claims no task that would ask for one.
@@ -444,6 +452,7 @@ class WorkerSupervisor:
             log.info("worker_started", pid=worker.pid)
         self._start_problem, self._is_required = "", False
         self._isolated_start_failed &= not worker.isolated
+        self._is_resting &= worker.isolated or worker.for_suspects
         self._served_at = self._served_at if worker.isolated else worker.active_at
         self._extend_start_timeout(3 * worker.start_waited_s)
         self._first_result.set()

@@ -247,6 +247,10 @@ class Worker(ABC):
     def running_jobs(self) -> list[WorkerJob]:
         return [job for job in self.jobs.values() if job.started_at]
 
+    def has_idled(self, now: float) -> bool:
+        """Return whether the worker has held no attempt for its idle timeout."""
+        return not self.jobs and not self.stopping and now - self.active_at >= self.idle_timeout_s
+
     # --- Attempts ---
 
     def suits(self, job: WorkerJob) -> bool:

@@ -49,6 +49,12 @@ def test_sections_reach_consensus_the_http_server_and_workers() -> None:
     assert (workers.staging.limits, workers.staging.task_defaults) == (limits, peer.task_defaults)
 
 
+def test_small_device_reaches_consensus_and_workers() -> None:
+    config = structs.replace(CONFIG, small_device=True)
+    workers = worker_settings(config, "a", HostResources(cpus=1.0, memory_bytes=2**30), DEFAULT_LOGGING)
+    assert (peer_settings(config, "a", NO_PLUGINS).heartbeat_s, workers.stops_last_worker) == (1.0, True)
+
+
 def by_name(_request: PlacementRequest, candidates: Sequence[Candidate], _weights: Weights) -> list[str]:
     return sorted(candidate.peer for candidate in candidates)
 

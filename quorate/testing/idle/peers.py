@@ -6,16 +6,16 @@ A peer is **serving** if it follows the current leader and has a valid session. 
 
 from collections.abc import Container, Iterator, Mapping
 
-from quorate.consensus.leader.status_reports import REPORT_INTERVAL_S
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol import codec
+from quorate.consensus.protocol.config import TimeoutsConfig
 from quorate.consensus.protocol.messages import StatusReport, StatusReportReply
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.world import World
 from quorate.testing.workers import LockstepWorkers
 
 NEVER = float("inf")
-REPORTS_S = 2.2 * REPORT_INTERVAL_S
+REPORTS_S = 2.2 * TimeoutsConfig().max_silence_s
 """The time in which the leader learns of a change from the status reports, and its replies inform the other peers."""
 CLOCK_FAULTS = frozenset({"clock_jump", "clock_rate"})
 SLOWNESS_FAULTS = frozenset({"disk_slow", "starve"})

@@ -450,3 +450,15 @@ def test_config_built_in_code_is_validated(tmp_path: Path) -> None:
     duplicated = structs.replace(config, peers=(config.peers[0], config.peers[0]))
     problems, _ = validation.check_config(duplicated)
     assert {problem.key for problem in problems} == {"peers[1].id", "peers[1].raft", "peers[1].http", "peers[1].data"}
+
+
+def test_small_device_slows_the_timers_that_the_file_does_not_set(tmp_path: Path) -> None:
+    config = load(write_config(tmp_path, VALID + "small_device: true\ntimeouts: {heartbeat_ms: 100, request_s: 3}\n"))
+    timeouts = config.effective_timeouts
+    assert (timeouts.heartbeat_ms, timeouts.election_min_ms, timeouts.session_ttl_s) == (100, 4_000, 25)
+    assert (timeouts.request_s, config.warnings) == (3, ())
+
+
+def test_timers_are_checked_together_with_those_of_a_small_device(tmp_path: Path) -> None:
+    (problem,) = problems_of(tmp_path, VALID + "small_device: true\ntimeouts: {election_min_ms: 2000}\n")
+    assert problem.key == "timeouts.election_min_ms"
