@@ -15,7 +15,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, NoReturn, Protocol
 
 from quorate.node.handlers.context import Context, current_or_none
-from quorate.node.workers.ipc import ABANDONED, CRASH_HEADER, DUMP_OFFSET, NO_SLOT, ActivityKind, SharedState
+from quorate.node.workers.ipc import ABANDONED, NO_SLOT, ActivityKind, SharedState
 
 
 class Attributable(Protocol):
@@ -95,19 +95,3 @@ def record_crashes(memory_fd: int) -> None:
     """Write the stacks to the shared memory if the process receives a fatal signal."""
     faulthandler.enable(memory_fd, all_threads=True)
     os.register_at_fork(after_in_child=lambda: faulthandler.enable(2, all_threads=False))
-
-
-def record_exits(memory_fd: int) -> None:
-    """Write the caller's stack to the shared memory if a handler calls `os._exit`. Call this before its import."""
-    os.lseek(memory_fd, DUMP_OFFSET, os.SEEK_SET)
-    pid, exit_now = os.getpid(), os._exit
-
-    def _exit(status: int) -> NoReturn:
-        try:
-            if os.getpid() == pid:
-                os.write(memory_fd, f"{CRASH_HEADER}os._exit\n\nCurrent thread 0x{threading.get_ident():x} ".encode())
-                faulthandler.dump_traceback(memory_fd, all_threads=False)
-        finally:
-            exit_now(status)
-
-    os._exit = _exit

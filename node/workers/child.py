@@ -34,9 +34,10 @@ from quorate.node.admission import decode, ready_made, tasks  # noqa: F401
 from quorate.node.handlers.registry import HandlerModuleError, HandlerRegistry
 from quorate.node.system.logs import configure_worker_logging
 from quorate.node.system.tuning import start_heap_trimmer
-from quorate.node.workers.attribution import record_crashes, record_exits
+from quorate.node.workers.attribution import record_crashes
 from quorate.node.workers.import_log import IMPORT_LOG_VARIABLE, ImportLog
 from quorate.node.workers.ipc import (
+    DUMP_OFFSET,
     GREETING_PREFIX,
     FrameReader,
     FromWorker,
@@ -175,7 +176,7 @@ def main(socket_fd: int, memory_fd: int) -> None:
     init = connection.read_init()
     state = SharedState(memory_fd)
     os.set_inheritable(memory_fd, False)
-    record_exits(memory_fd)
+    os.lseek(memory_fd, DUMP_OFFSET, os.SEEK_SET)
     faulthandler.register(signal.SIGWINCH, memory_fd, all_threads=True)
     sys.path[:] = init.import_path
     del sys.argv[1:]

@@ -58,7 +58,7 @@ def test_healthy_workflows_succeed_and_a_culprit_is_named(tmp_path: Path, handle
 
         eventually(list_named, 60, "a culprit is named")
         assert all(any(handle.id in line for handle in bad) for line in list_named())
-        assert f"in {fault}" in cluster.log("a")
+        assert f"in {fault}" in cluster.log("a") or fault == "exit_process"  # `os._exit` leaves no stack.
         assert witness.state in ("ready", "running")
 
 

@@ -50,7 +50,7 @@ def test_location_names_the_innermost_frames_of_the_application_first() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("fault", ["segfault", "exit_process", "block", "compute_with_gil", "sleep_with_gil"])
+@pytest.mark.parametrize("fault", ["segfault", "block", "compute_with_gil", "sleep_with_gil"])
 @pytest.mark.parametrize("handler", ["b.on_loop", "b.in_child_task"])
 async def test_only_the_async_task_that_was_executing_is_blamed(handler: str, fault: str) -> None:
     async with pool_harness(processes=True, modules=MODULES, unresponsive_s=2.0) as harness:
@@ -65,6 +65,18 @@ async def test_only_the_async_task_that_was_executing_is_blamed(handler: str, fa
         (named,) = [event for event in events if event["event"] == "culprit_found"]
         assert named["task"] == culprit.task
         assert f"in {fault}" in named["stack"]
+
+
+@pytest.mark.slow
+async def test_async_task_that_exits_the_process_is_named_although_it_leaves_no_stack() -> None:
+    async with pool_harness(processes=True, modules=MODULES) as harness:
+        neighbour = harness.start("b.wait_forever")
+        await harness.wait_until_started(neighbour)
+        with capture_logs() as events:
+            culprit = harness.start("b.on_loop", {"fault": "exit_process"})
+            assert requeued(await harness.outcome(culprit)).group_size == 1
+        assert requeued(await harness.outcome(neighbour)).group_size == 0
+        assert [event["task"] for event in events if event["event"] == "culprit_found"] == [culprit.task]
 
 
 @pytest.mark.slow
