@@ -158,8 +158,8 @@ class Context:
     """Internal runtime of the workflow whose body has this context."""
     origin: "Context | None" = None
     """Internal link from the context of an inline step to that of its workflow."""
-    calls_in_pools: "set[Future[Any]] | None" = None
-    """Internal record of the unfinished calls that an inline step has given to thread pools."""
+    calls_in_pools: "dict[Future[Any], bool] | None" = None
+    """Internal record of the unfinished calls of an inline step in thread pools, and whether it has cancelled each."""
     has_lease: Callable[[], bool] | None = None
     """Internal check of the peer's lease, which unlike `lost` reflects a renewal. Without it, a loss is final."""
     unreadable_blobs: Mapping[BlobId, ValueLostError] | None = None
@@ -221,7 +221,7 @@ class Context:
         )
         step.call_id, step.handler, step.attempt = call_id, handler, number
         step.origin, step.workflow, step._log, step._results = self, None, None, None
-        step.notifier, step.calls_in_pools = self.notifier.create_sibling(), set()
+        step.notifier, step.calls_in_pools = self.notifier.create_sibling(), {}
         step.cancelled = self.cancelled.create_sibling(step.notifier)
         step.lost = self.lost.create_sibling(step.notifier)
         return step

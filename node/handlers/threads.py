@@ -25,13 +25,18 @@ def find_submitting_context() -> Context | None:
     return current_or_none() or (_owners.get(threading.current_thread()) if _owners else None)
 
 
-def has_running_threads(step: Context) -> bool:
-    """Return whether an inline step that has ended has left work in other threads.
+def has_running_threads(step: Context, *, has_succeeded: bool) -> bool:
+    """Return whether an inline step that has ended has left work in other threads, other than by choice.
 
-    A thread of its own counts only if the step was stopped. Otherwise, the step has chosen to leave it running.
+    A call in a pool counts unless the step has succeeded without trying to cancel it. A thread of the step's own counts
+    only if the step was stopped.
     """
-    if step.calls_in_pools or not step.cancelled.reason:
-        return bool(step.calls_in_pools)
+    was_stopped = bool(step.cancelled.reason)
+    for future, is_abandoned in (step.calls_in_pools or {}).copy().items():
+        if not future.done() and (is_abandoned or was_stopped or not has_succeeded):
+            return True
+    if not was_stopped:
+        return False
     return any(_owners.get(thread) is step and _runs_application(thread, step) for thread in threading.enumerate())
 
 
@@ -68,6 +73,21 @@ def _call_for(context: Context, function: Callable[..., Any], /, *args: Any, **k
         _owners.pop(threading.current_thread(), None)
 
 
+def _track_call(calls: dict[Future[Any], bool], future: Future[Any]) -> None:
+    """List a call until it ends. asyncio cancels its future when a wait for it is cancelled or times out."""
+
+    def cancel() -> bool:
+        calls[future] = True
+        return Future.cancel(future)
+
+    def forget(_future: Future[Any]) -> None:
+        del future.cancel, calls[future]
+
+    calls[future] = False
+    future.cancel = cancel  # type: ignore[method-assign]
+    future.add_done_callback(forget)
+
+
 @functools.cache
 def track_handler_threads() -> None:
     start, submit = threading.Thread.start, ThreadPoolExecutor.submit
@@ -83,8 +103,7 @@ def track_handler_threads() -> None:
             return submit(pool, fn, *args, **kwargs)
         future = submit(pool, functools.partial(_call_for, context, fn), *args, **kwargs)
         if context.calls_in_pools is not None:
-            context.calls_in_pools.add(future)
-            future.add_done_callback(context.calls_in_pools.discard)
+            _track_call(context.calls_in_pools, future)
         return future
 
     threading.Thread.start = start_and_track  # type: ignore[method-assign,assignment]

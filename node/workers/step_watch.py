@@ -2,7 +2,7 @@
 
 Invariants:
 - A step is charged neither for a pause of the process nor for time in which other code has blocked the event loop.
-- A step that has not succeeded is reported only when the threads that it has started have ended too.
+- A step is reported only when its threads have ended too, apart from those that it has chosen to leave running.
 - A step that does not stop drains its worker. The worker is killed when nothing but such steps is left in it.
 """
 
@@ -54,6 +54,10 @@ class _Watched:
         return self.outcome is None and (self.step.is_async or self.active.channel.task is not None)
 
 
+def _has_threads(step: StepRun, outcome: AttemptOutcome) -> bool:
+    return has_running_threads(step.context, has_succeeded=isinstance(outcome, Succeeded))
+
+
 class StepWatch:
     """The running steps of one worker. Only the worker's monitor calls `check`."""
 
@@ -73,8 +77,7 @@ class StepWatch:
 
     def end(self, step: StepRun, outcome: AttemptOutcome) -> bool:
         """Note the end of a step's function. Return False if the watch reports it later, after its threads."""
-        has_succeeded = isinstance(outcome, Succeeded) and not step.context.cancelled.reason
-        if not has_succeeded and has_running_threads(step.context):
+        if _has_threads(step, outcome):
             if (watched := self._steps.get(step)) is not None:
                 watched.outcome = outcome
             return False
@@ -94,7 +97,7 @@ class StepWatch:
             if self._runner.state.is_abandoned(watched.active.slot):
                 self._forget(step)  # It can neither continue nor stop, and another worker repeats it.
                 continue
-            if watched.outcome is not None and not has_running_threads(step.context):
+            if watched.outcome is not None and not _has_threads(step, watched.outcome):
                 self._forget(step)
                 step.report(watched.outcome)
                 continue

@@ -49,6 +49,7 @@ from quorate.scheduling.model.journal import (
 from quorate.scheduling.model.types import MAX_FAILED_CALLS, MAX_MS, FailedCall, FailedCalls, TaskId
 from quorate.scheduling.workflows.arguments import NO_ARGUMENTS, CallArguments, FingerprintIndex
 from quorate.scheduling.workflows.observations import Observations
+from quorate.scheduling.workflows.origins import Origin
 from quorate.scheduling.workflows.published import Publications
 from quorate.scheduling.workflows.signal_work import SignalWork
 
@@ -111,6 +112,8 @@ class Call(Trigger):
     """The tasks whose failure would make this one fail."""
     races: int = 0
     """How many of the callbacks only note the call's place in a race, for which the code may no longer wait."""
+    origin: Origin | None = None
+    """The branch that has requested the call, in an async function."""
 
     @property
     def id(self) -> TaskId:
@@ -534,6 +537,11 @@ class Replay:
         else:
             self.outbox.append(record)
         return call
+
+    @property
+    def requests(self) -> int:
+        """The `number` of the latest call."""
+        return self._requests
 
     def is_recorded(self, call: Call) -> bool:
         return call.record.round <= self._last_rounds.get(call.id, -1)

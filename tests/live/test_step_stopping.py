@@ -33,6 +33,16 @@ def test_compensation_waits_for_the_thread_of_a_cancelled_step(client: quorate.C
     assert notes.read_text().split() == ["enter", "leave", *["undo"] * is_cancelled]
 
 
+@pytest.mark.parametrize("is_timed_by_step", [False, True])
+@pytest.mark.parametrize("how", ["to_thread", "pool"])
+def test_rollback_after_a_timeout_waits_for_the_thread(
+    client: quorate.Client, notes: Path, how: str, is_timed_by_step: bool
+) -> None:
+    client.submit(flows.with_rollback, str(notes), how, is_timed_by_step).result(60)
+    # On a busy host, the timeout may expire before the thread starts.
+    assert notes.read_text().split() in (["enter", "leave", "undo"], ["undo"])
+
+
 def test_forced_cancellation_keeps_the_throttle_until_the_thread_has_stopped(
     client: quorate.Client, notes: Path
 ) -> None:

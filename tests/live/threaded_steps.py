@@ -48,6 +48,20 @@ async def with_saga(path: str, how: str) -> None:
         await run_in_thread(path, how)
 
 
+@quorate.step
+async def give_up(path: str, how: str) -> None:
+    with contextlib.suppress(TimeoutError):
+        await asyncio.wait_for(run_in_thread.__wrapped__(path, how), 1)  # type: ignore[attr-defined]
+
+
+@quorate.workflow("threaded.rollback")
+async def with_rollback(path: str, how: str, is_timed_by_step: bool) -> None:
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(None if is_timed_by_step else 1):
+            await (give_up if is_timed_by_step else run_in_thread)(path, how)
+    record(path, "undo")
+
+
 @quorate.workflow("threaded.retry")
 async def with_retry(path: str, cause: str) -> None:
     @quorate.step(timeout=0.5 if cause == "timeout" else 60, retry=quorate.Retry(max=1, schedule=[0]))

@@ -196,6 +196,74 @@ def test_cleanup_of_a_cancelled_workflow_waits_for_its_cancelled_step(cluster: C
     assert TRACE == ["stopped", "start 0"]
 
 
+@quorate.step
+async def stop_slowly() -> None:
+    try:
+        await asyncio.sleep(50)
+    finally:
+        await asyncio.sleep(20)
+        TRACE.append("stopped")
+
+
+@quorate.task("steps.undo")
+def undo() -> None:
+    TRACE.append("start 0")
+
+
+async def time_out(how: str) -> None:
+    if how == "wait_for":
+        await asyncio.wait_for(stop_slowly(), 5)
+    elif how == "cancel":
+        branch = asyncio.create_task(stop_slowly())
+        await asyncio.sleep(5)
+        branch.cancel()
+    elif how == "helper":
+        await asyncio.gather(time_out("timeout"), return_exceptions=True)
+    else:
+        async with asyncio.timeout(5):
+            await (asyncio.gather(stop_slowly(), asyncio.sleep(9)) if how == "gather" else stop_slowly())
+
+
+@pytest.mark.parametrize(
+    ("how", "rollback"),
+    [
+        *[(how, "step") for how in ("timeout", "wait_for", "gather", "cancel", "helper")],
+        *[("wait_for", rollback) for rollback in ("sync", "child", "branch")],
+    ],
+)
+def test_rollback_waits_for_the_step_that_the_body_has_cancelled(cluster: Cluster, how: str, rollback: str) -> None:
+    async def flow() -> None:
+        with contextlib.suppress(TimeoutError):
+            await time_out(how)
+        if rollback == "sync":
+            block(0)
+        elif rollback == "child":
+            await undo.submit()
+        else:
+            await (asyncio.gather(wait(0)) if rollback == "branch" else wait(0))
+
+    cluster.register(undo)
+    run(cluster, flow).result()
+    assert TRACE == ["stopped", "start 0"]
+
+
+def test_cancelled_step_does_not_delay_the_handlers_of_other_requests(cluster: Cluster) -> None:
+    async def serve(received: Any) -> None:
+        with contextlib.suppress(TimeoutError):
+            await (wait(0) if received.value else time_out("wait_for"))
+        received.reply(0)
+
+    async def flow() -> None:
+        async with asyncio.TaskGroup() as group:
+            while True:
+                group.create_task(serve(await request))
+
+    handle = run(cluster, flow)
+    handle.update(request, 0)
+    handle.update(request, 1)
+    assert TRACE == ["start 0"]
+
+
 def test_step_rejects_a_negative_timeout() -> None:
     with pytest.raises(ValueError, match="timeout"):
         quorate.step(timeout=-1)(lambda: None)

@@ -539,6 +539,7 @@ class Body:
         except msgspec.DecodeError as error:  # The fingerprint of a recorded call has another format.
             self.execution.unwind(describe_runtime_error(error))
         self.replay.signal_work.note_call(call.id, _LATEST_SIGNAL.get())
+        call.origin = None if self.branch is None else self.branch.origin
         if kind == "detached":
             return call
         for calls in () if compensates else SAGAS.get():

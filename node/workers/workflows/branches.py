@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from types import FrameType
 from typing import Any
 
+from quorate.scheduling.workflows.origins import Origin
 from quorate.scheduling.workflows.replay import Call, Replay, Trigger
 
 BUSY_CALLBACKS_MAX = 100_000
@@ -31,6 +32,8 @@ class Branch(asyncio.Task[Any]):
         """Fires with the number of entries that had been delivered when the branch ended."""
         self.rank = 0
         """How many branches had ended before this one."""
+        creator = branches.current
+        self.origin: Origin = Origin(None if creator is None else creator.origin, branches.replay.requests)
         self.is_due = False
         """Whether an ending will cancel the branch as soon as its cleanup is over."""
         self.is_stopped = False
@@ -198,6 +201,8 @@ class Branches:
 
     def on_done(self, branch: Branch) -> None:
         del self.unfinished[branch]
+        # Unlike `exception()`, the attribute leaves asyncio's warning about an unread error in place.
+        branch.origin.state = "raised" if branch.cancelled() or branch._exception is not None else "returned"
         branch.rank = self._ended_count
         self._ended_count += 1
         branch.ended.fire(self.replay.cursor)

@@ -7,10 +7,12 @@ Invariants:
 - No entry is delivered while a request is in flight, or while a synchronous step runs.
 - The attempt suspends only while no step is running. The exception is a step that has changed a variable of the body,
   because only a replay restores the variable.
-- A running step holds back no other work, except that the cleanup of a cancelled workflow waits for cancelled steps.
+- A running step holds back no other work, unless it was cancelled. The calls that follow it then wait for it, as do
+  all calls of a cancelled workflow.
 """
 
 import enum
+import itertools
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
@@ -187,7 +189,8 @@ class Driver:
     def _start_work(self) -> Action:
         """Do the most urgent thing for a function that has seen every entry."""
         blocker = self._find_blocker()
-        if blocker is None and (action := self.children.submit(self._room)):
+        may_submit = blocker is None and not self.steps.must_wait(self._replay.children)
+        if may_submit and (action := self.children.submit(self._room)):
             return action
         if self._must_write(blocker):
             return self.journal.write()
@@ -225,7 +228,8 @@ class Driver:
         return (due_ms := self._replay.next_due_ms) is not None and due_ms <= self.journal.now_ms
 
     def _start_call(self) -> Action | None:
-        action = self.external.start() if self._replay.external_calls else None
+        calls = self._replay.external_calls
+        action = self.external.start() if calls and not self.steps.must_wait([calls[0]]) else None
         return action or (self.steps.start() if self._replay.steps else None)
 
     # --- What must be written ---
@@ -296,7 +300,9 @@ class Driver:
     # --- Why the attempt waits ---
 
     def _await_async_steps(self, blocker: Blocker | None) -> Action:
-        wake_at_ms = None if blocker is Blocker.JOURNAL_FULL else self._find_wake_time(may_start=blocker is None)
+        queued = itertools.chain(self._replay.children, self._replay.external_calls)
+        may_start = blocker is None and not self.steps.must_wait(queued)
+        wake_at_ms = None if blocker is Blocker.JOURNAL_FULL else self._find_wake_time(may_start=may_start)
         delays_ms = [] if wake_at_ms is None else [max(1, wake_at_ms - self.journal.now_ms)]
         if self._replay.outbox:
             delays_ms.append(self.journal.written_at_ms + REPORT_MS - self._context.elapsed_ms)

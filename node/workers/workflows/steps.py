@@ -3,6 +3,7 @@
 Invariants:
 - At most one synchronous step runs at a time.
 - While steps run, the attempt writes often enough that its own timeout ends none of them early.
+- A call that follows a cancelled step starts only when that step has stopped.
 - The timeout of a step is recorded before the step has stopped, so it counts even if the worker must be killed.
 """
 
@@ -11,7 +12,7 @@ import inspect
 import itertools
 import math
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import NamedTuple
 
@@ -34,6 +35,7 @@ from quorate.scheduling.model.journal import STEP_START_SLACK_MS, CancelRequeste
 from quorate.scheduling.model.task import AttemptOutcome, Failed, Returned, Snoozed, Succeeded, TaskError, all_arguments
 from quorate.scheduling.model.types import MAX_MS
 from quorate.scheduling.policy.retry import next_retry_ms
+from quorate.scheduling.workflows.origins import follows
 from quorate.scheduling.workflows.replay import Call, Replay
 
 MAX_RUNNING_STEPS = 1_000
@@ -93,6 +95,15 @@ class StepScheduler:
         """Whether a step that the function has cancelled is still running."""
         return any(call.is_cancelled for call in self._cancelled)
 
+    def must_wait(self, calls: Iterable[Call]) -> bool:
+        """Return whether one of these calls follows a cancelled step that is still running."""
+        stopping = [step for step in self._cancelled if step.is_cancelled]
+        return bool(stopping) and any(
+            call.number > step.number and follows(call.origin, step.origin, step.number)
+            for call in calls
+            for step in stopping
+        )
+
     # --- The timeout of the attempt ---
 
     def find_longest_timeout_ms(self) -> int:
@@ -124,8 +135,8 @@ class StepScheduler:
 
     def start(self) -> Action | None:
         """Start all requested async steps, and the first synchronous one."""
-        requested = self._replay.steps
-        calls = list(itertools.islice(requested.values(), MAX_RUNNING_STEPS - len(self.running)))
+        requested = (call for call in self._replay.steps.values() if not self.must_wait([call]))
+        calls = list(itertools.islice(requested, MAX_RUNNING_STEPS - len(self.running)))
         for call in calls:
             if (outcome := call.payload.delayed_outcome) is not None:
                 self._replay.take_step(call)
