@@ -17,6 +17,7 @@ peers:
     raft: 127.0.0.1:7101      # Address that other peers connect to.
     http: 127.0.0.1:8101      # Address that clients connect to.
     data: data/a              # This peer's write-ahead log, snapshots and task history.
+    #socket: a.sock           # A Unix socket for clients on the same host, which need no credentials there.
     #bind: ''                 # IP address to listen on if it differs from the above, such as 0.0.0.0 in a container.
     region: eu-west           # Used for task placement and leader preference.
     capabilities: [disk]      # Free-form tags that tasks can require.
@@ -209,6 +210,7 @@ http_allow: []
 
 # When the features of a new Quorate version activate (docs/operations/upgrades.md). With `automatic`, they do once all
 # voters are upgraded. With `manual`, they wait for `quorate cluster level raise`. You can downgrade until then.
+# The default is `automatic` for a lone peer, which is the only one and has no `raft` address.
 #feature_level: manual
 
 # Fault injection on this cluster with `quorate netsim live --cluster FILE`.

@@ -24,7 +24,8 @@ import msgspec
 from quorate.api import cluster as cluster_api
 from quorate.api import shards as shards_api
 from quorate.consensus.raft.core import pysyncobj_adapter
-from quorate.node.config import ClusterConfig, ConfigError, ConfigProblem, PeerConfig, files, load
+from quorate.node.config import ClusterConfig, ConfigError, ConfigProblem, PeerConfig, files
+from quorate.node.config.lone_peer import load_file_or_directory
 from quorate.node.handlers.import_probe import probe_imports
 from quorate.node.reachability import HttpProbe, ProbeError, Prober, Severity, is_local
 from quorate.node.settings import file_budget, load_plugins
@@ -82,13 +83,14 @@ class Diagnostic(msgspec.Struct, frozen=True):
 
 
 def diagnose(path: Path | str, peer_id: str | None = None) -> list[Diagnostic]:
-    """Load a cluster file and run all checks. Errors in the file are returned as diagnostics."""
+    """Run all checks for a cluster file or the data directory of a lone peer. Errors are returned as diagnostics."""
     try:
-        config = load(path)
+        config = load_file_or_directory(Path(path))
     except ConfigError as error:
         skipped = Diagnostic("skipped", "all other checks", "the cluster file is invalid", "fix the cluster file")
         return [*_report("failed", error.problems), skipped]
-    summary = f"{len(config.peers)} peers, cluster {config.cluster!r}"
+    summary = "a lone peer" if config.is_lone else f"{len(config.peers)} peers"
+    summary += f", cluster {config.cluster!r}"
     summary += f", {len(config.shards)} shards" if config.shards else ""
     return [Diagnostic("ok", "cluster file", summary), *check(config, peer_id)]
 
@@ -97,6 +99,7 @@ def check(config: ClusterConfig, peer_id: str | None = None) -> list[Diagnostic]
     """Run all checks for one peer or, by default, for all peers whose address belongs to this host."""
     diagnostics = [*_report("warning", config.warnings), _check_pysyncobj()]
     diagnostics.append(_run("open-file limit", _check_open_files, config))
+    diagnostics.append(_run("access to the API", _check_access, config))
     diagnostics += [*_check_modules(config), *_check_plugins(config)]
     if peer_id is not None and peer_id not in {peer.id for peer in config.peers}:
         skipped = Diagnostic("skipped", "files, disk and other peers", "the peer is unknown", "correct --peer")
@@ -105,7 +108,7 @@ def check(config: ClusterConfig, peer_id: str | None = None) -> list[Diagnostic]
     for peer in config.peers:
         if peer in local:
             diagnostics += _check_files(config, peer)
-        elif peer_id is None:
+        elif peer_id is None and peer.raft is not None:
             reason = f"{peer.raft.host} is not an address of this host"
             fix = f"run this command with `--peer {peer.id}` on the host of that peer"
             diagnostics.append(Diagnostic("skipped", f"files and disk of peer {peer.id}", reason, fix))
@@ -145,10 +148,24 @@ def _check_open_files(config: ClusterConfig) -> str:
     return detail
 
 
+def _check_access(config: ClusterConfig) -> str:
+    ports = ", ".join(str(peer.bind_address(peer.http)) for peer in config.peers if peer.http)
+    if not ports:
+        return "there is no TCP port, and file permissions protect the socket"
+    if not config.http_requires_auth:
+        raise ProbeError(
+            f"the API at {ports} is open: any local user, and any URL that an application fetches for its users, can "
+            "read all tasks and the backup",
+            "add a `tokens` or `tls` section" + (", or remove `http` to use only a socket" if config.is_lone else ""),
+            "warning",
+        )
+    return "a TCP port requires a token or a client certificate"
+
+
 def _check_modules(config: ClusterConfig) -> Iterator[Diagnostic]:
     if not config.modules:
         return
-    directory = Path(config.source.file).parent
+    directory = Path(config.source.file).absolute().parent
     errors, exit_code = probe_imports(config.modules, directory)
     for position, name in enumerate(config.modules):
         subject = f"module {name}"
@@ -228,12 +245,15 @@ def _check_other_peers(config: ClusterConfig, peer_id: str | None, local: list[P
 
     def check_peer(peer: PeerConfig) -> list[Diagnostic]:
         shard, name, responses = config.shard_of(peer.id), f"peer {peer.id}", list[HttpProbe]()
-        raft = [_run(f"{name}, Raft at {peer.raft}", prober.probe_raft, peer)] if shard in own_shards else []
-        ready = _run(f"{name}, HTTP at {peer.http}", _check_readiness, prober, peer, responses.append)
+        has_raft_port = peer.raft is not None and shard in own_shards
+        raft = [_run(f"{name}, Raft at {peer.raft}", prober.probe_raft, peer)] if has_raft_port else []
+        ready = _run(f"{name}, HTTP at {peer.api_address}", _check_readiness, prober, peer, responses.append)
         follow_ups = {
             "clock": lambda: _check_clock(responses[0], config.timeouts.max_skew_s * 1000),
             "retention": lambda: _check_retention(responses[0]),
         }
+        if config.is_lone:
+            del follow_ups["clock"]  # There is no other clock to agree with.
         if shard:
             readiness[shard].append(ready.level)
             follow_ups["shard map"] = partial(_compare_map, prober, peer)

@@ -103,8 +103,8 @@ class Peer:
 
     @property
     def url(self) -> str:
-        """The base URL of this peer's HTTP API, for use with `quorate.Client`."""
-        return self.config.url_of(self.config.peer(self.id))
+        """This peer's endpoint for `quorate.Client`: its socket (`unix:/path`) or else the base URL of its port."""
+        return self.config.local_url_of(self.config.peer(self.id))
 
     @property
     def is_host(self) -> bool:

@@ -92,7 +92,7 @@ def run(
         raise StartupError(peer_id, str(error), hint) from error
     except ENVIRONMENT_ERRORS as error:
         hint = "Fix the error and restart the peer. No data was modified."
-        if isinstance(error, HandlerModuleError):
+        if isinstance(error, HandlerModuleError) and config.source.lines:
             hint += f" The cluster file is {Path(config.source.file).absolute()}."
         raise StartupError(peer_id, _format_error(error), hint) from error
     finally:

@@ -11,11 +11,13 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from email.utils import parsedate_to_datetime
+from pathlib import Path
 from typing import Literal, TypeVar
 
 import msgspec
 
 from quorate.api.endpoint import Endpoint
+from quorate.connections import unix
 from quorate.connections.tls_errors import REMOTE_CLOCK_HINT, UntrustedCertificateError, explain_validity_error
 from quorate.errors import QuorateError
 from quorate.node.admin.http_client import send_request
@@ -68,8 +70,10 @@ class HttpProbe(msgspec.Struct, frozen=True):
         return any(check.startswith("member") and "superseded" in check for check in self.failed_checks)
 
 
-def is_local(address: Address) -> bool:
-    """Return whether an address belongs to this host."""
+def is_local(address: Address | None) -> bool:
+    """Return whether a peer's Raft address belongs to this host. A lone peer, which has none, is always local."""
+    if address is None:
+        return True
     try:
         family, kind, _, _, resolved = socket.getaddrinfo(address.host, 0, type=socket.SOCK_STREAM)[0]
         with socket.socket(family, kind) as probe:
@@ -103,6 +107,7 @@ class Prober:
     def probe_raft(self, peer: PeerConfig) -> str:
         """Connect to a peer's Raft port and describe the result."""
         fix = "use certificates from the same CA on both peers"
+        assert peer.raft is not None
         with self._connect(peer.raft, "the TLS handshake", fix) as connection:
             if self.raft_tls is None:
                 return "accepts TCP connections"
@@ -117,10 +122,10 @@ class Prober:
         """Ask a peer whether it is ready, and estimate its clock offset from the response."""
         fix = "check the peer's `http` address and the TLS settings of both peers"
         fix += f"; {REMOTE_CLOCK_HINT}" if self.config.tls is not None else ""
-        with self._connect(peer.http, "the HTTP request", fix) as connection:
+        with self._connect(peer.api_address, "the HTTP request", fix) as connection:
             connection.close()
             sent_at_ms = time.time() * 1000
-            response = send_request(peer.http, self.http_tls, "GET", "/readyz", timeout_s=TIMEOUT_S)
+            response = send_request(peer.api_address, self.http_tls, "GET", "/readyz", timeout_s=TIMEOUT_S)
         # The Date header is truncated to whole seconds, so add half a second.
         half_rtt_ms, ahead_ms = (time.time() * 1000 - sent_at_ms) / 2, None
         with suppress(ValueError, TypeError):
@@ -140,7 +145,8 @@ class Prober:
             if files is not None and (context is None or os.access(files.for_peer(certs.ADMIN).key, os.R_OK)):
                 admin, context = files.for_peer(certs.ADMIN), ssl.create_default_context(cafile=files.ca)
                 context.load_cert_chain(admin.cert, admin.key)
-            reply = send_request(peer.http, context, "GET", endpoint.path, timeout_s=FETCH_TIMEOUT_S, headers=headers)
+            address = peer.api_address
+            reply = send_request(address, context, "GET", endpoint.path, timeout_s=FETCH_TIMEOUT_S, headers=headers)
             if reply.status == 200:
                 return endpoint.decode(reply.body)
         except (OSError, ValueError, UntrustedCertificateError, QuorateError) as failure:
@@ -149,10 +155,13 @@ class Prober:
         raise ProbeError(f"the request for {endpoint.path} got status {reply.status}", fix, "skipped")
 
     @contextmanager
-    def _connect(self, address: Address, step: str, fix: str) -> Iterator[socket.socket]:
+    def _connect(self, address: Address | Path, step: str, fix: str) -> Iterator[socket.socket]:
         """Open a connection, and explain the errors of the `step` that the block performs."""
         try:
-            connection = socket.create_connection((address.host, address.port), timeout=TIMEOUT_S)
+            if isinstance(address, Path):
+                connection = unix.connect(str(address))
+            else:
+                connection = socket.create_connection((address.host, address.port), timeout=TIMEOUT_S)
         except OSError as failure:
             raise UnreachableError(f"cannot connect: {failure.strerror or failure}") from failure
         try:
@@ -164,5 +173,5 @@ class Prober:
         except TimeoutError as failure:
             raise UnreachableError(f"no response to {step} within {TIMEOUT_S:g} s") from failure
         except (OSError, UntrustedCertificateError) as failure:
-            reason = explain_validity_error(failure, (address.host, address.port))
+            reason = isinstance(address, Address) and explain_validity_error(failure, (address.host, address.port))
             raise ProbeError(f"{step} failed: {reason or failure}", CLOCK_OR_RENEW_HINT if reason else fix) from failure

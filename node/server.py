@@ -25,6 +25,7 @@ import structlog
 from msgspec.structs import replace
 from prometheus_client import CollectorRegistry
 
+from quorate.connections.unix import SOCKET_NAME
 from quorate.consensus.compatibility.startup import verify_data_dir
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import MAX_SLOTS
@@ -34,6 +35,7 @@ from quorate.consensus.protocol.ports import Ports
 from quorate.consensus.protocol.revocations import Certificate
 from quorate.consensus.raft import StartupRecovery
 from quorate.consensus.raft.core.identity import NAME as IDENTITY_FILE
+from quorate.consensus.raft.core.identity import ForeignDataDirError
 from quorate.consensus.raft.core.recovery import DataDirContents
 from quorate.consensus.status import ReadinessCheck
 from quorate.node.config import ClusterConfig
@@ -230,6 +232,11 @@ class Node:
         self.peer = Peer(self.settings, ports, bootstrap=self._bootstrap)
         self.peer.replica.on_frame_rejected = self.transport.log_rejected_frame
         recovery = self.peer.open(contents)
+        if self.config.is_lone and (others := ", ".join(sorted(set(self.peer.raft.voters) - {self.me.id}))):
+            raise ForeignDataDirError(
+                f"the data directory belongs to a cluster with other voters ({others}), which a lone peer cannot "
+                "reach; start this peer with the file of that cluster"
+            )
         self.startup = StartupReporter(recovery.kind, self.peer)
         return recovery
 
@@ -273,15 +280,33 @@ class Node:
         if self.config.tls is not None or self.config.tokens is not None:
             self.http.revocation_sync.start(is_new_peer=recovery.kind in ("fresh", "learner"))
         await self.pool.supervisor.wait_for_first_start(worker_deadline - self._loop.time())
-        address = self.me.bind_address(self.me.http)
-        await self.http.start(address.host, address.port, self._tls.http_server if self._tls else None)
+        await self._listen()
+        self.http.start()
         self._housekeeper.start()
         self.pool.activity_listener = self._housekeeper.end_idle_period
         for warning in self.config.warnings:
             log.warning("config_warning", problem=str(warning))
         found = {"state": recovery.kind, "snapshot_index": recovery.snapshot_index, "last_index": recovery.last_index}
         repairs = {"repairs": recovery.warning} if recovery.warning else {}
-        log.info("started", peer=self.me.id, raft=str(self.me.raft), http=self.settings.http, **found, **repairs)
+        addresses = {"raft": self.me.raft, "http": self.me.http and self.settings.http, "socket": self.me.socket_path}
+        listening = {name: str(address) for name, address in addresses.items() if address}
+        log.info("started", peer=self.me.id, **listening, **found, **repairs)
+
+    async def _listen(self) -> None:
+        if self.me.http is not None:
+            address = self.me.bind_address(self.me.http)
+            await self.http.listen(address.host, address.port, self._tls.http_server if self._tls else None)
+        if (path := self.me.socket_path) is not None:
+            self._listen_on_socket(path)
+
+    def _listen_on_socket(self, path: Path) -> None:
+        self.http.listen_on_socket(path, is_locked=path.parent == self.me.data)
+        link = self.me.data / SOCKET_NAME
+        if os.path.realpath(link) != os.path.realpath(path):
+            # The link lets clients find the socket from the data directory. Some file systems have no links.
+            with suppress(OSError):
+                link.unlink(missing_ok=True)
+                link.symlink_to(path.absolute())
 
     def _create_http_server(self) -> HttpServer:
         tls = None if self._tls is None else self._tls.http_client

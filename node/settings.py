@@ -68,7 +68,7 @@ def peer_settings(config: ClusterConfig, peer_id: str, installed: plugins.Instal
         **asdict(config.effective_timeouts),
         me=peer_id,
         voters=tuple(member.id for member in config.group_of(peer_id)),
-        address=str(peer.raft),
+        address=str(peer.raft or ""),
         cluster=config.cluster,
         shard=config.shard_of(peer_id),
         shard_map=config.shard_map,
@@ -78,7 +78,7 @@ def peer_settings(config: ClusterConfig, peer_id: str, installed: plugins.Instal
         version=VERSION,
         build=BUILD,
         runtime=RUNTIME,
-        auto_raise_level=config.feature_level == "automatic",
+        auto_raise_level=config.raises_level,
         leadership=config.leader,
         replace_voter_after_s=config.voters.replace_after_s,
         limits=config.replicated_limits,
@@ -128,10 +128,11 @@ def http_settings(
         request_timeout_s=config.timeouts.request_s,
         task_defaults=peer.task_defaults,
         handlers=handlers,
-        host_names=frozenset([*config.host_names, *(peer.http.host.lower() for peer in config.peers)]),
+        host_names=frozenset([*config.host_names, *(peer.http.host.lower() for peer in config.peers if peer.http)]),
         requires_auth=config.http_requires_auth,
         tokens={} if config.tokens is None else ReloadableTokens(config.tokens.file),
         principals=principal_permissions(config),
+        is_lone=config.is_lone,
         join_issuer=JoinBundleIssuer(config, peer.me),
         shards=shards,
         limits=HttpLimits(**asdict(config.limits), files=file_budget(config, peer.me)),
@@ -158,8 +159,8 @@ def file_budget(config: ClusterConfig, peer_id: str) -> FileBudget:
 
 def transport_settings(config: ClusterConfig, peer_id: str, tls: "ReloadableTls | None") -> TransportSettings:
     peer = config.peer(peer_id)
-    addresses = {other.id: other.raft for other in config.group_of(peer_id) if other != peer}
-    return TransportSettings(peer.bind_address(peer.raft), addresses, tls, config.limits.pre_auth_s)
+    addresses = {other.id: other.raft for other in config.group_of(peer_id) if other != peer and other.raft}
+    return TransportSettings(peer.raft and peer.bind_address(peer.raft), addresses, tls, config.limits.pre_auth_s)
 
 
 def worker_settings(config: ClusterConfig, peer_id: str, host: HostResources, logging: LogSettings) -> WorkerSettings:
@@ -180,8 +181,8 @@ def worker_settings(config: ClusterConfig, peer_id: str, host: HostResources, lo
 
 def local_endpoints(config: ClusterConfig, peer_id: str) -> tuple[str, ...]:
     """Return the URLs of the peers in the cluster file, starting with the given one."""
-    peers = sorted(config.peers, key=lambda peer: peer.id != peer_id)
-    return tuple(config.url_of(peer) for peer in peers)
+    others = [config.url_of(peer) for peer in config.peers if peer.id != peer_id]
+    return config.local_url_of(config.peer(peer_id)), *others
 
 
 def principal_permissions(config: ClusterConfig) -> dict[str, Permissions]:

@@ -5,6 +5,7 @@ import ssl
 import time
 from collections.abc import Mapping
 from contextlib import closing
+from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
@@ -12,6 +13,7 @@ import msgspec
 from quorate.connections import UnreachableError
 from quorate.connections.blocking import Exchange, create_pool
 from quorate.connections.tls_errors import UntrustedCertificateError
+from quorate.connections.unix import format_endpoint
 from quorate.node.config import Address
 from quorate.node.security.tls import is_peer_certificate
 
@@ -38,7 +40,7 @@ class _PeerExchange(Exchange):
 
 
 def send_request(
-    address: Address,
+    address: Address | Path,
     tls: ssl.SSLContext | None,
     method: str,
     path: str,
@@ -47,7 +49,7 @@ def send_request(
     body: object = None,
     headers: Mapping[str, str] | None = None,
 ) -> HttpReply:
-    """Send a request with an optional JSON body on a new connection.
+    """Send a request with an optional JSON body on a new connection to a port or a Unix socket.
 
     If `tls` verifies certificates, the server must present a peer certificate before anything is sent.
 
@@ -56,7 +58,8 @@ def send_request(
         OSError: The connection or the TLS handshake failed, the response is invalid, or `timeout_s` has passed.
     """
     data = b"" if body is None else msgspec.json.encode(body)
-    endpoint, received = f"{'http' if tls is None else 'https'}://{address}", b""
+    scheme, received = "http" if tls is None else "https", b""
+    endpoint = format_endpoint(address) if isinstance(address, Path) else f"{scheme}://{address}"
     with create_pool(endpoint, tls, 1) as pool, closing(_PeerExchange()) as exchange:
         exchange.deadline = time.monotonic() + timeout_s
         try:

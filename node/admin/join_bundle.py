@@ -65,7 +65,7 @@ class JoinBundleIssuer:
         """
         new_peer = self._describe_peer(peer, raft, http)
         other_shards = [
-            PeerConfig(each.id, each.raft, each.http, Path("data") / each.id, region=each.region, shard=each.shard)
+            PeerConfig(each.id, Path("data") / each.id, each.raft, each.http, region=each.region, shard=each.shard)
             for each in self._config.peers
             if each not in self._group
         ]
@@ -106,7 +106,7 @@ class JoinBundleIssuer:
     def _describe_peer(self, peer: str, raft: str, http: str, region: str = "") -> PeerConfig:
         """Return the `peers` entry of a peer in this peer's shard."""
         data = Path("data") / peer
-        return PeerConfig(peer, Address.parse(raft), Address.parse(http), data, region=region, shard=self._me.shard)
+        return PeerConfig(peer, data, Address.parse(raft), Address.parse(http), region=region, shard=self._me.shard)
 
     def _issue_certificate(self, new_peer: PeerConfig, csr: str) -> str:
         if self._certs is None or not csr:

@@ -42,7 +42,7 @@ def check_files(config: ClusterConfig, peer_id: str) -> tuple[list[ConfigProblem
     if config.tokens is not None:
         file, create = config.tokens.file, "run `quorate tokens create CLUSTER_FILE NAME`"
         warnings += _warn_file_mode("tokens.file", file)
-        if not os.path.exists(file):
+        if not os.path.exists(file) and config.peer(peer_id).socket_path is None:  # A socket needs no token.
             warnings.append(("tokens.file", f"{file} does not exist, so no token is valid", create))
         try:
             tokens_file.load(file)

@@ -37,7 +37,12 @@ def load(path: Path | str, peer_id: str | None = None) -> ClusterConfig:
     """
     path = Path(path).absolute()
     data, source = read(path)
-    converter = _Converter(path.parent)
+    return convert(data, source, path.parent, peer_id)
+
+
+def convert(data: object, source: ConfigSource, directory: Path, peer_id: str | None) -> ClusterConfig:
+    """Like `load`, for the contents of a cluster file whose paths are relative to `directory`."""
+    converter = _Converter(directory)
     config = converter.convert_struct(ClusterConfig, data, "")
     if converter.problems or not isinstance(config, ClusterConfig):
         problems = source.locate(converter.problems) + _check_valid_sections(config, converter, source)

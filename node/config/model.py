@@ -16,6 +16,7 @@ import msgspec
 from msgspec import Meta
 
 from quorate.api.endpoint import Permission
+from quorate.connections import unix
 from quorate.consensus.protocol import commands
 from quorate.consensus.protocol.config import Identifier, LeaderConfig, LimitsConfig, TimeoutsConfig
 from quorate.node.config.source import ConfigProblem, ConfigSource
@@ -49,8 +50,8 @@ UrlPrefix = Annotated[
 Principal = Annotated[
     str,
     Meta(
-        pattern=r"^(\*|anonymous|((client|peer)/)?[a-z0-9][a-z0-9-]{0,30})\Z",
-        description="a token name, `client/NAME`, `peer/ID`, `anonymous` or `*`",
+        pattern=r"^(\*|anonymous|unix/socket|((client|peer)/)?[a-z0-9][a-z0-9-]{0,30})\Z",
+        description="a token name, `client/NAME`, `peer/ID`, `unix/socket`, `anonymous` or `*`",
     ),
 ]
 PermissionName = Annotated[Permission, Meta(description="one of submit, read, operate, admin, metrics")]
@@ -86,6 +87,7 @@ HostName = Annotated[
 BindHost = Annotated[
     str, Meta(pattern=r"^([0-9.]{7,15}|[0-9a-fA-F:.]{2,45})?\Z", description="a local IP address, or 0.0.0.0")
 ]
+LevelPolicy = Annotated[Literal["automatic", "manual"], Meta(description="`automatic` or `manual`")]
 
 
 class Address(msgspec.Struct, frozen=True):
@@ -117,12 +119,17 @@ class PeerConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     id: Name
     """Unique peer ID. It is stored in the data directory and cannot change later."""
-    raft: Address
-    """Address (`host:port`) that other peers connect to."""
-    http: Address
-    """Address (`host:port`) that clients connect to."""
     data: Path
     """Directory for this peer's write-ahead log, snapshots and task history."""
+    raft: Address | None = None
+    """Address (`host:port`) that other peers connect to. A lone peer, which is the whole cluster, has none."""
+    http: Address | None = None
+    """Address (`host:port`) that clients connect to. It is optional only for a lone peer."""
+    socket: Path | None = None
+    """Path of a Unix socket for clients on this host. Without `http`, it defaults to `quorate.sock` in `data`.
+
+    The peer's user and group can connect to it, and need no credentials. Their principal is `unix/socket`.
+    """
     bind: BindHost = ""
     """IP address to listen on, such as 0.0.0.0 in a container. Defaults to the hosts in `raft` and `http`."""
     region: Region = ""
@@ -139,6 +146,16 @@ class PeerConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Relative cost of running a task on this peer, used by the `cost` strategy."""
     shard: Name | None = None
     """The shard that this peer belongs to (experimental). Defaults to `default_shard`. It cannot change later."""
+
+    @property
+    def socket_path(self) -> Path | None:
+        """The Unix socket on which the peer listens, if any."""
+        return self.data / unix.SOCKET_NAME if self.socket is None and self.http is None else self.socket
+
+    @property
+    def api_address(self) -> Address | Path:
+        """The address that the peer announces to clients: its HTTP port or, if it has none, its socket."""
+        return self.http or self.socket or self.data / unix.SOCKET_NAME
 
     def bind_address(self, address: Address) -> Address:
         """Return the local address to listen on for an advertised address."""
@@ -347,10 +364,11 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
     """Enable the `builtin.shell` handler, which runs arbitrary commands as the peer's user."""
     http_allow: tuple[UrlPrefix, ...] = ()
     """URL prefixes that the `builtin.http` handler may call."""
-    feature_level: Annotated[Literal["automatic", "manual"], Meta(description="`automatic` or `manual`")] = "manual"
+    feature_level: LevelPolicy | None = None
     """When to enable the features of a new Quorate version after an upgrade.
 
-    `automatic` enables them once all voters are upgraded. `manual` waits for `quorate cluster level raise`.
+    `automatic` enables them once all voters are upgraded. `manual` waits for `quorate cluster level raise`. The default
+    is `automatic` for a lone peer, and otherwise `manual`.
     """
     drills: DrillsConfig = DrillsConfig()
     """Fault injection allowed on this cluster."""
@@ -367,6 +385,16 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
     def peer(self, peer_id: str) -> PeerConfig:
         """Return a peer's entry. Raises KeyError if the ID is not listed."""
         return {peer.id: peer for peer in self.peers}[peer_id]
+
+    @property
+    def is_lone(self) -> bool:
+        """Whether the cluster is deliberately one peer, which has no Raft address."""
+        return len(self.peers) == 1 and self.peers[0].raft is None
+
+    @property
+    def raises_level(self) -> bool:
+        """Whether the feature level rises without an operator."""
+        return self.is_lone if self.feature_level is None else self.feature_level == "automatic"
 
     @property
     def shard_map(self) -> ShardMap | None:
@@ -411,8 +439,13 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
         return self.peer(peer_id).workers or self.workers
 
     def url_of(self, peer: PeerConfig) -> str:
-        """Return the base URL of a peer's HTTP API."""
-        return f"{self.http_scheme}://{peer.http}"
+        """Return the base URL of a peer's HTTP API, or the endpoint of its socket if it has no port."""
+        address = peer.api_address
+        return unix.format_endpoint(address) if isinstance(address, Path) else f"{self.http_scheme}://{address}"
+
+    def local_url_of(self, peer: PeerConfig) -> str:
+        """Return the endpoint for clients on the peer's own host, which prefer its socket."""
+        return self.url_of(peer) if peer.socket is None else unix.format_endpoint(peer.socket)
 
     @property
     def http_scheme(self) -> str:
@@ -420,7 +453,7 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
 
     @property
     def http_requires_auth(self) -> bool:
-        """Whether HTTP requests need a client certificate or a bearer token.
+        """Whether requests to an HTTP port need a client certificate or a bearer token.
 
         `insecure` makes certificates optional, but authentication is still required if tokens are configured.
         """

@@ -44,6 +44,8 @@ def _check_peers(config: ClusterConfig) -> Iterator[Finding]:
     # Only peers on the same host need different directories. `realpath` makes equivalent paths compare equal.
     directories = {f"{key}.data": f"{_host_of(peer.raft)} {os.path.realpath(peer.data)}" for key, peer in peers.items()}
     yield from _check_unique(config, directories, "data directory", "give each peer its own directory")
+    sockets = {f"{key}.socket": f"{_host_of(peer.raft)} {peer.socket}" for key, peer in peers.items() if peer.socket}
+    yield from _check_unique(config, sockets, "socket", "give each peer its own socket")
     for key, peer in peers.items():
         yield from _check_count(f"{key}.resources", peer.resources, MAX_RESOURCES - 2, "resources")
         yield from _check_count(f"{key}.labels", peer.labels, MAX_LABELS, "labels")
@@ -82,8 +84,17 @@ def _check_shards(config: ClusterConfig) -> Iterator[Finding]:
 
 def _check_addresses(config: ClusterConfig) -> Iterator[Finding]:
     addresses: dict[str, Address] = {}
+    binds: dict[str, Address] = {}
     for index, peer in enumerate(config.peers):
-        addresses |= {f"peers[{index}].raft": peer.raft, f"peers[{index}].http": peer.http}
+        for name, address in (("raft", peer.raft), ("http", peer.http)):
+            if address is not None:
+                addresses[f"peers[{index}].{name}"] = address
+            elif config.shards or not config.is_lone:
+                fix = f"add `{name}: HOST:PORT`; only a lone peer needs no address"
+                yield f"peers[{index}].{name}", "required key is missing", fix
+        # A container can publish only a port that it binds on all interfaces. Without a Raft port, tokens protect it.
+        if peer.bind and (bound := peer.raft or peer.http) and not (config.is_lone and config.tokens):
+            binds[f"peers[{index}].bind"] = peer.bind_address(bound)
     ports = {key: f"{_host_of(address)}:{address.port}" for key, address in addresses.items()}
     yield from _check_unique(config, ports, "address and port", "use a unique port for each raft and http address")
     for key, address in addresses.items():
@@ -91,7 +102,6 @@ def _check_addresses(config: ClusterConfig) -> Iterator[Finding]:
             fix = "use the host's name or IP address here, and set `bind` to listen on all interfaces"
             yield key, f"other peers cannot connect to the wildcard address {address}", fix
     # Other hosts can reach a non-loopback address, so it needs TLS, which in turn enables HTTP authentication.
-    binds = {f"peers[{n}].bind": peer.bind_address(peer.raft) for n, peer in enumerate(config.peers) if peer.bind}
     for key, address in (addresses | binds).items():
         if not address.is_loopback and config.tls is None and not config.insecure:
             yield key, f"cannot use the non-loopback address {address} without `tls`", TLS_REQUIRED_FIX
@@ -135,8 +145,9 @@ def _check_limits(config: ClusterConfig) -> Iterator[Finding]:
 
 def _find_risks(config: ClusterConfig) -> Iterator[Finding]:
     for key, count in _group_sizes(config):
-        if count == 1:
-            yield key, "a single peer provides no fault tolerance", "list three peers"
+        if count == 1 and not config.is_lone:
+            alternative = "" if config.shards else ", or remove `raft` to run a lone peer"
+            yield key, "a single peer provides no fault tolerance", f"list three peers{alternative}"
         elif count and count % 2 == 0:
             message = f"{count} peers tolerate no more failures than {count - 1}"
             yield key, message, f"list {count - 1} or {count + 1} peers"
@@ -182,5 +193,5 @@ def _group_sizes(config: ClusterConfig) -> list[tuple[str, int]]:
     return [(f"shards.{name}", len(config.peers_in(name))) for name in config.shards]
 
 
-def _host_of(address: Address) -> str:
-    return "loopback" if address.is_loopback else address.host.lower()
+def _host_of(address: Address | None) -> str:
+    return "loopback" if address is None or address.is_loopback else address.host.lower()

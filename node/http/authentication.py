@@ -3,7 +3,8 @@
 After a start, authenticated requests are delayed until the peer has the cluster's current revocations.
 
 Invariants:
-- A request without credentials is `anonymous` only if the cluster does not require authentication.
+- A request without credentials is `anonymous` only if the cluster does not require authentication. On the Unix socket,
+  which file permissions protect, it is `unix/socket`.
 - A browser can send requests only from pages that this peer served.
 - Revocations are checked on every request. They apply as soon as they are in this peer's log.
 - A peer that has not been a member before serves no authenticated request until it has caught up with a leader.
@@ -30,8 +31,10 @@ from quorate.node.http.shards.credentials import parse_assertion, untrusted_peer
 from quorate.node.http.shards.sharding import Sharding
 from quorate.node.security.authorization import UNRESTRICTED, Caller, identify
 from quorate.node.security.tokens import hash_token
+from quorate.node.system.sockets import UNIX_CLIENT
 
 ANONYMOUS: Final = "anonymous"
+SOCKET_PRINCIPAL: Final = "unix/socket"
 _HOST: Final = re.compile(r"(\[(?P<literal>[^\]]+)\]|(?P<name>[A-Za-z0-9._-]+))(:[0-9]*)?")
 _MAX_CACHED_HOSTS: Final = 256
 _CROSS_ORIGIN: Final = "cross-origin browser requests are not allowed; use an API client or a page served by this peer"
@@ -77,6 +80,8 @@ class Authenticator:
         """Return the caller's principal, given its `Authorization` header. Raise `ProblemError` (401) on failure."""
         if authorization is not None:
             return self._verify_token(authorization, connection)
+        if connection.slot.address == UNIX_CLIENT:
+            return SOCKET_PRINCIPAL
         if connection.client_certificate is None and (presented := connection.certificate()):
             connection.client_certificate = self.identify_certificate(presented)
             if connection.client_certificate is None and self.settings.requires_auth:

@@ -1,4 +1,4 @@
-"""Accepts TCP connections and consults the connection limiter before spending memory or starting a TLS handshake."""
+"""Accepts connections and consults the connection limiter before spending memory or starting a TLS handshake."""
 
 import asyncio
 import contextlib
@@ -8,6 +8,7 @@ import socket
 import ssl
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Final
 
 import structlog
@@ -28,7 +29,7 @@ log = structlog.get_logger(__name__)
 
 @dataclass
 class HttpListener:
-    """Listens on the HTTP port and creates a protocol object for each admitted connection."""
+    """Listens on the HTTP port or the Unix socket, and creates a protocol object for each admitted connection."""
 
     loop: asyncio.AbstractEventLoop
     limiter: ConnectionLimiter
@@ -47,6 +48,11 @@ class HttpListener:
         bound = await self._acceptor.listen(host, port, "http")
         self._open_spare()
         return bound
+
+    def listen_on_socket(self, path: Path, *, is_locked: bool) -> None:
+        """Start listening on a Unix socket. See `Acceptor.listen_on_socket`."""
+        self._acceptor.listen_on_socket(path, is_locked=is_locked)
+        self._open_spare()
 
     def close(self) -> None:
         self._close_spare()

@@ -13,6 +13,7 @@ import importlib
 import ssl
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, cast
 from urllib.parse import unquote
 
@@ -164,7 +165,7 @@ class HttpServer:
         self._request_metrics = RequestMetrics()
         self._server = web.Server(self._handle, handler_cancellation=True)
         self._limiter = ConnectionLimiter(self._settings.limits)
-        self._listener: HttpListener | None = None
+        self._listeners: list[HttpListener] = []
         self._dashboard: Dashboard | None = None
         self.sweeper = Housekeeper(loop, self._sweep, self._is_busy)
         self._swept_index = 0
@@ -179,15 +180,25 @@ class HttpServer:
             peer.subscribe(None, listener.on_events) for listener in (task_metrics, service.timeline)
         ]
 
-    async def start(self, host: str, port: int, tls: ssl.SSLContext | None) -> int:
-        """Start listening and return the bound port. Port 0 selects a free one. Raise `OSError` on failure."""
-        self._listener = HttpListener(self._loop, self._limiter, self._protocol, tls, self._settings.limits.pre_auth_s)
-        bound = await self._listener.listen(host, port)
+    async def listen(self, host: str, port: int, tls: ssl.SSLContext | None) -> int:
+        """Listen on a TCP port and return it. Port 0 selects a free one. Raise `OSError` on failure."""
+        return await self._add_listener(tls).listen(host, port)
+
+    def listen_on_socket(self, path: Path, *, is_locked: bool) -> None:
+        """Listen on a Unix socket, which never uses TLS. See `Acceptor.listen_on_socket`."""
+        self._add_listener(None).listen_on_socket(path, is_locked=is_locked)
+
+    def _add_listener(self, tls: ssl.SSLContext | None) -> HttpListener:
+        listener = HttpListener(self._loop, self._limiter, self._protocol, tls, self._settings.limits.pre_auth_s)
+        self._listeners.append(listener)
+        return listener
+
+    def start(self) -> None:
+        """Start the background work of a server that is listening."""
         self._service.peer.raft.when_members_change(lambda: self._loop.call_soon(self._close_revoked))
         self._sweep()
         self.sweeper.start()
         self._service.shards.start()
-        return bound
 
     def create_connection(self, address: str) -> HttpConnection:
         """Create the protocol object of a connection that has no socket, such as one in a simulated cluster."""
@@ -200,8 +211,8 @@ class HttpServer:
     async def stop(self, timeout_s: float) -> None:
         """Stop accepting connections, end long polls and streams, and give other requests `timeout_s` to finish."""
         self.sweeper.stop()
-        if self._listener is not None:
-            self._listener.close()
+        for listener in self._listeners:
+            listener.close()
         self.revocation_sync.stop()
         for subscription in self._subscriptions:
             subscription.close()

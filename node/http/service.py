@@ -112,6 +112,12 @@ class HttpService:
         """Return the time until a deadline on the cluster's monotonic clock, or 0 if it has passed."""
         return max(0, elapsed_ms - self.peer.replica.cluster_time.elapsed()) / 1000
 
+    def require_raft_port(self) -> None:
+        """Raise `ProblemError` on a lone peer, to which a new member could not connect."""
+        if self.settings.is_lone:
+            detail = "a lone peer has no Raft port for other members; restart it with a cluster file that gives it one"
+            raise ProblemError(409, "join_disabled", detail)
+
     def require_history(self) -> None:
         """Raise `ProblemError` (503) if finished tasks may be missing from this peer's history."""
         if not self.peer.replica.history_complete:

@@ -85,7 +85,7 @@ class HttpSettings(msgspec.Struct, frozen=True, kw_only=True):
     host_names: frozenset[str] = frozenset()
     """Accepted `Host` names, lowercase and without port. IP addresses and `localhost` are always accepted."""
     requires_auth: bool = False
-    """Whether requests need a client certificate or a bearer token."""
+    """Whether requests to the TCP port need a client certificate or a bearer token."""
     tokens: Mapping[str, str] = {}
     """Principal names, keyed by the lowercase hex SHA-256 of their bearer token."""
     principals: Mapping[str, Permissions] = {}
@@ -98,6 +98,8 @@ class HttpSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The HTTP address of each peer in the cluster file."""
     placement: PlacementPolicy = PlacementPolicy()
     """Policy for ranking peers for a task."""
+    is_lone: bool = False
+    """Whether the cluster is deliberately this one peer, which has no Raft port."""
     join_issuer: JoinBundleIssuer | None = None
     """Issues configuration to joining peers. If None, this peer rejects join requests."""
     shards: ShardSettings = UNSHARDED

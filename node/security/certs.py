@@ -232,8 +232,11 @@ def _issue_all(config: ClusterConfig, directory: Path, ca: Authority, expires_at
 
 def _list_hosts(peer: PeerConfig, host_names: Iterable[str]) -> list[x509.GeneralName]:
     """Return the host names for a peer's certificate. A peer with a loopback address gets all loopback names."""
-    loopback = ("localhost", "127.0.0.1", "::1") if peer.raft.is_loopback or peer.http.is_loopback else ()
-    return [_to_alt_name(host) for host in dict.fromkeys([peer.raft.host, peer.http.host, *host_names, *loopback])]
+    addresses = [address for address in (peer.raft, peer.http) if address is not None]
+    is_local = not addresses or any(address.is_loopback for address in addresses)
+    loopback = ("localhost", "127.0.0.1", "::1") if is_local else ()
+    hosts = [*(address.host for address in addresses), *host_names, *loopback]
+    return [_to_alt_name(host) for host in dict.fromkeys(hosts)]
 
 
 def _to_alt_name(host: str) -> x509.GeneralName:

@@ -1,4 +1,4 @@
-"""Listen on a port, and hand the accepted sockets over to the event loop.
+"""Listen on a port or a Unix socket, and hand the accepted sockets over to the event loop.
 
 Invariant: once a transport owns the socket, only that transport closes it. Closing the socket directly would free its
 descriptor while the event loop still tracks it, and the next connection to get the same number would never work.
@@ -10,14 +10,21 @@ import os
 import socket
 import ssl
 from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from pathlib import Path
 
+from quorate.connections import unix
+
+UNIX_CLIENT = "unix"
+"""The remote address of every connection to a Unix socket."""
+SOCKET_MODE = 0o660
 BACKLOG = 1024
 PAUSE_S = 0.2
 """Seconds to stop accepting after the system runs out of file descriptors or memory."""
 
 
 class Acceptor:
-    """Accepts connections on all addresses of a host name.
+    """Accepts connections on all addresses of a host name, or on a Unix socket.
 
     Args:
         batch_size: Connections to accept per event-loop iteration, so that a flood cannot starve other work.
@@ -37,6 +44,7 @@ class Acceptor:
         self._on_accept, self._on_failure, self._may_accept = on_accept, on_failure, may_accept
         self._loop = asyncio.get_running_loop()
         self._sockets: list[socket.socket] = []
+        self._socket_file: Path | None = None
 
     async def listen(self, host: str, port: int, setting: str) -> int:
         """Start listening and return the bound port. Raise an `OSError` that names the address and its setting."""
@@ -60,7 +68,36 @@ class Acceptor:
             raise OSError(code, f"cannot listen on {host}:{port}: {os.strerror(code)}; {fix}")
         return port
 
+    def listen_on_socket(self, path: Path, *, is_locked: bool) -> None:
+        """Start listening on a Unix socket, or raise an `OSError` that names it.
+
+        Args:
+            path: The socket. One that a killed process has left behind is replaced.
+            is_locked: Whether this process has locked the socket's directory, so that no other peer can be using it.
+        """
+        with ExitStack() as on_failure:
+            listening = on_failure.enter_context(socket.socket(socket.AF_UNIX))
+            try:
+                if (path.is_symlink() or path.is_socket()) and (is_locked or _is_abandoned(path)):
+                    path.unlink()
+                with unix.shorten(str(path)) as address:
+                    listening.bind(address)
+                path.chmod(SOCKET_MODE)  # Nobody can connect before `listen`.
+                listening.listen(BACKLOG)
+            except OSError as error:
+                reason = error.strerror or error
+                raise OSError(error.errno, f"cannot listen on {path}: {reason}; choose another `socket`") from error
+            on_failure.pop_all()
+        listening.setblocking(False)
+        self._socket_file = path
+        self._sockets.append(listening)
+        self._resume(listening)
+
     def close(self) -> None:
+        path, self._socket_file = self._socket_file, None
+        if path is not None:
+            with suppress(OSError):
+                path.unlink()
         while self._sockets:
             listening = self._sockets.pop()
             self._loop.remove_reader(listening)
@@ -80,11 +117,19 @@ class Acceptor:
                     self._loop.call_later(PAUSE_S, self._resume, listening)
                 return
             connected.setblocking(False)
-            self._on_accept(connected, str(address[0]))
+            self._on_accept(connected, str(address[0]) if isinstance(address, tuple) else UNIX_CLIENT)
 
     def _resume(self, listening: socket.socket) -> None:
         if listening in self._sockets:
             self._loop.add_reader(listening, self._accept, listening)
+
+
+def _is_abandoned(path: Path) -> bool:
+    try:
+        unix.connect(str(path)).close()
+    except (ConnectionRefusedError, FileNotFoundError):
+        return True
+    return False
 
 
 class AcceptedSocket:

@@ -32,7 +32,8 @@ class Transport:
 
     async def start(self) -> None:
         """Start listening and connecting. Raises OSError if the port is unavailable."""
-        await self.listener.acceptor.listen(self._settings.listen.host, self._settings.listen.port, "raft")
+        if (address := self._settings.listen) is not None:
+            await self.listener.acceptor.listen(address.host, address.port, "raft")
         self._started = True
         for link in self._links.values():
             self._dial(link)

@@ -21,7 +21,8 @@ KEEPALIVE_PROBES = 3
 
 
 class TransportSettings(msgspec.Struct, frozen=True):
-    listen: Address
+    listen: Address | None
+    """None for a lone peer, which has no Raft port."""
     addresses: Mapping[PeerId, Address] = {}
     """The other peers in the cluster file. These addresses precede the advertised ones, so they can name a proxy."""
     tls: "ReloadableTls | None" = None

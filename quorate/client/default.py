@@ -26,6 +26,7 @@ from quorate.client.runner import Run
 from quorate.client.sync import Client
 from quorate.client.threads import call_cancellably, call_in_thread, follow
 from quorate.connections.callers import EMBEDDED_PEERS
+from quorate.connections.unix import locate_peer
 from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration
 from quorate.errors import NotFoundError
@@ -61,8 +62,8 @@ def configure(endpoints: str | Sequence[str] | None = None, **options: Unpack[Cl
     """Set the default client, which `f.submit` uses outside a handler. This does not contact the cluster.
 
     Without this call, the default client follows the first of these that exists: a Quorate backend in Django's `TASKS`
-    setting, `QUORATE_ENDPOINTS`, the peer of this process or worker, and ports 8101-8103 on 127.0.0.1. The `cluster`
-    fixture takes precedence over all of them and over this call.
+    setting, `QUORATE_ENDPOINTS`, the peer of this process or worker, the lone peer in the directory `QUORATE_DATA`, and
+    ports 8101-8103 on 127.0.0.1. The `cluster` fixture takes precedence over all of them and over this call.
 
     Args:
         endpoints: Peer addresses, as for `Client`.
@@ -89,6 +90,8 @@ def find_client() -> tuple[Client, Mapping[str, str]]:
     if not (endpoints := os.environ.get("QUORATE_ENDPOINTS")):
         for peer in EMBEDDED_PEERS[-1:]:
             return _create_client(peer.endpoints, peer.ca), {}
+        if data := os.environ.get("QUORATE_DATA"):
+            return _create_client((locate_peer(data),), None), {}
     return _create_client(endpoints or None, None), {}
 
 

@@ -15,7 +15,7 @@ from typing import Any, cast
 import aiohttp
 from yarl import URL
 
-from quorate.connections import CONNECT_S, IDLE_CONNECTION_S, UnreachableError
+from quorate.connections import CONNECT_S, IDLE_CONNECTION_S, UnreachableError, unix
 from quorate.connections.tls_errors import explain_validity_error_async
 
 MAX_SINGLE_WRITE_BYTES = 1024 * 1024
@@ -60,14 +60,22 @@ class AsyncExchange:
 class _Connector(aiohttp.TCPConnector):
     """Shows each connection to its exchange before aiohttp writes the request."""
 
-    def __init__(self, limit: int) -> None:
+    def __init__(self, limit: int, socket_path: str) -> None:
         super().__init__(limit=limit, keepalive_timeout=IDLE_CONNECTION_S)
+        self._socket_path = socket_path
         self.exchanges: dict[aiohttp.ClientRequest, AsyncExchange] = {}
         self.is_aborted = False
 
     def check_open(self) -> None:
         if self.is_aborted:
             raise UnreachableError("the client is closed")
+
+    async def _create_connection(self, *args: Any, **kwargs: Any) -> Any:
+        # `UnixConnector` cannot use a long path, and takes a full backlog for an established connection.
+        if not self._socket_path:
+            return await super()._create_connection(*args, **kwargs)
+        _, protocol = await self._loop.create_unix_connection(self._factory, sock=unix.connect(self._socket_path))
+        return protocol
 
     async def connect(self, req: aiohttp.ClientRequest, *args: Any, **kwargs: Any) -> aiohttp.connector.Connection:
         connection, exchange = await super().connect(req, *args, **kwargs), self.exchanges[req]
@@ -87,9 +95,12 @@ class _Connector(aiohttp.TCPConnector):
 class AsyncPool:
     """Keep-alive connections on the current event loop. It sets no deadline, so callers use `asyncio.timeout`."""
 
-    def __init__(self, limit: int = 0) -> None:
-        """Create a pool that uses at most `limit` connections at a time, or any number if it is 0."""
-        self._connector = _Connector(limit)
+    def __init__(self, limit: int = 0, socket_path: str = "") -> None:
+        """Create a pool that uses at most `limit` connections at a time, or any number if it is 0.
+
+        With a `socket_path`, it sends all requests to that Unix socket, whatever host their URL names.
+        """
+        self._connector = _Connector(limit, socket_path)
         self._in_progress: set[AsyncExchange] = set()
         self._session = aiohttp.ClientSession(
             connector=self._connector,
@@ -173,7 +184,7 @@ async def _explain(error: BaseException) -> UnreachableError:
     if isinstance(error, TimeoutError):
         return UnreachableError(f"no connection within {CONNECT_S:g} s")
     if not isinstance(error, aiohttp.ClientConnectorError):
-        return UnreachableError(str(error))
+        return UnreachableError(getattr(error, "strerror", None) or str(error))
     cause: Exception = (
         error.certificate_error if isinstance(error, aiohttp.ClientConnectorCertificateError) else error.os_error
     )

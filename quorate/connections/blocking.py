@@ -26,7 +26,7 @@ import urllib3
 from urllib3.connection import HTTPConnection, HTTPSConnection
 from urllib3.exceptions import HTTPError
 
-from quorate.connections import CONNECT_S, UnreachableError
+from quorate.connections import CONNECT_S, UnreachableError, unix
 from quorate.connections.tls_errors import explain_validity_error
 from quorate.platforms import delay_forks
 
@@ -188,8 +188,22 @@ class _TlsConnection(_Connection, HTTPSConnection):
             super().connect()
 
 
+class _UnixConnection(_Connection):
+    def __init__(self, *args: Any, socket_path: str, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self._socket_path = socket_path
+
+    def connect(self) -> None:
+        self.sock = unix.connect(self._socket_path)
+        self.sock.setblocking(True)  # urllib3 sets a timeout before each request.
+
+
 def create_pool(endpoint: str, tls: ssl.SSLContext | None, size: int) -> urllib3.HTTPConnectionPool:
     """Create a pool that keeps up to `size` connections to an endpoint."""
+    if path := unix.find_socket_path(endpoint):
+        pool = urllib3.HTTPConnectionPool("localhost", maxsize=size, socket_path=path)
+        pool.ConnectionCls = _UnixConnection
+        return pool
     url = urlsplit(endpoint)
     options: dict[str, Any] = {"ssl_context": tls} if url.scheme == "https" else {}
     try:

@@ -1,14 +1,16 @@
 """Tell the clients of a process about its handlers and embedded peers, without making them import the server."""
 
-from asyncio import AbstractEventLoop
 from collections.abc import Callable
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
+
+if TYPE_CHECKING:
+    from asyncio import AbstractEventLoop
 
 
 class EmbeddedPeer(NamedTuple):
     """A running `quorate.Peer` or, without a loop, the peer of this worker. `endpoints` starts with its own URL."""
 
-    loop: AbstractEventLoop | None
+    loop: "AbstractEventLoop | None"
     endpoints: tuple[str, ...]
     ca: str | None
 

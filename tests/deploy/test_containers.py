@@ -29,7 +29,9 @@ def test_stateful_set_can_bootstrap_with_its_cluster_file() -> None:
     config, spec = load(DEPLOY / "kubernetes" / "cluster.yaml"), STATEFUL_SET["spec"]
     services = {each["metadata"]["name"]: each["spec"] for each in OBJECTS if each["kind"] == "Service"}
     domain = f"{spec['serviceName']}.{STATEFUL_SET['metadata']['namespace']}.svc.cluster.local"
-    assert [(peer.id, peer.raft.host) for peer in config.peers] == [(pod, f"{pod}.{domain}") for pod in POD_NAMES]
+    assert [(peer.id, peer.raft and peer.raft.host) for peer in config.peers] == [
+        (pod, f"{pod}.{domain}") for pod in POD_NAMES
+    ]
     assert spec["podManagementPolicy"] == "Parallel"
     assert services[spec["serviceName"]]["publishNotReadyAddresses"]
     assert POD["terminationGracePeriodSeconds"] > config.timeouts.shutdown_s + 5
@@ -142,7 +144,7 @@ def test_pods_form_a_cluster_once_their_names_resolve(network: Network, tmp_path
         workstation.run(probe(host, "liveness"))
         assert "503" in workstation.call(probe(host, "readiness")).stderr
 
-    names = {config.peer(name).raft.host: host for name, host in pods.items()}
+    names = {str(config.peer(name).raft).partition(":")[0]: host for name, host in pods.items()}
     for host in pods.values():
         host.resolve(names)
     for host in pods.values():

@@ -54,7 +54,7 @@ def test_code_in_documentation_pages_matches_the_example_files() -> None:
     assert f"\n\n{workflow}\n\n" in (ROOT / "examples/orders/shop.py").read_text("utf-8")
     assert quick_start == files[:2]
     assert {name: (EXAMPLE / name).read_text("utf-8") for name in init.FILES} == init.FILES
-    assert [peer.http.port for peer in load(EXAMPLE / "cluster.yaml").peers] == [8101, 8102, 8103]
+    assert [peer.http and peer.http.port for peer in load(EXAMPLE / "cluster.yaml").peers] == [8101, 8102, 8103]
 
 
 @pytest.mark.slow

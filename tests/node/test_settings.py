@@ -32,7 +32,7 @@ from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.placement.score import Candidate, PlacementRequest, Weights
 from quorate.scheduling.policy.priority import PriorityInputs
 
-PEER = PeerConfig("a", Address("127.0.0.1", 7101), Address("127.0.0.1", 8101), Path("data"))
+PEER = PeerConfig("a", Path("data"), Address("127.0.0.1", 7101), Address("127.0.0.1", 8101))
 CONFIG = ClusterConfig(cluster="parts", peers=(PEER,))
 NO_PLUGINS: plugins.Installed = {kind: {} for kind in plugins.KINDS}
 

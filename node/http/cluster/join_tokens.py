@@ -127,6 +127,7 @@ async def join(service: HttpService, request: HttpRequest, body: JoinRequest) ->
 
 
 def _require_issuer(service: HttpService) -> JoinBundleIssuer:
+    service.require_raft_port()
     issuer = service.settings.join_issuer
     if issuer is None:
         raise ProblemError(

@@ -54,6 +54,7 @@ async def list_members(service: HttpService, _request: HttpRequest) -> PeerListI
 
 @route(api.ADD_MEMBER)
 async def add_member(service: HttpService, request: HttpRequest, body: MemberRequest) -> MemberChangeInfo:
+    service.require_raft_port()
     return await _change(service, request, ConfChange(body.id, body.role, body.raft))
 
 

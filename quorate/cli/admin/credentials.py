@@ -10,10 +10,11 @@ import msgspec
 from quorate.cli.common.connection import CliConnection, ClientCommand
 from quorate.cli.common.errors import CommandError
 from quorate.cli.common.help import examples
-from quorate.cli.common.options import CLUSTER_FILE
+from quorate.cli.common.options import CLUSTER_FILE, CLUSTER_FILE_OR_DATA
 from quorate.cli.common.output import warn
 from quorate.cli.common.revocations import revoke
 from quorate.node.config import ClusterConfig, TlsConfig, load
+from quorate.node.config.lone_peer import load_file_or_directory
 from quorate.node.security import certs as security_certs
 from quorate.node.security import tokens as security_tokens
 
@@ -143,15 +144,16 @@ def tokens() -> None:
     """Create and revoke bearer tokens for HTTP clients."""
 
 
-@tokens.command("create", epilog=examples("tokens create cluster.yaml ci"))
-@CLUSTER_FILE
+@tokens.command("create", epilog=examples("tokens create cluster.yaml ci", "tokens create data operator"))
+@CLUSTER_FILE_OR_DATA
 @click.argument("name")
 def create_token(file: Path, name: str) -> None:
     """Create and print a token for the principal NAME.
 
-    The token is shown only once. Its hash is stored in the token file that is configured in FILE, the cluster file.
+    The token is shown only once. Its hash is stored in the token file that is configured in FILE, which is the
+    cluster file or the data directory of a lone peer.
     """
-    config = load(file)
+    config = load_file_or_directory(file)
     if config.tokens is None:
         hint = f"Add this section and try again:\n\ntokens:\n  file: {file.parent / 'tokens.yaml'}"
         raise CommandError(f"{file} does not configure a token file.", hint)

@@ -7,22 +7,23 @@ import click
 
 from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
-from quorate.cli.common.options import EXISTING_FILE, OUTPUT, resolve_output
+from quorate.cli.common.options import FILE_OR_DIRECTORY, OUTPUT, resolve_output
 from quorate.cli.common.output import JSON, Output
 from quorate.platforms import require_posix
 
 COLORS = {"ok": "green", "warning": "yellow", "failed": "red", "skipped": "cyan"}
 
 
-@click.command(epilog=examples("doctor cluster.yaml --peer a"))
-@click.argument("file", envvar="QUORATE_FILE", type=EXISTING_FILE, default="cluster.yaml")
+@click.command(epilog=examples("doctor cluster.yaml --peer a", "doctor /var/lib/quorate"))
+@click.argument("file", envvar=["QUORATE_FILE", "QUORATE_DATA"], type=FILE_OR_DIRECTORY, default="cluster.yaml")
 @click.option("--peer", "peer_id", metavar="ID", help="Peer that will run here (default: those with a local address).")
 @OUTPUT
 def doctor(file: Path, peer_id: str | None, output: str | None) -> None:
     """Check a cluster file, this host and its connections.
 
-    FILE defaults to cluster.yaml. Each check is ok, warning, failed or skipped. The exit code is 1 if a check failed, 6
-    if none failed but some were skipped, and otherwise 0. The handler modules are imported in a separate process.
+    FILE is a cluster file or the data directory of a lone peer. It defaults to QUORATE_DATA, or else to cluster.yaml.
+    Each check is ok, warning, failed or skipped. The exit code is 1 if a check failed, 6 if none failed but some were
+    skipped, and otherwise 0. The handler modules are imported in a separate process.
 
     In a sharded cluster, the command also checks each shard's quorum, and each running peer's shard map and links to
     the other shards. These checks use the admin certificate or QUORATE_TOKEN if the cluster requires authentication.

@@ -13,7 +13,7 @@ import click
 from quorate.cli.common.connection import CliConnection, ClientCommand
 from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
-from quorate.cli.common.options import CLUSTER_FILE, EXISTING_FILE, OUTPUT, resolve_output
+from quorate.cli.common.options import CLUSTER_FILE, CLUSTER_FILE_OR_DATA, EXISTING_FILE, OUTPUT, resolve_output
 from quorate.cli.common.output import warn
 from quorate.errors import ConnectError
 
@@ -56,6 +56,8 @@ def recover(file: Path, peer_id: str, yes: bool) -> None:
 
 def describe_next_steps(config: ClusterConfig, peer_id: str) -> str:
     """Return the instructions for starting the peers after a recovery or a restore."""
+    if config.is_lone:
+        return "Start the peer as usual."
     if not (shard := config.shard_of(peer_id)):
         return f"Start {peer_id}, then start the other peers with empty data directories."
     return (
@@ -196,21 +198,30 @@ def _warn_about_lost_values(backup: BackupContents) -> None:
         warn(f"  {user}")
 
 
-@snapshot.command(epilog=examples("snapshot restore monday.backup cluster.yaml a"))
+@snapshot.command(
+    epilog=examples("snapshot restore monday.backup cluster.yaml a", "snapshot restore monday.backup data")
+)
 @click.argument("backup", type=EXISTING_FILE)
-@CLUSTER_FILE
-@click.argument("peer_id", metavar="ID")
-def restore(backup: Path, file: Path, peer_id: str) -> None:
+@CLUSTER_FILE_OR_DATA
+@click.argument("peer_id", metavar="[ID]", required=False)
+def restore(backup: Path, file: Path, peer_id: str | None) -> None:
     """Create a new cluster from a backup.
 
     FILE is the cluster file, and ID names the peer to restore the backup on. Run this command on that peer's host. Its
     data directory must be empty. The other peers start with empty data directories and vote once they have caught up.
     Peers of the old cluster cannot join. The backup of a shard can only be restored on a peer of that shard.
+
+    For a lone peer, FILE can be its new, empty data directory, and ID is not needed.
     """
     from quorate.node.admin.restore import restore as restore_backup
-    from quorate.node.config import load
+    from quorate.node.config import validate
+    from quorate.node.config.lone_peer import load_file_or_directory
 
-    config = load(file, peer_id)
+    config = load_file_or_directory(file)
+    if peer_id is None and not config.is_lone:
+        raise click.UsageError("Specify the ID of the peer to restore the backup on.")
+    peer_id = peer_id or config.peers[0].id
+    validate(config, peer_id)
     with translate_storage_errors():
         summary = restore_backup(config, peer_id, backup)
     _warn_about_lost_values(summary)

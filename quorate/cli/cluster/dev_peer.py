@@ -36,8 +36,7 @@ def main() -> int:
     arguments = parser.parse_args()
 
     sys.path[:0] = arguments.path
-    # No other peer connects to the Raft port, so the kernel may choose it.
-    peer = PeerConfig(PEER, raft=Address(HOST, 0), http=Address(HOST, arguments.port), data=arguments.data)
+    peer = PeerConfig(PEER, arguments.data, http=Address(HOST, arguments.port))
     modules = (*arguments.modules, CHECKS_MODULE)
     config = ClusterConfig(cluster=PEER, peers=(peer,), modules=modules, timeouts=TIMEOUTS, workers=WORKERS)
     configure_logging(DEFAULT_LOGGING)

@@ -2,27 +2,54 @@
 
 import os
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
+from click.core import ParameterSource
 
 from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
-from quorate.cli.common.options import EXISTING_FILE
+from quorate.cli.common.options import DIRECTORY, EXISTING_FILE, parse_pairs
 from quorate.cli.common.output import warn
 from quorate.platforms import require_posix
 
-DIRECTORY = click.Path(file_okay=False, path_type=Path)
+if TYPE_CHECKING:
+    from quorate.node.config import ClusterConfig
 
-
+LONE_OPTIONS = {"data": "--data", "modules": "--module", "settings": "--set", "socket": "--socket"}
+JOIN_OPTIONS = {"directory": "--dir", "requested_id": "--id", "raft": "--raft", "no_start": "--no-start"}
 JOIN_TOKEN_VARIABLE = "QUORATE_JOIN_TOKEN"
 JOIN_TIMEOUT_S = 60.0
 """Seconds for which a new peer retries its join request."""
 
 
-@click.command(epilog=examples("peer cluster.yaml a", 'peer --join 10.0.0.1:8101 --token "$JOIN_TOKEN"'))
+@click.command(
+    epilog=examples(
+        "peer --data /var/lib/quorate --module shop.tasks",
+        "peer --data data --module quorate.contrib.django --set workers.max=4",
+        "peer cluster.yaml a",
+        'peer --join 10.0.0.1:8101 --token "$JOIN_TOKEN"',
+    )
+)
 @click.argument("file", envvar="QUORATE_FILE", type=EXISTING_FILE, required=False)
 @click.argument("peer_id", metavar="[ID]", envvar="QUORATE_PEER_ID", required=False)
+@click.option("--data", envvar="QUORATE_DATA", type=DIRECTORY, help="Run a lone peer on this data directory.")
+@click.option(
+    "-m", "--module", "modules", metavar="NAME", multiple=True, help="With --data: module with handlers. Repeatable."
+)
+@click.option(
+    "--set",
+    "settings",
+    metavar="KEY=VALUE",
+    multiple=True,
+    callback=parse_pairs,
+    help="With --data: a setting of the cluster file, such as workers.max=4. Repeatable.",
+)
+@click.option(
+    "--socket",
+    type=click.Path(dir_okay=False, readable=False, path_type=Path),
+    help="With --data: Unix socket for clients (default: quorate.sock in the data directory).",
+)
 @click.option("--join", "address", metavar="HOST:PORT", help="Join the cluster through the peer at this HTTP address.")
 @click.option(
     "--token",
@@ -34,7 +61,13 @@ JOIN_TIMEOUT_S = 60.0
 @click.option("--dir", "directory", type=DIRECTORY, default="peer", help="With --join: new directory (default: peer).")
 @click.option("--id", "requested_id", default="", metavar="ID", help="With --join: new peer ID (default: generated).")
 @click.option("--raft", default="", metavar="HOST:PORT", help="With --join: address for connections from other peers.")
-@click.option("--http", default="", metavar="HOST:PORT", help="With --join: address for connections from clients.")
+@click.option(
+    "--http",
+    default="",
+    metavar="HOST:PORT",
+    help="With --join: address for connections from clients. With --data: TCP port for the dashboard and for clients "
+    "that have a token.",
+)
 @click.option("--no-start", is_flag=True, help="With --join: add the new peer to the cluster, but do not start it.")
 @click.option(
     "--bootstrap",
@@ -50,32 +83,64 @@ JOIN_TIMEOUT_S = 60.0
     help="Lowest level to log, unless the handler modules configure logging themselves (default: info).",
 )
 def peer(file: Path | None, peer_id: str | None, address: str | None, **options: Any) -> int:
-    """Run one peer, or join a running cluster.
+    """Run one peer, alone or as a member of a cluster.
 
-    FILE is the cluster file, and ID names one of its peers. That peer runs until SIGTERM or Ctrl-C. With --join and
-    --token, a new peer joins a running cluster instead. The same command restarts that peer later.
+    With --data, a lone peer serves the handlers in each --module. It needs no cluster file, and listens only on a Unix
+    socket. Modules are searched in the working directory first.
+
+    Otherwise, FILE is the cluster file, and ID names one of its peers. With --join and --token, a new peer joins a
+    running cluster instead. The same command restarts that peer later.
+
+    The peer runs until SIGTERM or Ctrl-C.
     """
     require_posix()
-    from quorate.node.system.tuning import fast_imports
+    from quorate.node.system.tuning import fast_imports, tune_gc
 
     with fast_imports():
-        from quorate.node.config import load
+        from quorate.node.config import load, lone_peer
         from quorate.node.process import StartupError, run
         from quorate.node.system.logs import LogSettings, configure_logging
 
     os.environ.pop(JOIN_TOKEN_VARIABLE, None)  # Worker processes must not inherit it.
     logging = LogSettings(options["log_format"], options["log_level"])
     configure_logging(logging)
+    is_member = file is not None or address is not None
+    if is_member:
+        _reject_options(LONE_OPTIONS, "is for a lone peer, which has no cluster file")
     if address is not None:
         file, peer_id = _join(address, **options)
         if options["no_start"]:
             return ExitCode.SUCCESS
-    if file is None or peer_id is None:
-        raise click.UsageError("Specify FILE and ID, or --join and --token.")
+    if file is not None and peer_id is not None:
+        config = load(file, peer_id)
+    elif options["data"] is not None and not is_member:
+        config, peer_id = _configure_lone_peer(**options), lone_peer.PEER_ID
+    else:
+        raise click.UsageError("Specify --data, or FILE and ID, or --join and --token.")
+
+    def on_loaded() -> None:
+        if not is_member:
+            lone_peer.record(config)
+        tune_gc()
+
     try:
-        return run(load(file, peer_id), peer_id, logging, bootstrap=options["bootstrap"])
+        return run(config, peer_id, logging, bootstrap=options["bootstrap"], on_loaded=on_loaded)
     except StartupError as error:
         raise CommandError(str(error), error.hint) from error
+
+
+def _reject_options(flags: dict[str, str], reason: str) -> None:
+    """Reject the options that the command line gives in vain. The environment may be meant for other commands."""
+    for name, flag in flags.items():
+        if click.get_current_context().get_parameter_source(name) is ParameterSource.COMMANDLINE:
+            raise click.UsageError(f"{flag} {reason}.")
+
+
+def _configure_lone_peer(data: Path, modules: tuple[str, ...], **options: Any) -> "ClusterConfig":
+    from quorate.node.config import lone_peer
+
+    _reject_options(JOIN_OPTIONS, "requires --join")
+    return lone_peer.configure(data, modules, options["settings"], socket=options["socket"], http=options["http"])
 
 
 def _join(address: str, token: str | None, directory: Path, requested_id: str, **options: str) -> tuple[Path, str]:

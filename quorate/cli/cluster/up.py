@@ -115,7 +115,9 @@ class PeerSupervisor:
         # The suggested commands kill the leader, so link to another peer.
         _, leader = states[config.default_shard or ""]
         linked = min(config.peers_in(config.default_shard or ""), key=lambda peer: peer.id == leader)
-        dashboard = describe_dashboard(f"{config.http_scheme}://{linked.http}", self._file, config)
+        dashboard = "The dashboard needs an `http` address."
+        if linked.http is not None:
+            dashboard = describe_dashboard(config.url_of(linked), self._file, config)
         if leader is None or any(problem for problem, _ in states.values()):
             self._print(f"\n{dashboard}\nCtrl-C stops all peers.\n")
             return

@@ -7,6 +7,7 @@ Settings are taken from these sources, in order of precedence:
 3. The cluster file given with `--cluster`.
 4. Environment variables.
 5. The cluster file given in the environment.
+6. The data directory given in the environment.
 """
 
 from __future__ import annotations
@@ -23,9 +24,10 @@ from click.core import ParameterSource
 
 from quorate.api.selectors import AddressText
 from quorate.cli.common.errors import CommandError
-from quorate.cli.common.options import EXISTING_FILE, OUTPUT, Seconds
+from quorate.cli.common.options import DIRECTORY, EXISTING_FILE, OUTPUT, Seconds
 from quorate.cli.common.output import TABLE, Output, warn
 from quorate.client.protocol.settings import resolve_settings
+from quorate.connections.unix import locate_peer
 from quorate.errors import IncompleteListWarning
 
 if TYPE_CHECKING:
@@ -45,6 +47,7 @@ def _option(name: str, text: str, **settings: Any) -> Callable[[Any], Any]:
 COMMON_OPTIONS = (
     _option("endpoints", "Peer addresses, tried in order.", metavar="HOST:PORT,..."),
     _option("cluster", "Read peer addresses and certificates from a cluster file.", type=EXISTING_FILE),
+    _option("data", "Use the lone peer that has this data directory.", type=DIRECTORY),
     _option("token", "Bearer token. Prefer QUORATE_TOKEN, which process lists do not show."),
     _option("ca", "CA certificate of the cluster.", metavar="PEM"),
     _option("cert", "Client certificate.", metavar="PEM"),
@@ -59,7 +62,7 @@ COMMON_OPTIONS = (
 _ARGUMENTS = {name: name for name in ("endpoints", "token", "ca", "cert", "insecure_discovery", "shard")}
 """The keyword argument of `Client` for each option."""
 _ARGUMENTS["tls_key"] = "key"
-_NAMES = (*_ARGUMENTS, "cluster", "timeout", "output", "debug")
+_NAMES = (*_ARGUMENTS, "cluster", "data", "timeout", "output", "debug")
 
 
 class ClientCommand(click.Command):
@@ -118,6 +121,8 @@ class CliConnection:
             for name in _NAMES
             if level.get_parameter_source(name) is ParameterSource.COMMANDLINE
         }
+        if "data" in self._from_command_line:
+            self._from_command_line.setdefault("endpoints", [locate_peer(self._from_command_line["data"])])
         self._options |= self._from_command_line
         self.output = Output(self._options.get("output", TABLE))
         self.shard: str = self._options.get("shard", "")
@@ -171,7 +176,8 @@ def read_cluster_options(file: Path) -> dict[str, Any]:
     from quorate.node.security import certs
 
     config = load(file)
-    arguments: dict[str, Any] = {"endpoints": [f"{config.http_scheme}://{peer.http}" for peer in config.peers]}
+    locate = config.local_url_of if config.is_lone else config.url_of
+    arguments: dict[str, Any] = {"endpoints": [locate(peer) for peer in config.peers]}
     if config.tls is not None:
         arguments["ca"] = str(config.tls.ca)
         client = config.tls.for_peer(certs.ADMIN)

@@ -23,6 +23,10 @@ class Seconds(click.FloatRange):
 
 
 EXISTING_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
+DIRECTORY = click.Path(file_okay=False, path_type=Path)
+FILE_OR_DIRECTORY = click.Path(exists=True, path_type=Path)
+CLUSTER_FILE_OR_DATA = click.argument("file", envvar="QUORATE_FILE", type=FILE_OR_DIRECTORY)
+"""A cluster file, or the data directory of a lone peer."""
 CLUSTER_FILE = click.argument("file", envvar="QUORATE_FILE", type=EXISTING_FILE)
 NAMESPACE = click.option("--namespace", default="default", help="Namespace to use.")
 RERUN = click.option("--rerun", is_flag=True, help="Run a workflow that cannot be resumed again from the start.")

@@ -66,7 +66,7 @@ class EndpointPool:
         self.direct: tuple[str, ...] = ()
         """If the pool is for one shard, the endpoints that belong to it. The others have to forward its requests."""
         self.discovery_enabled = len(configured) > 1 and not any(urlsplit(url).path for url in configured)
-        """Whether to discover other members. One endpoint means only that peer, and a path prefix means a proxy."""
+        """Whether to discover other members. One endpoint means only that peer, and a path is a proxy or a socket."""
 
     @property
     def endpoints(self) -> tuple[str, ...]:

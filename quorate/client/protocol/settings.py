@@ -6,6 +6,7 @@ unless the caller opts in.
 
 import os
 import re
+import socket
 import ssl
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
@@ -13,17 +14,21 @@ from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import quote, urlsplit
 
+from quorate.connections import unix
+from quorate.connections.callers import EMBEDDED_PEERS
+
 DEFAULT_ENDPOINTS = ("http://127.0.0.1:8101", "http://127.0.0.1:8102", "http://127.0.0.1:8103")
 """The peers of `cluster.example.yaml`."""
 CONFIGURATION_ADVICE = (
-    "; these are the default addresses, so start a local peer with `quorate dev MODULE`, or give the addresses of "
-    "your peers in QUORATE_ENDPOINTS, quorate.configure(...) or Django's TASKS setting"
+    "; these are the default addresses, so start a local peer with `quorate dev MODULE`, set QUORATE_DATA to the data "
+    "directory of a lone peer, or give the addresses of your peers in QUORATE_ENDPOINTS, quorate.configure(...) or "
+    "Django's TASKS setting"
 )
 
 
 @dataclass(frozen=True, slots=True)
 class ConnectionSettings:
-    """Base URLs in the order to try them, and credentials. `ca`, `cert` and `key` are PEM paths or empty."""
+    """Endpoints in the order to try them, and credentials. `ca`, `cert` and `key` are PEM paths or empty."""
 
     endpoints: tuple[str, ...]
     token: str = field(default="", repr=False)
@@ -84,10 +89,22 @@ def resolve_settings(
     if "insecure_discovery" not in options:
         options["insecure_discovery"] = _read_flag(environment, "QUORATE_INSECURE_DISCOVERY")
     if endpoints is None:
-        endpoints = environment.get("QUORATE_ENDPOINTS") or DEFAULT_ENDPOINTS
+        endpoints, ca = _find_default_endpoints(environment)
+        options["ca"] = options["ca"] or ca
     names = map(str.strip, endpoints.split(",") if isinstance(endpoints, str) else endpoints)
     urls = dict.fromkeys(parse_endpoint(name, "https" if options["ca"] else "http") for name in names if name)
     return ConnectionSettings(tuple(urls), **options)
+
+
+def _find_default_endpoints(environment: Mapping[str, str]) -> tuple[str | Iterable[str], str]:
+    """Return the endpoints of a client that was given none, and the path of their CA certificate if it is known."""
+    if endpoints := environment.get("QUORATE_ENDPOINTS"):
+        return endpoints, ""
+    for peer in EMBEDDED_PEERS[-1:]:
+        return peer.endpoints, peer.ca or ""
+    if data := environment.get("QUORATE_DATA"):
+        return [unix.locate_peer(data)], ""
+    return DEFAULT_ENDPOINTS, ""
 
 
 def _read_flag(environment: Mapping[str, str], name: str) -> bool:
@@ -98,7 +115,13 @@ def _read_flag(environment: Mapping[str, str], name: str) -> bool:
 
 
 def parse_endpoint(name: str, scheme: str) -> str:
-    """Normalize `host:port` or a base URL to `scheme://host:port[/prefix]`, or raise `ValueError`."""
+    """Normalize `host:port` or a base URL to `scheme://host:port[/prefix]`, and a socket to `unix:/absolute/path`.
+
+    Raises:
+        ValueError: The endpoint is invalid, or is a Unix socket on a system that has none.
+    """
+    if name.startswith((unix.SCHEME, "/")):
+        return _parse_socket(name)
     url = name if "://" in name else f"{scheme}://{name}"
     with suppress(ValueError):
         parts = urlsplit(url)
@@ -108,3 +131,12 @@ def parse_endpoint(name: str, scheme: str) -> str:
             return f"{parts.scheme}://{parts.netloc}{quote(parts.path.rstrip('/'), safe='/%:@+=~')}"
     shown = re.sub(r"(?<=[?#]).*", "***", re.sub(r"(://|^)[^/]*@", r"\1***@", name), flags=re.DOTALL)
     raise ValueError(f"endpoints: got {shown!r}, expected host:port or a URL such as http://127.0.0.1:8101")
+
+
+def _parse_socket(name: str) -> str:
+    path = name.removeprefix(unix.SCHEME).removeprefix("//")
+    if not path or "\0" in path:
+        raise ValueError(f"endpoints: got {name!r}, expected a socket such as unix:/run/quorate/quorate.sock")
+    if not hasattr(socket, "AF_UNIX"):
+        raise ValueError(f"endpoints: got {name!r}, but this system has no Unix sockets; use the peer's TCP port")
+    return unix.format_endpoint(path)

@@ -10,6 +10,7 @@ from quorate.client.protocol.settings import ConnectionSettings
 from quorate.client.transport.backend import MAX_CONNECTIONS, Backend, BackgroundTask
 from quorate.connections import UnreachableError
 from quorate.connections.aio import AsyncPool
+from quorate.connections.unix import find_socket_path
 
 T = TypeVar("T")
 
@@ -25,8 +26,8 @@ class AsyncioBackend(Backend):
 
     def __init__(self, settings: ConnectionSettings) -> None:
         self._ssl = settings.ssl_context()
-        self._pools: dict[tuple[int, str], AsyncPool] = {}
-        """The connection pools, keyed by their maximum number of connections (0 means unlimited) and shard."""
+        self._pools: dict[tuple[int, str, str], AsyncPool] = {}
+        """The connection pools, keyed by their maximum number of connections (0 means unlimited), shard and socket."""
         self._tasks: set[asyncio.Task[None]] = set()
         self._loop: asyncio.AbstractEventLoop | None = None
         """The event loop to which the pools belong."""
@@ -35,8 +36,10 @@ class AsyncioBackend(Backend):
         await asyncio.sleep(seconds)
 
     async def open(self, endpoint: str, request: ClientRequest) -> ResponseStream:
-        pool = self._pool(0 if request.wait_s else MAX_CONNECTIONS, request.shard)
-        return await pool.open(request.method, endpoint + request.target, request.headers, request.body, self._ssl)
+        socket_path = find_socket_path(endpoint)
+        pool = self._pool(0 if request.wait_s else MAX_CONNECTIONS, request.shard, socket_path)
+        url = ("http://localhost" if socket_path else endpoint) + request.target
+        return await pool.open(request.method, url, request.headers, request.body, self._ssl)
 
     async def resolve(self, host: str) -> set[str]:
         found = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
@@ -94,7 +97,7 @@ class AsyncioBackend(Backend):
         _inherited.extend((*self._pools.values(), *self._tasks))
         self._pools, self._tasks = {}, set()
 
-    def _pool(self, connections: int, shard: str) -> AsyncPool:
+    def _pool(self, connections: int, shard: str, socket_path: str) -> AsyncPool:
         if self.is_closed:
             raise UnreachableError("the client is closed")
         loop = asyncio.get_running_loop()
@@ -103,6 +106,7 @@ class AsyncioBackend(Backend):
                 "this AsyncClient was first used on another event loop; create one for each loop, or use quorate.Client"
             )
         self._loop = loop
-        if (connections, shard) not in self._pools:
-            self._pools[connections, shard] = AsyncPool(connections)
-        return self._pools[connections, shard]
+        key = connections, shard, socket_path
+        if key not in self._pools:
+            self._pools[key] = AsyncPool(connections, socket_path)
+        return self._pools[key]

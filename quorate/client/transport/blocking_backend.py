@@ -41,6 +41,7 @@ from quorate.client.protocol.settings import ConnectionSettings
 from quorate.client.transport.backend import MAX_CONNECTIONS, Backend, BackgroundTask, Signal
 from quorate.connections import CONNECT_S, IDLE_CONNECTION_S
 from quorate.connections.callers import RETURN_HOOKS
+from quorate.connections.unix import find_socket_path
 from quorate.platforms import LAZY_IMPORT_LOCK, register_at_fork
 
 if TYPE_CHECKING:
@@ -287,7 +288,7 @@ class BlockingBackend(Backend):
             exchange = self._create_exchange()
             try:
                 self._exchanges.add(exchange)
-                target = urlsplit(endpoint).path + request.target
+                target = ("" if find_socket_path(endpoint) else urlsplit(endpoint).path) + request.target
                 send = partial(exchange.send, pool, request.method, target, request.headers, request.body)
                 head = await self._use(exchange, send)
             except BaseException:

@@ -91,9 +91,9 @@ def test_words_that_yaml_1_1_treats_as_booleans_are_parsed_as_strings(tmp_path: 
 
 def test_bracketed_ipv6_address_is_accepted(tmp_path: Path) -> None:
     config = load(write_config(tmp_path, VALID.replace("127.0.0.1:7101", "'[::1]:7101'")))
-    assert config.peer("a").raft.host == "::1"
-    assert str(config.peer("a").raft) == "[::1]:7101"
-    assert config.peer("a").raft.is_loopback
+    address = config.peer("a").raft
+    assert address is not None
+    assert (address.host, str(address), address.is_loopback) == ("::1", "[::1]:7101", True)
 
 
 @pytest.mark.exhaustive(fast=6)
@@ -182,7 +182,7 @@ def test_bracketed_ipv6_address_is_accepted(tmp_path: Path) -> None:
         ("127.0.0.1:7101", "127.0.0.1", 4, "peers[0].raft", "got '127.0.0.1', expected host:port", "127.0.0.1:7101"),
         ("127.0.0.1:7101", "127.0.0.1:70000", 4, "peers[0].raft", "expected host:port", "a port from 1 to 65535"),
         ("127.0.0.1:7101", "0.0.0.0:7101", 4, "peers[0].raft", "wildcard address", "name or IP address"),
-        ("  - id: b", "  - just text\n  - id: b", 7, "peers[1]", "got 'just text'", "`id`, `raft`"),
+        ("  - id: b", "  - just text\n  - id: b", 7, "peers[1]", "got 'just text'", "`id`, `data`"),
         ("data: data/a", "data: data/a\n    resources: {cpu: -1}", 7, "peers[0].resources.cpu", "'-1'", "write"),
         ("data: data/a", "data: data/a\n    resources: {cpu: 4GiB}", 7, "peers[0].resources.cpu", "'4GiB'", "write"),
         ("data: data/a", "data: data/a\n    resources: {GPU: 1}", 7, "peers[0].resources.GPU", "'GPU'", "a-z"),

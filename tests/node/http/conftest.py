@@ -39,7 +39,7 @@ class Site:
             return response.status, await response.json(content_type=None)
 
 
-LOCAL_PEER = PeerConfig("a", Address("127.0.0.1", 7101), Address("127.0.0.1", 8101), Path("data"))
+LOCAL_PEER = PeerConfig("a", Path("data"), Address("127.0.0.1", 7101), Address("127.0.0.1", 8101))
 JOIN_BUNDLE = JoinBundleIssuer(ClusterConfig(cluster="shop", peers=(LOCAL_PEER,)), "a")
 
 OpenSite = Callable[..., Awaitable[Site]]
@@ -62,7 +62,8 @@ async def open_site() -> AsyncIterator[OpenSite]:
             identify_certificate=lambda _certificate: None,
             extra_checks=dict,
         )
-        port = await server.start("127.0.0.1", 0, None)
+        port = await server.listen("127.0.0.1", 0, None)
+        server.start()
         connector = aiohttp.TCPConnector(limit=200)
         http = aiohttp.ClientSession(f"http://127.0.0.1:{port}", connector=connector)
         sites.append(Site(peer, server, port, http, registry))

@@ -125,7 +125,8 @@ async def probe(
             )
             if tls is not None:
                 tls.allow_join_requests(True)  # Lets the requests with a token or without credentials connect.
-            await servers[shard].start("127.0.0.1", ports[shard], tls.http_server if tls else None)
+            await servers[shard].listen("127.0.0.1", ports[shard], tls.http_server if tls else None)
+            servers[shard].start()
             stack.push_async_callback(servers[shard].stop, 1.0)
 
         async def connect(shard: str, holder: str | None = None, **headers: str) -> aiohttp.ClientSession:

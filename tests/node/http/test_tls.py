@@ -43,7 +43,8 @@ async def place(tmp_path: Path) -> AsyncIterator[TlsServer]:
         identify_certificate=lambda certificate: identify_certificate(certificate, config.cluster),
         extra_checks=dict,
     )
-    port = await server.start("127.0.0.1", 0, ReloadableTls(config, "a").http_server)
+    port = await server.listen("127.0.0.1", 0, ReloadableTls(config, "a").http_server)
+    server.start()
     yield server, port, tmp_path
     await server.stop(1.0)
 

@@ -26,7 +26,7 @@ def at(port: int) -> Address:
 @pytest.fixture
 def config(tmp_path: Path) -> ClusterConfig:
     """Return a single-peer configuration with TLS and bearer tokens."""
-    peer = PeerConfig("a", at(7101), at(8101), tmp_path / "data", region="eu-west")
+    peer = PeerConfig("a", tmp_path / "data", at(7101), at(8101), region="eu-west")
     plain = ClusterConfig(cluster="shop", peers=(peer,), tokens=TokensConfig(tmp_path / "tokens.yaml"))
     certs.create(plain, tmp_path / "certs")
     create(tmp_path / "tokens.yaml", "robot")
@@ -143,8 +143,8 @@ async def test_peer_cannot_replace_its_revoked_certificate_by_repeating_its_join
 def sharded_issuer(tmp_path: Path) -> JoinBundleIssuer:
     """Return the issuer of the peer `n`, which is the only peer of the shard `north`."""
     peers = (
-        PeerConfig("o", at(7101), at(8101), tmp_path / "o"),
-        PeerConfig("n", at(7201), at(8201), tmp_path / "n", shard="north"),
+        PeerConfig("o", tmp_path / "o", at(7101), at(8101)),
+        PeerConfig("n", tmp_path / "n", at(7201), at(8201), shard="north"),
     )
     shards = {"office": ShardConfig(), "north": ShardConfig(("shop",))}
     return JoinBundleIssuer(ClusterConfig(cluster="shop", peers=peers, shards=shards, default_shard="office"), "n")

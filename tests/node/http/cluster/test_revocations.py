@@ -140,7 +140,8 @@ async def test_revoking_a_certificate_closes_its_idle_connection_and_sessions_ca
     )
     tls = ReloadableTls(config, "a")
     assert tls.http_server.num_tickets == tls.raft_server.num_tickets == 0
-    port = await server.start("127.0.0.1", 0, tls.http_server)
+    port = await server.listen("127.0.0.1", 0, tls.http_server)
+    server.start()
     client = ssl.create_default_context(cafile=tmp_path / "ca.pem")
     client.load_cert_chain(tmp_path / "admin.pem", tmp_path / "admin.key")
     serial, principal = certs.describe((tmp_path / "admin.pem").read_bytes(), config.cluster)
