@@ -81,6 +81,7 @@ class RetentionKept(LedgerChecker):
       workflow. Otherwise, it has reported the missing tasks as lost, or as early expiries of their namespace.
     - A namespace loses tasks only after it has put more than an equal share into their pool. Failures have their own
       pool, so successes never expire them.
+    - Once the cluster is idle, no child workflow that a retry would resume expires before its failed parent.
     """
 
     name = "retention_kept"
@@ -108,9 +109,29 @@ class RetentionKept(LedgerChecker):
             self._next_search_at[host.id] = self.world.now + SEARCH_INTERVAL_S
             self._search(host.live_peer)
 
+    def outstanding(self) -> str:
+        waiting = [host.id for host in self.world.live() if host.live_peer.machine.due_renewals]
+        return f"peer {waiting[0]} still has history rows to renew" if waiting else ""
+
     def end(self) -> None:
         for host in self.world.live():
             self._search(host.live_peer)
+            for task in self.world.workflows.journals:
+                if (found := host.live_peer.find(task)) is not None and found.state is State.FAILED:
+                    self._check_children(host.live_peer, found)
+
+    def _check_children(self, peer: Peer, workflow: Task) -> None:
+        if workflow.runtime is None or workflow.runtime.obstacle:
+            return
+        for child in filter(None, map(peer.find, workflow.runtime.repeated_workflows)):
+            if child.state not in (State.FAILED, State.CANCELLED) or child.archive is None:
+                continue
+            if child.ended_age < workflow.ended_age:
+                raise self.violation(
+                    f"peer {peer.id} will expire the child workflow {child.id} "
+                    f"{workflow.ended_age - child.ended_age} ms before {workflow.id}, whose retry needs it"
+                )
+            self._check_children(peer, child)
 
     def _search(self, peer: Peer) -> None:
         machine, missing = peer.machine, dict[ShareId, list[TaskId]]()

@@ -38,6 +38,9 @@ def add_floods(scenario: Scenario, rng: SeededEntropy) -> Scenario:
         stop_s=rng.rounded(*RETRY_AFTER_S, 3),
     )
     operations.append(Operation(at=rng.rounded(START_S, EARLY_S, 4), do="run_workflow", key="workflow", params=params))
+    # At this position, the action `fail` calls a child workflow. Nobody retries its parent.
+    parent = WorkflowParams(actions=("step", "fail"))
+    operations.append(Operation(at=START_S, do="run_workflow", key="parent", params=parent))
     for failures in (0, 0, FAILURES, FAILURES):
         submit(rng.rounded(START_S, EARLY_S, 4), TaskFlow(failures=failures, namespace="quiet"))
     submit(START_S, TaskFlow(failures=FAILURES, namespace="busy"))  # The successes of its namespace must not expire it.

@@ -105,6 +105,7 @@ def _script_rare_commands() -> LogHarness:
     _script_blobs(log)
     _script_workflows(log)
     _script_backlog(log)
+    _script_renewal(log)
     return log
 
 
@@ -140,6 +141,17 @@ def _script_archives(log: WorkflowHarness) -> None:
     log.wait(2 * RECENT_MS)
     log.retry_from_history(5)
     log.done(log.restore_commands(log.row(6))[0])
+
+
+def _script_renewal(log: WorkflowHarness) -> None:
+    """Renew the failed child of a failed workflow, which makes the renewal of the child's own calls due."""
+    log.start(21)
+    log.call(21, new(22, handler="flow"))
+    log.claim(22)
+    log.raise_error(22)
+    log.raise_error(21)
+    log.done(commands.RenewRow(id_of(22), encode(log.row(22)), log.machine.index))
+    log.done(commands.FinishRenewal(id_of(21), log.machine.row_renewals[id_of(21)].number))
 
 
 def _script_blobs(log: LogHarness) -> None:

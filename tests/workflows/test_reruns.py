@@ -571,3 +571,54 @@ def test_ignored_child_workflow_keeps_its_journal_for_as_long_as_its_failure(clu
     cluster.run(timedelta(days=35))
     assert shop.repair() == (1, 0, {})
     assert (shop.shipped, shop.charges) == ([1], {1: 1})
+
+
+# --- the retention of children
+
+
+def declare_slow_parent(cluster: Cluster, shop: Shop) -> Any:
+    """Declare a chain of workflows in which each one notices the failure of its child only after some days."""
+
+    @quorate.workflow("shop.parent")
+    def parent(days: list[int], note: str) -> int:
+        shop.charge(100 + len(days), 1)
+        if not days:
+            return shop.ship(len(note))
+        child = parent.submit(days[1:], note + ".")
+        quorate.sleep(timedelta(days=sum(days)))
+        return int(child.result())
+
+    cluster.register(parent)
+    return parent
+
+
+@pytest.mark.parametrize(("days", "size"), [([0], 1), ([20], 1), ([70], 1), ([20, 20], 1), ([40, 0], 2_000_000)])
+def test_failed_descendants_are_kept_for_as_long_as_their_workflow(
+    cluster: Cluster, shop: Shop, days: list[int], size: int
+) -> None:
+    failed = declare_slow_parent(cluster, shop).submit(days, "x" * size)
+    cluster.run(timedelta(days=sum(days) + 30) - 2 * HOUR)
+    assert shop.repair() == (1, 0, {})
+    assert failed.result() == size + len(days)
+    assert shop.charges == dict.fromkeys(range(100, 101 + len(days)), 1)
+
+
+@pytest.mark.quorate(peers=1)
+def test_failed_descendants_expire_with_their_workflow(cluster: Cluster, shop: Shop) -> None:
+    declare_slow_parent(cluster, shop).submit([20, 0], "")
+    cluster.run(timedelta(days=50) - HOUR)
+    assert len(list(cluster.tasks(handler="shop.parent"))) == 3
+    cluster.run(2 * HOUR)
+    assert not list(cluster.tasks())
+
+
+@pytest.mark.quorate(peers=1)
+def test_failed_child_is_kept_while_the_retry_of_its_workflow_waits(cluster: Cluster, shop: Shop) -> None:
+    failed = declare_slow_parent(cluster, shop).submit([0], "")
+    cluster.run(timedelta(days=29))
+    cluster.pause("cluster")
+    failed.retry()
+    cluster.run(timedelta(days=5))
+    shop.is_up = True
+    cluster.resume("cluster")
+    assert (failed.result(), shop.charges) == (1, {100: 1, 101: 1})

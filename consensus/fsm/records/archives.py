@@ -52,3 +52,13 @@ class RestoredPart(msgspec.Struct, frozen=True, array_like=True, gc=False, forbi
     task: TaskId
     number: Count
     data: bytes
+
+
+class RowRenewal(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
+    """States that the calls of a workflow need new rows in the history. See `store/row_renewals.py`."""
+
+    task: TaskId
+    number: Count
+    """Tells the renewal from a later one for the same task."""
+    since_age: Instant | None = None
+    """The `ended_age` of the oldest row that the unfinished workflow may need, or None once the renewal is due."""

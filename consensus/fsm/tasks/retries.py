@@ -14,14 +14,13 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from quorate.consensus.fsm.resources import namespaces
-from quorate.consensus.fsm.store import archive
+from quorate.consensus.fsm.store import archive, retention, row_renewals
 from quorate.consensus.fsm.store.indexes import EMPTY_RUNTIME, runtime_of
 from quorate.consensus.fsm.store.ownership import check_owned
-from quorate.consensus.fsm.store.retention import footprint_of
 from quorate.consensus.fsm.store.store import FAILED, Store
 from quorate.consensus.fsm.store.unread_signals import begin_rerun
 from quorate.consensus.fsm.tasks import submit, transitions, workflows
-from quorate.consensus.protocol.commands import Done, Rejection, RetryTask
+from quorate.consensus.protocol.commands import Done, FinishRenewal, Rejection, RenewRow, RetryTask
 from quorate.consensus.protocol.commands.tasks import RERUN
 from quorate.scheduling.model.task import NewTask, Task, TaskId, unique_key_of
 
@@ -169,8 +168,36 @@ def _describe_rerun(store: Store, task: Task) -> NewTask:
 
 def _rerun(store: Store, submission: submit.SubmissionPlan, original: Task, run: TaskId) -> None:
     transitions.deliver_signals(store, begin_rerun(store, original, run))
-    runtime, footprint = runtime_of(original), footprint_of(original)
+    runtime, footprint = runtime_of(original), retention.footprint_of(original)
     runtime.rerun_as, runtime.dropped_signals = run, 0
     archive.drop_copy(store, original.id)
     transitions.replace_row(store, original, footprint)
     submit.apply_submission(store, submission, original.lineage)
+
+
+# --- keeping what a retry needs
+
+
+def renew_row(store: Store, command: RenewRow) -> None:
+    """Begin the retention period of an ended task again. One that has been retried or deleted meanwhile is ignored."""
+    if command.task in store.tasks.records:
+        return
+    try:
+        task = submit.find_ended(store, RetryTask(command.task, command.record, command.lookup_index))
+    except Rejection as rejection:
+        if rejection.outcome.reason != "not_found":
+            raise
+        return
+    is_recent = retention.find_floor(store, retention.current_age(store)).retains(task)
+    if task.is_failure and is_recent and retention.is_retained(store, retention.footprint_of(task)):
+        archive.check_restored(store, task)
+        transitions.renew_failure(store, task)
+
+
+def finish_renewal(store: Store, command: FinishRenewal) -> None:
+    renewal = store.row_renewals.records.get(command.task)
+    if renewal is None or renewal.number != command.number or renewal.since_age is not None:
+        return
+    store.row_renewals.drop(command.task)
+    if command.task in store.tasks.records:
+        row_renewals.schedule(store, command.task, retention.current_age(store))

@@ -18,7 +18,7 @@ from quorate.consensus.fsm.records.workflows import AbandonedChildren, WorkflowR
 from quorate.consensus.fsm.resources.breakers import end_probe, start_probe
 from quorate.consensus.fsm.resources.priority import find_overtaken, record_run_time, update_boost
 from quorate.consensus.fsm.resources.rollouts import assign_variants
-from quorate.consensus.fsm.store import archive, journals, retention, unread_signals
+from quorate.consensus.fsm.store import archive, journals, retention, row_renewals, unread_signals
 from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import (
     BLOCKED,
@@ -415,6 +415,8 @@ def _end(store: Store, task: Task, state: State, detail: Detail) -> None:
     task.is_failure = retention.is_failure_row(task)
     archived_blobs = archive.save(store, task, dependencies)
     _add_row(store, task, archived_blobs, PENDING if task.id in store.dependents else COMPLETE)
+    if task.runtime is not None:
+        row_renewals.on_ended(store, task)
     for dependency in task.after:
         store.stale_priorities[dependency] = None
         drop_if_unused(store, dependency)
@@ -464,11 +466,12 @@ def replace_row(store: Store, task: Task, footprint: Footprint | None = None) ->
 
 
 def renew_failure(store: Store, task: Task) -> None:
-    """Store a changed copy of a failed task. Its restored archive is saved again, so that the two expire together."""
+    """Give a task with the retention of failures a new row. Its restored archive and its calls last just as long."""
     if task.archive is not None and (copy := archive.find_copy(store, task)) is not None:
         retention.delete_rows(store, task.archive)
         archive.save(store, task, copy.dependencies)  # The row already retains the blobs.
     replace_row(store, task)
+    row_renewals.renew_calls(store, task)
 
 
 def _add_row(

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from quorate.consensus.fsm.idempotency import record_duplicate
 from quorate.consensus.fsm.records.updates import UPDATE_BYTES
 from quorate.consensus.fsm.records.workflows import AbandonedChildren, WorkflowRecord
-from quorate.consensus.fsm.store import archive, journals, unread_signals, updates
+from quorate.consensus.fsm.store import archive, journals, row_renewals, unread_signals, updates
 from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import encode
@@ -252,6 +252,7 @@ def restart(store: Store, task: Task, outcome: Restart) -> None:
     record_status(store, task, record, outcome.status, advanced=True)
     record.signals_read = outcome.status.signals_read
     unread_signals.begin_new_journal(store, record)
+    row_renewals.cancel(store, task.id)
     record.restarts += 1
     if record.published_moments:
         record.published_moments = dict.fromkeys(record.published_moments, BEFORE_START)
@@ -452,6 +453,7 @@ def reopen(store: Store, task: Task, *, may_rerun: bool = False) -> None:
     with store.workflows.edit(record):
         record.is_closed = record.timed_out = record.has_started = False
         record.may_rerun = may_rerun
+    row_renewals.schedule(store, task.id, task.ended_age)
     if task.runtime is not None and task.runtime.dropped_signals:
         transitions.deliver_signals(store, unread_signals.withdraw_dropped(store, task, record))
     # A run that has not started can have withdrawn signals too, and only this entry hides them from the code.

@@ -93,12 +93,14 @@ from quorate.consensus.protocol.commands.tasks import (
     Finish,
     FinishedDependency,
     FinishOp,
+    FinishRenewal,
     MakeReady,
     OutcomeOp,
     PlannedRecovery,
     PurgedTask,
     PurgeRecords,
     PurgeTasks,
+    RenewRow,
     ReportStop,
     Requeue,
     RestoreArchive,
@@ -128,5 +130,5 @@ Command = (
     | CreateJoinToken | RevokeJoinToken | Join
     | Reconcile | ResolveConflict
     | SetRollout | FinishRollout | DeleteRollout
-    | ActivateShard | TransferNamespace | RecordOwners | RestoreArchive | PurgeRecords
+    | ActivateShard | TransferNamespace | RecordOwners | RestoreArchive | PurgeRecords | RenewRow | FinishRenewal
 )  # fmt: skip

@@ -206,6 +206,21 @@ class RestoreArchive(LogStruct, frozen=True, tag="restore_archive"):
     data: bytes
 
 
+class RenewRow(LogStruct, frozen=True, tag="renew_row"):
+    """Give an ended task and its restored archive new rows in the history. See `RetryTask` for the fields."""
+
+    task: TaskId
+    record: bytes
+    lookup_index: Count
+
+
+class FinishRenewal(LogStruct, frozen=True, tag="finish_renewal"):
+    """Report that all rows of a due `RowRenewal` have been written."""
+
+    task: TaskId
+    number: Count
+
+
 class RetryTask(LogStruct, frozen=True, tag="retry"):
     """Manually retry a failed task with a fresh retry budget.
 

@@ -132,13 +132,20 @@ class Purge:
             command = PurgeTasks(tuple(map(purge_target, tasks)), index, stops_at_obstacle)
             outcome = await gateway.try_propose(command, self._timeout_s)
             if isinstance(outcome, Done):
-                return outcome.value
-            if isinstance(outcome, Unknown) or outcome.reason != STALE_LOOKUP:
+                changed = [task for task, why in zip(tasks, outcome.value, strict=False) if why == "changed"]
+                if not changed or not all(map(self._has_same_outcome, changed)):
+                    return outcome.value
+            elif isinstance(outcome, Unknown) or outcome.reason != STALE_LOOKUP:
                 raise problem_from_outcome(outcome)
             index = await gateway.read_index(self._timeout_s)
             tasks = [self._service.peer.find(task.id) or task for task in tasks]
         detail = "the task history changed repeatedly during the purge; retry the request"
         raise problem_from_outcome(Refused(STALE_LOOKUP, detail))
+
+    def _has_same_outcome(self, task: Task) -> bool:
+        """Return whether a task has not been retried since it was read, although its row may have been renewed."""
+        current = self._service.peer.find(task.id)
+        return current is not None and current.ended_stamp == task.ended_stamp
 
     async def _walk(self, task: Task) -> AsyncIterator[Task]:
         """Yield the descendants of a workflow, each after its own descendants. Other tasks are purged alone."""

@@ -408,6 +408,11 @@ _ALL = (
         seeds=(("retention", 0),),
         checkers=[("retention_kept", runs.SMALL_HISTORY)],
     ),
+    Mutant(
+        retention.expire_children_before_their_workflow,
+        seeds=(("retention", 0),),
+        checkers=[("retention_kept", runs.SMALL_HISTORY)],
+    ),
     Mutant(retention.backfill_only_tasks, seeds=(("retention", 0),), checkers=[("retention_kept", runs.SMALL_HISTORY)]),
     Mutant(retention.give_up_on_history_silently, "", ("every_history_is_deleted",)),
     Mutant(retention.complete_snapshot_before_history_flush, "", ("power_loss_while_history_is_unwritten",)),
