@@ -97,6 +97,7 @@ from quorate.netsim.checkers.requests import (
     OneResponse,
     ReadsSeeAcknowledged,
 )
+from quorate.netsim.checkers.restarts import RestartsInvisible
 from quorate.netsim.checkers.results import AtomicEffects, LineageRecorded, OneResult
 from quorate.netsim.checkers.retention import ErasureCompletes, PermanentPurge, RetentionBounded, RetentionKept
 from quorate.netsim.checkers.schedules import DeclaredSchedules, OccurrenceOnce, RunsDoNotOverlap
@@ -167,6 +168,7 @@ _SCRIPT_CHECKERS: tuple[type[Checker], ...] = (
     SagasCompensate,
     ScriptsFollowed,
     PublishedInOrder,
+    RestartsInvisible,
     DescendantsEnd,
     WorkflowsContinue,
     WorkflowsTakeTurns,

@@ -1,17 +1,22 @@
-"""Check the value that scripted workflows publish, which is the index of an action that they have begun.
+"""Check the values that scripted workflows publish, each of which grows with the index of their actions.
 
 Invariants:
-- The value never decreases or disappears, and its version increases exactly when it changes.
-- The value is committed before a later step starts, and no later than the workflow's success.
+- No value decreases or disappears. One that changes gets a higher version than any value of its workflow had before,
+  and one that does not change keeps its version.
+- A value is committed before a later step starts, and no later than a later reply or the workflow's success.
 - Code that has diverged publishes nothing. It sets a value that is lower than all others.
 """
 
 from itertools import pairwise
 
+import msgspec
+
+from quorate.consensus.replica.keys import find_update
 from quorate.netsim.checkers.core.checker import Checker
 from quorate.netsim.checkers.core.invariant import CheckTrigger
 from quorate.netsim.world.host import SimHost
-from quorate.netsim.world.workflows import read_published
+from quorate.netsim.world.workflows import PUBLISHED, PUBLISHED_SERVED, Published, read_published
+from quorate.scheduling.model.journal import Replied
 from quorate.scheduling.model.task import State, Task, TaskId
 
 
@@ -20,18 +25,31 @@ class PublishedInOrder(Checker):
     trigger = CheckTrigger.STATE_CHANGE
 
     _applied: int = 0
-    _seen: dict[TaskId, list[tuple[int, int]]] = {}
+    _seen: dict[TaskId, list[dict[str, Published]]] = {}
     """The values and versions of each workflow. They are judged at the end, after the checkers for their causes."""
 
     def step(self, host: SimHost) -> None:
-        machine = host.live_peer.machine
-        if machine.index > self._applied:
-            self._applied = machine.index
-            for task in filter(None, map(machine.tasks.get, self.world.workflows.journals)):
+        peer, log = host.live_peer, self.world.workflows
+        if peer.machine.index > self._applied:
+            self._applied = peer.machine.index
+            for task in filter(None, map(peer.machine.tasks.get, log.journals)):
                 self._observe(task)
+        for task_id, _, event in self.unread(log.appended) if peer.machine.index >= log.applied else ():
+            if isinstance(event, Replied):
+                self._check_reply(host, task_id, event.update_key)
+
+    def _check_reply(self, host: SimHost, task_id: TaskId, key: str) -> None:
+        """Read a reply and then the published values, as the caller of the update could at this moment."""
+        task, update = host.live_peer.find(task_id), find_update(host.live_peer.replica, task_id, key)
+        if task is None or update is None or update.state != "replied":
+            return
+        index = int(msgspec.json.decode(update.result, type=str).rpartition("/")[2])
+        served = read_published(task).get(PUBLISHED_SERVED)
+        if served is None or served.value < index:
+            raise self.violation(f"workflow {task.id} replied in action {index}, but had only published {served}")
 
     def _observe(self, task: Task) -> None:
-        seen, current = self._seen.setdefault(task.id, [(0, 0)]), read_published(task)
+        seen, current = self._seen.setdefault(task.id, [{}]), read_published(task)
         if current != seen[-1]:
             seen.append(current)
 
@@ -44,9 +62,18 @@ class PublishedInOrder(Checker):
             if task is None:
                 continue
             self._observe(task)
-            if task.state is State.SUCCEEDED and read_published(task)[0] < execution.published:
+            final = read_published(task).get(PUBLISHED, Published(0, 0))
+            if task.state is State.SUCCEEDED and final.value < execution.published:
                 raise self.violation(f"workflow {task.id} succeeded without publishing {execution.published}")
         for task_id, seen in self._seen.items():
-            for (old_value, old_version), (value, version) in pairwise(seen):
-                if value <= old_value or version <= old_version:
-                    raise self.violation(f"workflow {task_id} published these values and versions: {seen}")
+            for old, new in pairwise(seen):
+                if not _may_follow(old, new):
+                    raise self.violation(f"workflow {task_id} published {old}, and then {new}")
+
+
+def _may_follow(old: dict[str, Published], new: dict[str, Published]) -> bool:
+    latest = max([each.version for each in old.values()], default=0)
+    changed = {name: each for name, each in new.items() if each != old.get(name)}
+    return old.keys() <= new.keys() and all(
+        each.version > latest and (name not in old or each.value > old[name].value) for name, each in changed.items()
+    )

@@ -2,8 +2,9 @@
 
 Invariants:
 - Each acknowledged signal with start is read once and in order, or a run that has read none reports it as dropped.
-  Only a run that was ended by force may have read a signal without recording that.
-- An update has one outcome. It is the reply of the run that read it, or says that no run did.
+  Only a run that was ended by force may have read a signal without recording that, before any step for it.
+- An update has one outcome. It is the reply of the run that read it, or says that this run ended first, or that no
+  run read it.
 - A request that is repeated after its key has left the replicated state gets its first outcome, from every peer.
 """
 
@@ -11,7 +12,7 @@ from collections import Counter, defaultdict
 
 from quorate.consensus.protocol.events import TaskEvent
 from quorate.netsim.checkers.core.checker import Checker, TaskEventChecker
-from quorate.netsim.world.workflows import WORKFLOWS
+from quorate.netsim.world.workflows import READ_STEP, WORKFLOWS
 from quorate.scheduling.model.journal import AcceptCancel
 from quorate.scheduling.model.task import State, Task, TaskId
 
@@ -22,12 +23,16 @@ Reader = tuple[TaskId, int]
 class _RunChecker(TaskEventChecker):
     _submitted: list[TaskId] = []
     _retried: set[TaskId] = set()
+    _stopped: set[TaskId] = set()
+    """The runs that have failed or were cancelled, even if they were then retried."""
 
     def on_task_event(self, event: TaskEvent) -> None:
         if event.kind == "submitted" and event.handler in WORKFLOWS:
             self._submitted.append(event.task)
         elif event.kind == "retried":
             self._retried.add(event.task)
+        elif event.state in (State.FAILED, State.CANCELLED):
+            self._stopped.add(event.task)
 
     def _list_runs(self) -> dict[TaskId, tuple[str, Task]]:
         """Return the workflows that have a unique key, with that key."""
@@ -46,6 +51,13 @@ class _RunChecker(TaskEventChecker):
         forced = {run.id for _, run in runs.values() if run.state is State.CANCELLED and run.fence not in cleaned_up}
         return readers, forced
 
+    def _list_handling(self) -> set[Reader]:
+        """Return the readers that have started a step for their value."""
+        labels = [
+            step.label.removesuffix(READ_STEP) for step in self.world.workflows.steps if step.label.endswith(READ_STEP)
+        ]
+        return {(TaskId(task), int(index)) for task, _, index in (label.rpartition("/") for label in labels)}
+
 
 class KeysRemembered(Checker):
     name = "keys_remembered"
@@ -62,8 +74,9 @@ class StartSignalsDelivered(_RunChecker):
     def end(self) -> None:
         runs, (readers, forced) = self._list_runs(), self._list_readers()
         unread, latest = Counter[str](), dict[str, tuple[int, int]]()
+        handling = self._list_handling()
         for key, value in sorted(self.record.start_signals) if runs else ():
-            certain = sorted(reader for reader in readers[key, value] if reader[0] not in forced)
+            certain = sorted(reader for reader in readers[key, value] if reader[0] not in forced or reader in handling)
             # The caller of an update is told if it was not read, which `UpdatesAnswered` checks.
             is_refused = ("unread", b"") in self.record.update_outcomes.get((key, value), ())
             unread[key] += not readers[key, value] and not is_refused
@@ -89,11 +102,19 @@ class UpdatesAnswered(_RunChecker):
     name = "updates_answered"
 
     def end(self) -> None:
-        readers, forced = self._list_readers()
+        (readers, forced), handling = self._list_readers(), self._list_handling()
+        interruptible = {
+            (execution.task, index)
+            for execution in self.world.workflows.executions
+            for index in execution.served
+            if execution.script.actions[index] == "handle"
+        }
         for update, outcomes in self.record.update_outcomes.items() if self.world.leader() else ():
-            certain = {reader for reader in readers[update] if reader[0] not in forced}
+            certain = {reader for reader in readers[update] if reader[0] not in forced or reader in handling}
             allowed = {("replied", f'"{task}/{index}"'.encode()) for task, index in certain or readers[update]}
             if not certain:
                 allowed.add(("unread", b""))
+            if any(reader in interruptible and reader[0] in self._stopped for reader in readers[update]):
+                allowed.add(("unanswered", b""))
             if len(outcomes) > 1 or not outcomes <= allowed:
                 raise self.violation(f"the update {update} ended as {sorted(outcomes)}, not one of {sorted(allowed)}")

@@ -250,7 +250,7 @@ class DeployParams(StrictSpec, frozen=True, tag="deploy"):
 
 WorkflowAction = Literal[
     "step", "stage", "child", "spawn", "parallel", "nested", "sleep", "signal", "race", "restart", "fail", "hang",
-    "long_sleep", "deadlock", "serve", "send",
+    "long_sleep", "deadlock", "serve", "handle", "send",
 ]  # fmt: skip
 WorkflowStop = Literal["", "cancel", "force", "deadline", "total_timeout", "retry", "revive", "rerun"]
 
@@ -263,10 +263,11 @@ class WorkflowParams(StrictSpec, frozen=True, tag="workflow"):
             without waiting for it. `parallel` runs steps and children together. A `race` is between a child, a signal
             and a timer. `fail` calls a child that fails until it is retried manually. `hang` waits for descendants that
             end only if cancelled, and a `long_sleep` ends only if it is cancelled itself.
-            `serve` answers the next update, if one arrives within `run_s`.
+            `serve` answers the next update, if one arrives within `run_s`. `handle` runs one step when that update has
+            arrived, and another one between reading and answering it.
+            `send` finds the workflow by its own key, and then signals a new child three times, of which it reads two.
         throttle: The key of a throttle that lets one workflow run at a time. The action `deadlock` calls a child with
             the same key, and catches the error.
-            `send` finds the workflow by its own key, and then signals a new child three times, of which it reads two.
         is_async: Whether the workflow is an `async def` function.
         is_saga: Whether the workflow compensates its calls after a failure or a cancellation.
         needs_operator: Whether its last compensation fails once, so that the client has to make the workflow ready.

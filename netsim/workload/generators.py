@@ -318,7 +318,7 @@ def _workflows(rng: SeededEntropy, at: float, count: int, _conditions: Condition
 
 
 def _updates(rng: SeededEntropy, at: float, count: int, _conditions: Conditions) -> Iterator[Operation]:
-    choices: tuple[WorkflowAction, ...] = ("serve", "serve", "serve", "step", "sleep", "restart", "fail")
+    choices: tuple[WorkflowAction, ...] = ("serve", "serve", "handle", "step", "sleep", "restart", "fail")
     stops: tuple[WorkflowStop, ...] = ("", "cancel", "force", "total_timeout", "retry")
     params = WorkflowParams(
         actions=tuple([rng.choice(choices) for _ in range(2 + rng.below(4))]),

@@ -154,10 +154,8 @@ class WorkflowClient(SimClient):
         self._signal_after(0)
         if params.needs_operator:
             self._release_when_held()
-        if params.stop in ("cancel", "force") and params.stop_at is not None:
-            self.world.workflows.watch(self._task, params.stop_at, self._cancel)
-        elif params.stop in ("cancel", "force"):
-            self._cancel()
+        if params.stop in ("cancel", "force"):
+            self._plan_cancellation()
         elif params.stop in ("retry", "revive"):
             self._request(params.stop_s, self._retry, self._on_retried)
         elif params.stop == "rerun":
@@ -173,6 +171,12 @@ class WorkflowClient(SimClient):
         self._signal_after(0)  # The failed workflow may have rejected a signal, so the client sends all of them again.
         if self._params.stop == "revive":
             self._cancel()
+
+    def _plan_cancellation(self) -> None:
+        if self._params.stop_at is None:
+            self._cancel()
+        else:
+            self.world.workflows.watch(self._task, self._params.stop_at, self._cancel)
 
     def _cancel(self) -> None:
         self._request(self._params.stop_s, partial(_propose, Cancel(self._task, force=self._params.stop == "force")))
@@ -255,7 +259,7 @@ class UpdateClient(WorkflowClient):
         if number == 1:
             self._task = task
             if params.stop in ("cancel", "force"):
-                self._cancel()
+                self._plan_cancellation()
             elif params.stop == "retry":
                 self._request(params.stop_s, self._retry)
 

@@ -40,6 +40,11 @@ WORKFLOWS = (SYNC_WORKFLOW, ASYNC_WORKFLOW)
 SIGNAL = "number"
 UPDATE = "item"
 PUBLISHED = "action"
+PUBLISHED_GROUP = "group"
+PUBLISHED_SERVED = "served"
+"""The published names: the index of an action, a third of it, and the index of the latest action that has replied."""
+READ_STEP = "r"
+"""The suffix in the label of a step that runs for an update which its workflow has read."""
 DIVERGED_INDEX = -1
 """The value that incompatible code publishes."""
 CHANGE_S = 2.0
@@ -140,7 +145,7 @@ class ObservedExecution:
         first: The attempt that called the function.
         fences: The attempts in which the function ran. The token 0 stands for a time without an attempt.
         signals: The values of the signals that it has read.
-        served: The value of each update that it has answered, by the index of the action.
+        served: The value of each update that it has read, by the index of the action.
         children: The ID of each child, by label.
         staged: The tasks that its completed steps have submitted.
         compensations: The labels of the compensations that it has registered.
@@ -254,12 +259,16 @@ class WorkflowLog:
             self.watch(task, *watcher)
 
 
-def read_published(task: Task | None) -> tuple[int, int]:
-    """Return the published value of a scripted workflow and its version, or zeros if it has none."""
+class Published(NamedTuple):
+    value: int
+    version: int
+
+
+def read_published(task: Task | None) -> dict[str, Published]:
+    """Return the published values of a scripted workflow, by name."""
     if task is None or task.runtime is None or task.runtime.published is None:
-        return 0, 0
-    found = task.runtime.published[PUBLISHED]
-    return int(found.value), found.version
+        return {}
+    return {name: Published(int(each.value), each.version) for name, each in task.runtime.published.items()}
 
 
 def _is_same(earlier: list[JournalEvent], current: list[JournalEvent]) -> bool:
@@ -298,7 +307,7 @@ class WorkflowChannel:
         observed = ObservedAttempt(
             attempt, (host.id, host.boot_id), self.timeline.now, restarts, _read_journal(host, task)
         )
-        observed.published, _ = read_published(host.live_peer.machine.tasks.get(task))
+        observed.published, _ = read_published(host.live_peer.machine.tasks.get(task)).get(PUBLISHED, (0, 0))
         if attempt.resumed_fence in self.log.attempts:
             observed.execution = self.log.attempts[attempt.resumed_fence].execution
         self.running[task] = self.log.attempts[attempt.fence] = observed

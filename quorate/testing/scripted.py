@@ -26,6 +26,9 @@ from quorate.netsim.world.workflows import (
     ASYNC_WORKFLOW,
     DIVERGED_INDEX,
     PUBLISHED,
+    PUBLISHED_GROUP,
+    PUBLISHED_SERVED,
+    READ_STEP,
     SIGNAL,
     SYNC_WORKFLOW,
     UPDATE,
@@ -52,6 +55,8 @@ _CHANNEL = contextvars.ContextVar[WorkflowChannel]("quorate_simulated_process")
 number = workflows.Signal(SIGNAL, int)
 item = workflows.Update(UPDATE, int, str)
 action_index = workflows.Published(PUBLISHED, int)
+group_index = workflows.Published(PUBLISHED_GROUP, int)
+served_index = workflows.Published(PUBLISHED_SERVED, int)
 
 
 class Token(msgspec.Struct):
@@ -176,6 +181,8 @@ class _Performer:
         is_removed = first.attempt.fence % 2 and self.index == first.published
         if self.index % 3 and not is_removed:
             action_index.set(self.index)
+            group_index.set(self.index // 3)
+            self._context.progress(self.index)
             self.execution.published = self.index
 
     def _register_compensation(self, undo: workflows.Saga) -> None:
@@ -237,9 +244,12 @@ class _Performer:
         self.execution.signals.append(value)
         self._see(self.label, value=value)
 
-    def serve(self, request: workflows.UpdateRequest[int, str]) -> None:
+    def serve(self, request: workflows.UpdateRequest[int, str], *, runs_step: bool = False) -> None:
         self.execution.served[self.index] = request.value
         self._see(self.label, value=request.value)
+        if runs_step:
+            self.see_step(work(*self.describe_step("handle", READ_STEP)), READ_STEP)
+        served_index.set(self.index)
         request.reply(self.label)
 
     def see_timer(self, started_ms: int) -> None:
@@ -279,6 +289,8 @@ def _perform(performer: _Performer, action: WorkflowAction) -> None:
     elif action == "serve":
         with contextlib.suppress(TimeoutError):
             performer.serve(item.get(performer.script.run_s))
+    elif action == "handle":
+        _handle(performer)
     elif action == "send":
         _send(performer)
     elif action == "race":
@@ -290,6 +302,15 @@ def _perform(performer: _Performer, action: WorkflowAction) -> None:
             performer.see_child(handle.result(), suffix)
     else:
         performer.see_child(performer.submit(action).result())
+
+
+def _handle(performer: _Performer) -> None:
+    try:
+        next(as_completed([item], timeout=performer.script.run_s))
+    except TimeoutError:
+        return
+    performer.see_step(work(*performer.describe_step("handle")))
+    performer.serve(item.get(), runs_step=True)
 
 
 def _send(performer: _Performer) -> None:
@@ -345,6 +366,8 @@ async def _perform_async(performer: _Performer, action: WorkflowAction) -> None:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(performer.script.run_s):
                 performer.serve(await item)
+    elif action == "handle":
+        await _handle_async(performer)
     elif action == "send":
         await _send_async(performer)
     elif action == "race":
@@ -362,6 +385,15 @@ async def _await_step(performer: _Performer, action: WorkflowAction, suffix: str
 
 async def _await_child(performer: _Performer, action: WorkflowAction) -> None:
     performer.see_child(await performer.submit(action))
+
+
+async def _handle_async(performer: _Performer) -> None:
+    try:
+        await anext(aiter(as_completed([item], timeout=performer.script.run_s)))
+    except TimeoutError:
+        return
+    await _await_step(performer, "handle")
+    performer.serve(await item, runs_step=True)
 
 
 async def _send_async(performer: _Performer) -> None:

@@ -130,6 +130,39 @@ LONG_BACKLOG = replace(
         ),
     ),
 )
+
+
+def one_entity(name: str, params: WorkflowParams) -> Scenario:
+    return replace(UPDATED, name=name, faults=(), operations=(replace(UPDATED.operations[0], params=params),))
+
+
+CANCELLED_WITH_BACKLOG = one_entity(
+    "a workflow is cancelled while it restarts after each signal of a backlog",
+    WorkflowParams(
+        actions=(*("sleep",) * 10, *("serve", "restart") * 30),
+        run_s=0.01,
+        signals=30,
+        stop="cancel",
+        stop_s=0.0,
+        stop_at=12,
+    ),
+)
+FORCED_DURING_UPDATE = one_entity(
+    "a workflow is cancelled with force during the step of an update",
+    WorkflowParams(actions=("handle",), run_s=0.3, signals=1, stop="force", stop_s=0.45, stop_at=0),
+)
+MANY_REPLIES = one_entity(
+    "a workflow has more replies than fit into one write",
+    WorkflowParams(actions=("child",) * 150 + ("serve",) * 170, run_s=0.002, signals=170),
+)
+SERVES = one_entity(
+    "a workflow publishes before its replies",
+    WorkflowParams(actions=("sleep", "sleep", "handle", "sleep", "sleep"), signals=1),
+)
+CANCELLED_AFTER_RESTART = one_workflow(
+    "a workflow is cancelled while a child from before its restart runs",
+    WorkflowParams(actions=("step", "spawn", "restart", "long_sleep"), run_s=0.3, stop="cancel", stop_s=0.0, stop_at=3),
+)
 PUBLISHES = replace(
     one_workflow(
         "a workflow publishes around a restart",

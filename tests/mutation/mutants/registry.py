@@ -927,6 +927,16 @@ _ALL = (
     Mutant(keys.skip_lookup_of_updates, checkers=[("keys_remembered", runs.REPEATED_KEYS)]),
     Mutant(keys.trust_outdated_key_lookup, checkers=[("keys_remembered", runs.REPEATED_KEYS)]),
     Mutant(updates.drop_signals_in_successful_run, checkers=[("start_signals_delivered", runs.NEVER_SERVED)]),
+    Mutant(updates.start_step_before_reporting_read, checkers=[("start_signals_delivered", runs.FORCED_DURING_UPDATE)]),
+    Mutant(updates.write_replies_before_published_values, checkers=[("published_in_order", runs.MANY_REPLIES)]),
+    Mutant(workflows.count_versions_by_name, checkers=[("published_in_order", runs.PUBLISHES)]),
+    Mutant(workflows.continue_versions_of_first_name, checkers=[("published_in_order", runs.SERVES)]),
+    Mutant(workflows.renew_version_of_unchanged_value, checkers=[("published_in_order", runs.PUBLISHES)]),
+    Mutant(
+        workflows.put_late_signals_before_cancellation, checkers=[("restarts_invisible", runs.CANCELLED_WITH_BACKLOG)]
+    ),
+    Mutant(workflows.forget_children_on_restart, checkers=[("restarts_invisible", runs.CANCELLED_AFTER_RESTART)]),
+    Mutant(workflows.forget_progress_on_restart, checkers=[("restarts_invisible", runs.CANCELLED_AFTER_RESTART)]),
     Mutant(updates.lose_backlog_of_ended_run, checkers=[("start_signals_delivered", runs.LONG_BACKLOG)]),
     Mutant(
         updates.leave_update_with_ended_run,

@@ -6,8 +6,10 @@ from quorate.consensus.fsm.records.workflows import WorkflowRecord
 from quorate.consensus.fsm.store import backlogs, unread_signals, updates
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import workflows
+from quorate.node.workers.workflows.journal import JournalClient
 from quorate.scheduling.model.journal import FinalWrite, Replied
 from quorate.scheduling.model.task import State, Task
+from quorate.scheduling.workflows.replay import Replay
 from tests.mutation.patch import Patcher
 
 
@@ -45,6 +47,16 @@ def lose_backlog_of_ended_run(patch: Patcher) -> None:
 def leave_update_with_ended_run(patch: Patcher) -> None:
     """Tell the caller of an update that its workflow has ended, although the next run receives the update."""
     patch.setattr(updates, "move", lambda _store, _number, _run: None)
+
+
+def start_step_before_reporting_read(patch: Patcher) -> None:
+    """Start the step of an update that a race has seen earlier, while the cluster still counts it as unread."""
+    patch.setattr(JournalClient, "has_reported_reads", True)
+
+
+def write_replies_before_published_values(patch: Patcher) -> None:
+    """Write a long outbox in its original order, so that the first replies overtake the published values."""
+    patch.setattr(Replay, "move_replies_last", lambda _self: None)
 
 
 def drop_reply_before_return(patch: Patcher) -> None:

@@ -9,7 +9,8 @@ from msgspec.structs import replace
 from quorate.consensus.execution import handler_rpc
 from quorate.consensus.fsm import dispatch, idempotency
 from quorate.consensus.fsm.records.workflows import WorkflowRecord
-from quorate.consensus.fsm.store import journals
+from quorate.consensus.fsm.store import journals, unread_signals
+from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import deadlocks, failures, journal_appends, transitions, workflows
 from quorate.consensus.protocol.commands import AppendJournal, Done
@@ -34,7 +35,7 @@ from quorate.scheduling.model.journal import (
     Suspend,
     Tick,
 )
-from quorate.scheduling.model.published import Publication
+from quorate.scheduling.model.published import Publication, VersionedValue
 from quorate.scheduling.model.task import Task
 from quorate.scheduling.workflows.observations import Observations
 from quorate.scheduling.workflows.published import Publications
@@ -224,6 +225,22 @@ def keep_children_on_restart(patch: Patcher) -> None:
     _restart_after(patch, lambda record: partial(setattr, record, "children", record.children))
 
 
+def forget_children_on_restart(patch: Patcher) -> None:
+    """Let the children from before a restart run on when their workflow is cancelled."""
+    _restart_after(patch, lambda record: partial(setattr, record, "earlier_children", []))
+
+
+def forget_progress_on_restart(patch: Patcher) -> None:
+    """Report no progress for a workflow that has restarted."""
+    _restart_after(patch, lambda record: partial(setattr, record, "progress", None))
+
+
+def put_late_signals_before_cancellation(patch: Patcher) -> None:
+    """Move the signals that follow a cancellation to the backlog, which the next run reads without waiting."""
+    carry = unread_signals._carry_cancellation
+    patch.setattr(unread_signals, "_carry_cancellation", lambda store, record: (record.length, carry(store, record)[1]))
+
+
 def deliver_outcome_of_stopping_child(patch: Patcher) -> None:
     """Tell a workflow that its child was cancelled while the child's handler is still running."""
     patch.setattr(transitions, "withhold_outcome", lambda _store, _task, _call: False)
@@ -274,6 +291,44 @@ def keep_published_moments_on_restart(patch: Patcher) -> None:
         record.published_moments = moments
 
     patch.setattr(workflows, "restart", mutated)
+
+
+def _choose_versions(patch: Patcher, choose: Callable[[dict[str, VersionedValue], str, bytes], int]) -> None:
+    """Give each written value the version that `choose` returns for the earlier values, its name and its data."""
+    publish = workflows.publish
+
+    def mutated(store: Store, task: Task, record: WorkflowRecord, publications: dict[str, Publication]) -> None:
+        old = runtime_of(task).published or {}
+        publish(store, task, record, publications)
+        new = {name: VersionedValue(each.value, choose(old, name, each.value)) for name, each in publications.items()}
+        runtime_of(task).published = old | new
+
+    patch.setattr(workflows, "publish", mutated)
+
+
+def count_versions_by_name(patch: Patcher) -> None:
+    """Give each name its own sequence of versions, so that a reader of all values misses a change."""
+
+    def choose(old: dict[str, VersionedValue], name: str, value: bytes) -> int:
+        return old[name].version + (old[name].value != value) if name in old else 1
+
+    _choose_versions(patch, choose)
+
+
+def continue_versions_of_first_name(patch: Patcher) -> None:
+    """Derive the next version from the first published name, and not from the one that has changed last."""
+
+    def choose(old: dict[str, VersionedValue], name: str, value: bytes) -> int:
+        if name in old and old[name].value == value:
+            return old[name].version
+        return old[min(old)].version + 1 if old else 1
+
+    _choose_versions(patch, choose)
+
+
+def renew_version_of_unchanged_value(patch: Patcher) -> None:
+    """Give a value a new version whenever it is written, which wakes its readers for nothing."""
+    _choose_versions(patch, lambda old, _name, _value: 1 + max([each.version for each in old.values()], default=0))
 
 
 def resume_after_any_attempt(patch: Patcher) -> None:

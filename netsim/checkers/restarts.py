@@ -1,0 +1,79 @@
+"""Check that the restart of a scripted workflow hides nothing from its clients.
+
+Invariants:
+- Unless it is retried, a workflow reads no signal that arrived after its cancellation. No script reads in its cleanup.
+- The children of a cancelled workflow are cancelled, including those from before a restart.
+- The progress of a workflow does not disappear.
+"""
+
+from quorate.consensus.protocol.events import TaskEvent
+from quorate.netsim.checkers.core.checker import TaskEventChecker
+from quorate.netsim.world.host import SimHost
+from quorate.netsim.world.workflows import SIGNAL, UPDATE, WORKFLOWS
+from quorate.scheduling.model.journal import Called, CancelRequested, Signalled
+from quorate.scheduling.model.task import State, TaskId
+
+
+class RestartsInvisible(TaskEventChecker):
+    name = "restarts_invisible"
+
+    _cancelled: set[TaskId] = set()
+    """The workflows that have ended as cancelled, and whose children have yet to be checked."""
+    _retried: set[TaskId] = set()
+    _children: dict[TaskId, list[TaskId]] = {}
+    _with_progress: set[TaskId] = set()
+
+    def on_task_event(self, event: TaskEvent) -> None:
+        if event.handler in WORKFLOWS and event.state is State.CANCELLED:
+            self._cancelled.add(event.task)
+        elif event.kind == "retried":
+            self._cancelled.discard(event.task)
+            self._retried.add(event.task)
+
+    def step(self, host: SimHost) -> None:
+        super().step(host)
+        log = self.world.workflows
+        if host.live_peer.machine.index < log.applied:
+            return
+        for task, _, event in self.unread(log.appended):
+            if isinstance(event, Called) and event.kind == "task":
+                self._children.setdefault(task, []).append(event.call)
+        self._check_children(host)
+        self._check_progress(host)
+
+    def _check_children(self, host: SimHost) -> None:
+        machine = host.live_peer.machine
+        for task in sorted(self._cancelled):
+            abandoned = machine._store.abandoned.records.get(task)
+            if abandoned is not None and abandoned.to_cancel:
+                continue
+            self._cancelled.remove(task)
+            for child in filter(None, map(machine.tasks.get, self._children.get(task, ()))):
+                if child.runtime is None or not child.runtime.is_cancelling:
+                    raise self.violation(f"workflow {task} was cancelled, but its child {child.id} continues")
+
+    def _check_progress(self, host: SimHost) -> None:
+        for record in filter(None, map(host.live_peer.machine.workflows.get, self.world.workflows.journals)):
+            if record.progress is not None:
+                self._with_progress.add(record.task)
+            elif record.task in self._with_progress:
+                raise self.violation(f"workflow {record.task} has lost its progress")
+
+    def end(self) -> None:
+        late = self._list_late_signals()
+        for execution in self.world.workflows.executions:
+            for name, values in ((SIGNAL, execution.signals), (UPDATE, execution.served.values())):
+                for value in values:
+                    if (execution.task, name, value) in late and execution.task not in self._retried:
+                        raise self.violation(f"workflow {execution.task} read {name} {value} after its cancellation")
+
+    def _list_late_signals(self) -> set[tuple[TaskId, str, int]]:
+        late = set()
+        for task, journal in self.world.workflows.list_journals():
+            is_cancelled = False
+            for event in journal:
+                is_cancelled |= isinstance(event, CancelRequested)
+                # The entry of a signal from the backlog does not show when it arrived. An erased value is `null`.
+                if is_cancelled and isinstance(event, Signalled) and not event.backlog_number and event.value.isdigit():
+                    late.add((task, event.name, int(event.value)))
+        return late
