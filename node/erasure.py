@@ -1,4 +1,4 @@
-"""The part of an erasure that concerns the history database, the task logs and the inbox of large values.
+"""The part of an erasure that concerns the history, the task logs, the inbox of large values and the rollback copy.
 
 Invariant: a failure, such as a lack of disk space, is logged and tried again. It never stops the peer.
 """
@@ -7,11 +7,13 @@ import asyncio
 import errno
 import sqlite3
 from collections.abc import Callable
+from pathlib import Path
 
 import structlog
 
 from quorate.consensus.fsm.resources.blobs import ERASURE_UPLOAD_MS
 from quorate.consensus.peer import Peer
+from quorate.node.admin import rollback_copy
 from quorate.node.disk.blobs import BlobDirectory
 from quorate.node.history import SqliteHistory
 from quorate.node.history.database import HistoryError
@@ -29,11 +31,14 @@ log = structlog.get_logger("quorate.erasure")
 class FileEraser:
     """Implements `Eraser.erase_other_files`."""
 
-    def __init__(self, peer: Peer, history: SqliteHistory, task_logs: TaskLogStore, blobs: BlobDirectory) -> None:
+    def __init__(
+        self, peer: Peer, history: SqliteHistory, task_logs: TaskLogStore, blobs: BlobDirectory, data: Path
+    ) -> None:
         self._peer = peer
         self._history = history
         self._task_logs = task_logs
         self._blobs = blobs
+        self._data = data
         self._task: asyncio.Task[None] | None = None
 
     def start(self, on_done: Callable[[], None]) -> None:
@@ -46,6 +51,7 @@ class FileEraser:
     async def _run(self, on_done: Callable[[], None]) -> None:
         while True:
             try:
+                await asyncio.to_thread(rollback_copy.discard, self._data)
                 await self._task_logs.erase(self._is_obsolete)
                 await self._erase_inbox()
                 await self._erase_history()

@@ -23,6 +23,7 @@ from quorate.consensus.raft.core.pysyncobj_adapter import UnauditedEngineError
 from quorate.consensus.raft.core.recovery import MissingSnapshotError
 from quorate.consensus.storage.snapshot import InvalidSnapshotError
 from quorate.consensus.storage.wal_recovery import CorruptWalError, ForeignWalError
+from quorate.node.admin import rollback_copy
 from quorate.node.config import ClusterConfig
 from quorate.node.disk.directory import DirectoryInUseError
 from quorate.node.handlers.registry import HandlerModuleError
@@ -53,6 +54,7 @@ DATA_DIRECTORY_ERRORS = (
     DirectoryInUseError,
     HistoryError,
     SelfTestError,
+    rollback_copy.RollbackError,
 )
 ENVIRONMENT_ERRORS = (HandlerModuleError, PluginError, UnauditedEngineError, UntrustedCertificateError, OSError)
 
@@ -88,7 +90,11 @@ def run(
             create_node = partial(Node, config, peer_id, logging=logging, bootstrap=bootstrap)
             return runner.run(_run(create_node, on_loaded, require_worker=require_worker))
     except DATA_DIRECTORY_ERRORS as error:
-        hint = f"The log and snapshots in {config.peer(peer_id).data} were not modified."
+        data = config.peer(peer_id).data
+        hint = f"The log and snapshots in {data} were not modified."
+        is_incompatible = isinstance(error, IncompatibleDataDirError | HistoryError)
+        if is_incompatible and rollback_copy.find_writer(data / rollback_copy.DIRECTORY_NAME):
+            hint += " To return to the data from before the last upgrade, see `quorate snapshot rollback --help`."
         raise StartupError(peer_id, str(error), hint) from error
     except ENVIRONMENT_ERRORS as error:
         hint = "Fix the error and restart the peer. No data was modified."

@@ -38,6 +38,7 @@ from quorate.consensus.raft.core.identity import NAME as IDENTITY_FILE
 from quorate.consensus.raft.core.identity import ForeignDataDirError
 from quorate.consensus.raft.core.recovery import DataDirContents
 from quorate.consensus.status import ReadinessCheck
+from quorate.node.admin import rollback_copy
 from quorate.node.config import ClusterConfig
 from quorate.node.disk import blobs
 from quorate.node.disk.backend import StorageFactory
@@ -178,9 +179,12 @@ class Node:
         """
         self._tls = _load_tls(self.config, self.me.id)
         try:
+            rollback_copy.check_finished(self.me.data)
             has_data = _has_data(self.me.data)
             contents = self._open_disk() if has_data else None  # An incompatible build must not run any hook.
             await self._installation.verify(has_data=has_data)
+            if has_data:
+                self._update_rollback_copy()
             self.pool.peer_problem = self._installation.problem
             worker_deadline = self._loop.time() + FIRST_WORKER_WAIT_S
             # A peer that has data loads it and catches up while its first worker starts.
@@ -207,6 +211,12 @@ class Node:
         if contents is not None and contents.snapshot is not None:
             gc.collect()  # Free the state of the verification, which has cycles, before it is loaded again.
         return contents
+
+    def _update_rollback_copy(self) -> None:
+        if self.config.upgrades_unattended:
+            rollback_copy.keep(self.me.data, self.settings.build, self.config.limits.free_disk_bytes)
+        elif not self.config.is_lone:
+            rollback_copy.discard(self.me.data)  # Rolling back one member would fork its cluster.
 
     def _open_peer(self, contents: DataDirContents | None) -> StartupRecovery:
         loop, data, entropy = self._loop, self.me.data, SecureEntropy()
@@ -254,7 +264,7 @@ class Node:
         task_logs = TaskLogStore(self.pool.settings.task_log_directory, self.config.limits)
         self._services.callback(task_logs.close)
         task_logs.open(partial(is_obsolete, self.peer))
-        file_eraser = FileEraser(self.peer, self.history, task_logs, self.blobs.files)
+        file_eraser = FileEraser(self.peer, self.history, task_logs, self.blobs.files, self.me.data)
         self._services.callback(file_eraser.close)
         self.peer.eraser.erase_other_files = file_eraser.start
         self._telemetry = TelemetryExchange(self.peer, task_logs, self.pool.find_progress)

@@ -47,7 +47,7 @@ LEVELS: Mapping[int, FeatureLevel] = {}
 """The additions of each level after the first."""
 
 OLDEST, NEWEST = 1, max(LEVELS, default=1)
-"""The range of feature levels that this version supports."""
+"""The range of feature levels that this version supports. Only a major version may raise `OLDEST`."""
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(commands.Command).decode

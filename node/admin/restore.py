@@ -1,4 +1,4 @@
-"""Start a new cluster from a surviving peer's data or from a backup.
+"""Start a new cluster from a surviving peer's data, from a backup or from the copy for a rollback.
 
 Invariants:
 - All input is validated before anything is written.
@@ -10,16 +10,18 @@ import time
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
-from typing import TypeVar
+from typing import TypeVar, cast
 
 from quorate.consensus.admin import restore as admin_restore
 from quorate.consensus.admin.backup import BackupContents, verify_backup
 from quorate.consensus.compatibility.startup import describe_writer, verify_data_dir
 from quorate.consensus.fsm.recovery import LATEST_MS
 from quorate.consensus.protocol.messages import BlobChunk
+from quorate.consensus.protocol.ports import Disk
 from quorate.consensus.raft.core.identity import DiskIdentity
 from quorate.consensus.replica.settings import PeerSettings
 from quorate.consensus.storage import backup_format
+from quorate.node.admin import rollback_copy
 from quorate.node.config import ClusterConfig
 from quorate.node.config.files import read_disk_identity
 from quorate.node.disk import blobs
@@ -27,7 +29,7 @@ from quorate.node.disk.directory import LockedDirectory
 from quorate.node.history.database import FILE_NAME, open_for_writing
 from quorate.node.history.writer import HistoryBatch, HistoryWriter
 from quorate.node.system.build import BUILD, RUNTIME
-from quorate.node.system.data_directory import LOCK_NAME
+from quorate.node.system.data_directory import LOCK_NAME, DirectoryReader
 from quorate.scheduling.model.hlc import EARLIEST_PLAUSIBLE_MS
 
 T = TypeVar("T")
@@ -51,10 +53,46 @@ def recover(config: ClusterConfig, peer_id: str) -> None:
     """Force a new cluster with this peer as its only voter. Raises the same errors as `read_last_entry`."""
     wall_ms = _plausible_wall_ms()
     with closing(LockedDirectory(config.peer(peer_id).data)) as directory:
+        rollback_copy.check_finished(config.peer(peer_id).data)
         identity = _require_identity(config, peer_id)
         verify_data_dir(directory, _offline_settings(config, peer_id), is_recovery=True)
-        for batch in admin_restore.force_new_cluster(directory, identity, secrets.token_hex(16), wall_ms):
-            directory.submit(0, batch)
+        _force_new_cluster(directory, identity, wall_ms)
+
+
+def _force_new_cluster(directory: LockedDirectory, identity: DiskIdentity, wall_ms: int) -> None:
+    for batch in admin_restore.force_new_cluster(directory, identity, secrets.token_hex(16), wall_ms):
+        directory.submit(0, batch)
+
+
+def verify_rollback_copy(config: ClusterConfig) -> float:
+    """Check that this build can roll a lone peer back, and return the Unix time at which the copy was made.
+
+    Raises:
+        RestoreError: There is no copy, or another build has written it.
+    """
+    if not config.is_lone:
+        raise RestoreError("only a lone peer keeps a copy for a rollback; see docs/operations/upgrades.md")
+    (peer,) = config.peers
+    copy = peer.data / rollback_copy.DIRECTORY_NAME
+    if not (writer := rollback_copy.find_writer(copy)):
+        raise RestoreError(f"{peer.data} has no copy from before an upgrade; restore a backup instead")
+    if writer != BUILD:
+        raise RestoreError(f"this is Quorate {BUILD}; run the command with Quorate {writer}, which wrote the copy")
+    reader = cast(Disk, DirectoryReader(copy))  # The verification never writes.
+    verify_data_dir(reader, _offline_settings(config, peer.id), is_recovery=True)
+    return copy.stat().st_mtime
+
+
+def roll_back(config: ClusterConfig) -> None:
+    """Replace a lone peer's data with the copy from before its last upgrade. Raises the same errors as `recover`.
+
+    The result is a new cluster, so that its fencing tokens are higher than those that were issued after the upgrade.
+    """
+    peer, wall_ms = config.peers[0], _plausible_wall_ms()
+    with closing(LockedDirectory(peer.data)) as directory:
+        verify_rollback_copy(config)
+        with rollback_copy.put_back(peer.data):
+            _force_new_cluster(directory, _require_identity(config, peer.id), wall_ms)
 
 
 def _offline_settings(config: ClusterConfig, peer_id: str) -> PeerSettings:

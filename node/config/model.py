@@ -368,7 +368,7 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
     """When to enable the features of a new Quorate version after an upgrade.
 
     `automatic` enables them once all voters are upgraded. `manual` waits for `quorate cluster level raise`. The default
-    is `automatic` for a lone peer, and otherwise `manual`.
+    is `automatic` for a lone peer, which then keeps a copy for a rollback, and otherwise `manual`.
     """
     drills: DrillsConfig = DrillsConfig()
     """Fault injection allowed on this cluster."""
@@ -394,7 +394,12 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
     @property
     def raises_level(self) -> bool:
         """Whether the feature level rises without an operator."""
-        return self.is_lone if self.feature_level is None else self.feature_level == "automatic"
+        return self.feature_level == "automatic" or self.upgrades_unattended
+
+    @property
+    def upgrades_unattended(self) -> bool:
+        """Whether the peer keeps a copy for a rollback, and then raises its level. It cannot copy a plugin's data."""
+        return self.is_lone and self.storage is None and self.feature_level != "manual"
 
     @property
     def shard_map(self) -> ShardMap | None:

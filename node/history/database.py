@@ -3,7 +3,7 @@
 Invariants:
 - A missing database is recreated, so an operator can repair a corrupt one by deleting it.
 - A database that cannot be opened, is incompatible or belongs to another application is rejected and never replaced.
-- An older database is migrated in place, in one transaction, provided that its release can use the result.
+- An older database is migrated in place, in one transaction, from any earlier format.
 - A newer database is used as it is if its last migration declares that this release can use it.
 - Nothing is written outside the data directory.
 """
@@ -104,8 +104,8 @@ encoded row, and the other columns are derived from it.
 class Migration(NamedTuple):
     """The change from one format to the next.
 
-    The previous release must be able to use the result, so that an upgrade can be rolled back. A migration can thus add
-    tables, indexes and columns with a default, but can remove only what the previous release no longer uses.
+    The previous release must be able to use the result, so that a rolling upgrade can be rolled back. A migration can
+    thus add tables, indexes and columns with a default, but can remove only what the previous release no longer uses.
 
     Attributes:
         schema: The SQL statements that change the schema.
@@ -120,7 +120,7 @@ class Migration(NamedTuple):
 
 
 MIGRATIONS: dict[int, Migration] = {}
-"""The migration to each format, starting with format 2."""
+"""The migration to each format, starting with format 2. None is removed before the next major version."""
 
 
 def current_format() -> int:
@@ -256,12 +256,6 @@ def _check_format(connection: sqlite3.Connection, path: Path) -> None:
         raise HistoryError(
             f"{path} has unsupported format {stored} (this version of Quorate uses format {current_format()}); "
             "the file is unchanged, so start the peer with the version that wrote it"
-        )
-    oldest = MIGRATIONS[current_format()].oldest_format if MIGRATIONS else 1
-    if stored < oldest and _query_int(connection, "SELECT count(*) FROM span"):  # A new database starts at format 1.
-        raise HistoryError(
-            f"{path} has format {stored}, and its migration to format {current_format()} could not be rolled back; "
-            "the file is unchanged, so start the previous version again and upgrade one minor release at a time"
         )
 
 

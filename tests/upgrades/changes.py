@@ -88,3 +88,17 @@ def declare_feature_level() -> list[Patch]:
             "    return replace(_render_entry(found), principal=found.origin or found.principal)\n",
         ),
     ]
+
+
+def skip_a_release() -> list[Patch]:
+    """Add the feature levels and history formats of two releases. The old release cannot use the second format."""
+    level = f"LEVELS |= {{{NEXT_LEVEL + 1}: FeatureLevel()}}\n"
+    migrations = "".join(
+        f"MIGRATIONS[current_format() + 1] = Migration(({statement!r},), oldest_format=current_format())\n"
+        for statement in ("ALTER TABLE ended ADD COLUMN note TEXT", "CREATE INDEX ended_by_note ON ended (note)")
+    )
+    return [
+        *declare_feature_level(),
+        _insert_before("consensus/protocol/levels.py", "OLDEST, NEWEST = ", level),
+        _insert_before("node/history/database.py", "class HistoryError(", migrations),
+    ]

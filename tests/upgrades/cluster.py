@@ -110,7 +110,8 @@ class BankCluster(LiveCluster):
 
     def dismiss_customers(self) -> None:
         for name in self.customers:
-            self.processes[name].communicate(timeout=TIMEOUT_S)
+            if self.processes.exit_code(name) is None:
+                self.processes[name].communicate(timeout=TIMEOUT_S)
             assert self.processes.exit_code(name) == 0, self.log(name)
 
     def read_ledger(self, *kinds: str, subject: str | None = None) -> list[dict[str, Any]]:

@@ -55,10 +55,10 @@ def read_version(tree: Path) -> str:
     return str(tomllib.loads((tree / "pyproject.toml").read_text("utf-8"))["project"]["version"])
 
 
-def next_version() -> str:
-    """Return the minor version after that of the checkout."""
+def next_version(steps: int = 1) -> str:
+    """Return a minor version after that of the checkout."""
     major, minor, *_ = read_version(ROOT).split(".")
-    return f"{major}.{int(minor) + 1}.0"
+    return f"{major}.{int(minor) + steps}.0"
 
 
 def find_release_tag(repository: Path) -> str | None:

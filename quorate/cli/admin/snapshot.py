@@ -227,3 +227,28 @@ def restore(backup: Path, file: Path, peer_id: str | None) -> None:
     _warn_about_lost_values(summary)
     click.echo(f"Restored {summary.live_tasks} unfinished and {summary.ended_tasks} finished tasks on {peer_id}.")
     click.echo(describe_next_steps(config, peer_id))
+
+
+@snapshot.command(epilog=examples("snapshot rollback /var/lib/quorate --yes"))
+@CLUSTER_FILE_OR_DATA
+@click.option("--yes", is_flag=True, help="Perform the rollback. Without this flag, the command is a dry run.")
+def rollback(file: Path, yes: bool) -> None:
+    """Return a lone peer to its data from before the last upgrade.
+
+    FILE is the peer's data directory or its cluster file. Stop the peer, and run this command with the release that it
+    ran before the upgrade. Tasks that were submitted since the upgrade are lost, and older ones that have finished
+    since then run again. If the command is interrupted, repeat it.
+    """
+    from quorate.node.admin.restore import roll_back, verify_rollback_copy
+    from quorate.node.config.lone_peer import load_file_or_directory
+
+    config = load_file_or_directory(file)
+    with translate_storage_errors():
+        copied_at = datetime.fromtimestamp(verify_rollback_copy(config), UTC)
+        click.echo(f"The copy was made at {copied_at.isoformat(timespec='seconds')}.")
+        click.echo("Tasks that were submitted later will be lost, and tasks that finished later will run again.")
+        if not yes:
+            click.echo("This was a dry run. Add --yes to roll the peer back.")
+            return
+        roll_back(config)
+    click.echo("Rolled back. Start the peer with this release.")

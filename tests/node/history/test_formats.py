@@ -97,17 +97,12 @@ async def test_history_survives_an_upgrade_a_rollback_and_another_upgrade(harnes
 
 
 @pytest.mark.slow
-async def test_migration_that_would_prevent_a_rollback_is_rejected(harness: HistoryHarness) -> None:
+async def test_history_is_migrated_across_several_releases_at_once(harness: HistoryHarness) -> None:
     await append_and_read_all(harness, 1)
-    before = read_files(harness.directory)
-    with later_release(TRIAL, INCOMPATIBLE), pytest.raises(HistoryError, match="could not be rolled back"):
-        open_for_writing(harness.file)
-    assert read_files(harness.directory) == before
-    with later_release(TRIAL):
-        open_for_writing(harness.file).close()
     with later_release(TRIAL, INCOMPATIBLE):
         open_for_writing(harness.file).close()
         assert format_of(harness.file) == current_format()
+    assert query(harness.file, "SELECT count(size_bytes) FROM ended") == [(1,)]
 
 
 def test_schema_changes_only_through_migrations(tmp_path: Path) -> None:
