@@ -109,6 +109,7 @@ nav:
       - concepts/glossary.md
   - Operations:
       - operations/index.md
+      - operations/one-machine.md
       - operations/deployment.md
       - operations/offline.md
       - operations/dashboard.md

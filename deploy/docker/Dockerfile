@@ -11,7 +11,8 @@ COPY --from=build /opt/quorate /opt/quorate
 # A new named volume takes its owner from the directory in the image.
 RUN groupadd --gid 10001 quorate \
     && useradd --uid 10001 --gid 10001 --no-create-home --home-dir /var/lib/quorate --shell /usr/sbin/nologin quorate \
-    && install -d -o 10001 -g 10001 -m 700 /var/lib/quorate
+    && install -d -o 10001 -g 10001 -m 700 /var/lib/quorate \
+    && install -d -o 10001 -g 10001 -m 750 /run/quorate
 ENV PATH=/opt/quorate/bin:$PATH
 # Kubernetes can enforce `runAsNonRoot` only for a numeric user.
 USER 10001:10001

@@ -66,6 +66,8 @@ def _assign(section: dict[str, Any], key: str, text: str) -> None:
     *parents, name = path = key.split(".")
     if path[0] in _CLUSTER_ONLY_KEYS:
         raise ConfigError([SOURCE.problem(key, "a lone peer does not have this setting", "write a cluster file")])
+    if path[0] == "modules":
+        raise ConfigError([SOURCE.problem(key, "this setting has its own option", "use --module")])
     for parent in parents:
         if not isinstance(section.setdefault(parent, {}), dict):
             raise ConfigError([SOURCE.problem(key, f"`{parent}` is not a section", "correct the key")])

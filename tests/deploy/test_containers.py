@@ -17,6 +17,7 @@ from tests.deploy.hosts import DEPLOY, Host, Network, confine
 DOCKERFILE = (DEPLOY / "docker" / "Dockerfile").read_text("utf-8")
 (IMAGE_USER,) = re.findall(r"^USER (.*)", DOCKERFILE, re.MULTILINE)
 (ENTRYPOINT,) = map(json.loads, re.findall(r"^ENTRYPOINT (.*)", DOCKERFILE, re.MULTILINE))
+IMAGE_DIRECTORIES = {path: mode for mode, path in re.findall(r"install -d .* -m (\d+) (\S+)", DOCKERFILE)}
 SERVICES = yaml.safe_load((DEPLOY / "compose" / "compose.yaml").read_text("utf-8"))["services"]
 OBJECTS = list(yaml.safe_load_all((DEPLOY / "kubernetes" / "manifests.yaml").read_text("utf-8")))
 (STATEFUL_SET,) = [each for each in OBJECTS if each["kind"] == "StatefulSet"]
@@ -47,19 +48,20 @@ def test_kubernetes_volume_holds_all_that_the_limits_allow_without_an_alert() ->
     assert files_bytes + 4 * state_bytes + spare_bytes <= 0.9 * volume_bytes, "the file system uses up to 10% itself"
 
 
-def compose_script(name: str, volumes: Path, command: list[str]) -> str:
+def compose_script(service: dict[str, Any], volumes: Path, command: list[str]) -> str:
     """Return a script that runs a command with the user and the volumes of a Compose service."""
     mounts = []
-    for volume in SERVICES[name]["volumes"]:
+    for volume in service["volumes"]:
         source, target, *access = volume.split(":")
         path = (DEPLOY / "compose" if source.startswith(".") else volumes) / source
         if not path.exists():
             path.mkdir(parents=True)
-            if target == "/var/lib/quorate":  # The image has this directory, and Docker copies its owner.
+            if target in IMAGE_DIRECTORIES:  # Docker copies the owner and the mode.
+                path.chmod(int(IMAGE_DIRECTORIES[target], 8))
                 os.chown(path, *map(int, IMAGE_USER.split(":")))
         mounts.append((path, target, access[0] if access else "rw"))
-    variables = [f"{key}={value}" for key, value in SERVICES[name].get("environment", {}).items()]
-    return confine(["env", *variables, *command], SERVICES[name].get("user", IMAGE_USER), mounts)
+    variables = [f"{key}={value}" for key, value in service.get("environment", {}).items()]
+    return confine(["env", *variables, *command], service.get("user", IMAGE_USER), mounts)
 
 
 @pytest.mark.slow
@@ -68,19 +70,21 @@ def test_compose_services_form_a_cluster(network: Network, tmp_path: Path) -> No
     hosts = {name: network.add_host(name, f"10.0.1.{n}") for n, name in enumerate("abc", 1)}
     workstation.run("mount -t tmpfs empty /mnt")
     workstation.resolve(hosts)
-    setup = compose_script("setup", volumes, SERVICES["setup"]["entrypoint"])
+    setup = compose_script(SERVICES["setup"], volumes, SERVICES["setup"]["entrypoint"])
     workstation.run(setup)
     for name, host in hosts.items():
         host.resolve(hosts)
-        host.run(compose_script(name, volumes, ["true"]))  # Create the mount points before two commands race to do so.
-        host.start(compose_script(name, volumes, [*ENTRYPOINT, *SERVICES[name]["command"]]))
+        host.run(
+            compose_script(SERVICES[name], volumes, ["true"])
+        )  # Create the mount points before two commands race to do so.
+        host.start(compose_script(SERVICES[name], volumes, [*ENTRYPOINT, *SERVICES[name]["command"]]))
     for name, host in hosts.items():
-        host.wait_for(compose_script(name, volumes, SERVICES[name]["healthcheck"]["test"][1:]))
+        host.wait_for(compose_script(SERVICES[name], volumes, SERVICES[name]["healthcheck"]["test"][1:]))
         assert [key.name for key in volumes.glob(f"{name}-secrets/*.key")] == [f"{name}.key"]
         assert "config_warning" not in host.log()
 
     def admin(arguments: str) -> str:
-        return workstation.run(compose_script("admin", volumes, [*ENTRYPOINT, *arguments.split()]))
+        return workstation.run(compose_script(SERVICES["admin"], volumes, [*ENTRYPOINT, *arguments.split()]))
 
     assert "world" in admin("submit builtin.echo hello=world --wait")
     token = admin("tokens create /etc/quorate/cluster.yaml operator").strip()

@@ -1,6 +1,5 @@
 """Execute the three-host deployment guide, with stand-ins for `ssh` and `systemctl`."""
 
-import configparser
 import json
 import re
 import shlex
@@ -32,13 +31,16 @@ def block(heading: str, start: str = "# On ") -> str:
     return str(next(text for text in blocks if text.startswith(start)))
 
 
+def read_service(unit: Path) -> dict[str, str]:
+    """Return the settings of a unit. The keys of its sections do not overlap."""
+    return dict(re.findall(r"^(\w+)=(.*)", unit.read_text("utf-8"), re.MULTILINE))
+
+
 def start_enabled_unit(host: Host) -> tuple["subprocess.Popen[bytes]", float]:
     """Start the unit that the guide enabled. Return the process and the time that it may take to stop."""
     enabled = re.fullmatch(r"enable --now (\w+)@(\w+)\n", (host.directory / "systemctl.log").read_text())
     assert enabled is not None
-    unit = configparser.ConfigParser(interpolation=None)
-    unit.read_string(host.path(f"/etc/systemd/system/{enabled[1]}@.service").read_text())
-    service = unit["Service"]
+    service = read_service(host.path(f"/etc/systemd/system/{enabled[1]}@.service"))
     state = f"/var/lib/{service['StateDirectory']}"
     command = shlex.split(service["ExecStart"].replace("%i", enabled[2]))
     script = confine(command, f"{service['User']}:{service['Group']}", [(Path(state), state, "rw")])

@@ -23,8 +23,9 @@ HEALTH_CHECK_S = 60
 
 class Server:
     def __init__(self, directory: Path) -> None:
-        shutil.copy(EXAMPLE / "main.py", directory)
         self.cluster = LiveCluster(directory, "a")
+        for name in ("main.py", "cluster.yaml"):
+            shutil.copy(EXAMPLE / name, directory)
         (self.port,) = free_ports(1)
 
     def start(self) -> None:

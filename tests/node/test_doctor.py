@@ -49,6 +49,21 @@ def with_address(config: ClusterConfig, number: int, **addresses: Address) -> Cl
     return structs.replace(config, peers=tuple(peers))
 
 
+@pytest.mark.parametrize(
+    ("peer", "more", "level"),
+    [
+        ("", "", "ok"),
+        (", http: '127.0.0.1:1'", "", "warning"),
+        (", http: '127.0.0.1:1', socket: a.sock", "", "warning"),
+        (", http: '127.0.0.1:1', raft: '127.0.0.1:2'", "", "warning"),
+        (", http: '127.0.0.1:1'", "tokens: {file: tokens.yaml}", "ok"),
+    ],
+)
+def test_port_without_authentication_is_reported_as_open(tmp_path: Path, peer: str, more: str, level: str) -> None:
+    (tmp_path / "cluster.yaml").write_text(f"cluster: web\npeers: [{{id: a, data: data{peer}}}]\n{more}")
+    assert found(doctor.diagnose(tmp_path / "cluster.yaml", "a"), "access to the API").level == level
+
+
 @contextmanager
 def stub_http_server(
     status: int = 200,

@@ -72,13 +72,13 @@ def test_lone_peer_skips_a_release_unattended_and_rolls_back(machine: LoneBank, 
         saver.read(bank.last_receipt, timeout=TIMEOUT_S)
         payment = client.submit(bank.pay, "rent")
         receipt = payment.result(TIMEOUT_S)
-        client.kv.put("written by", "old")
+        client.kv.put("writer", "old")
         machine.kill("a")
 
         machine.launch("a", later)
         eventually(lambda: client.cluster().level == LAST_LEVEL, TIMEOUT_S, "the level rises by itself")
-        client.kv.put("written by", "later")
-        assert client.kv.get("written by").principal == changes.ORIGIN
+        client.kv.put("writer", "later")
+        assert client.kv.get("writer").principal == changes.ORIGIN
         assert client.task(payment.id).result(TIMEOUT_S) == receipt
         finish_saver(client, saver.id)
         fence = max(take_fence(client) for _ in range(50))
@@ -97,7 +97,7 @@ def test_lone_peer_skips_a_release_unattended_and_rolls_back(machine: LoneBank, 
         rolled_back = machine.run_cli(old, *rollback, "--yes")
         assert rolled_back.returncode == 0, rolled_back
         machine.launch("a", old)
-        assert client.kv.get("written by").value == "old"
+        assert client.kv.get("writer").value == "old"
         assert client.cluster().level == changes.NEXT_LEVEL - 1
         assert take_fence(client) > fence
         assert client.task(payment.id).result(TIMEOUT_S) == receipt

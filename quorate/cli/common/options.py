@@ -23,7 +23,7 @@ class Seconds(click.FloatRange):
 
 
 EXISTING_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
-DIRECTORY = click.Path(file_okay=False, path_type=Path)
+DIRECTORY = click.Path(file_okay=False, readable=False, path_type=Path)
 FILE_OR_DIRECTORY = click.Path(exists=True, path_type=Path)
 CLUSTER_FILE_OR_DATA = click.argument("file", envvar="QUORATE_FILE", type=FILE_OR_DIRECTORY)
 """A cluster file, or the data directory of a lone peer."""

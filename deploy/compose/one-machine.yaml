@@ -1,0 +1,46 @@
+# A lone peer and a web server that share a Unix socket. See docs/operations/one-machine.md.
+name: shop
+
+x-container: &container
+  # Your image, derived from that of Quorate as deploy/README.md shows.
+  image: shop:latest
+  init: true
+  restart: unless-stopped
+  read_only: true
+  tmpfs: [/tmp]
+  cap_drop: [ALL]
+  security_opt: ["no-new-privileges:true"]
+
+services:
+  peer:
+    <<: *container
+    # The port is for the dashboard, and requires a token. Remove --http and `ports` if you do not need it.
+    command: [peer, --module, shop.tasks, --socket, /run/quorate/quorate.sock, --http, "0.0.0.0:8101"]
+    environment: {QUORATE_DATA: /var/lib/quorate/a}
+    ports: ["127.0.0.1:8101:8101"]
+    volumes:
+      - data:/var/lib/quorate
+      - socket:/run/quorate
+    # Shutdown takes at most `timeouts.shutdown_s` (10 s) plus 5 s, and Docker's default is 10 s.
+    stop_grace_period: 60s
+    ulimits:
+      nofile: 65536
+    healthcheck:
+      test: [CMD, quorate, status]
+      interval: 60s
+      timeout: 20s
+      start_period: 60s
+
+  web:
+    <<: *container
+    entrypoint: [python3, -m, shop.web]
+    # Any user in the peer's group can use the socket.
+    user: "1000:10001"
+    environment: {QUORATE_ENDPOINTS: "unix:/run/quorate/quorate.sock"}
+    ports: ["8000:8000"]
+    volumes:
+      - socket:/run/quorate:ro
+
+volumes:
+  data:
+  socket:
