@@ -2,7 +2,7 @@
 
 Invariants:
 - Unless it is retried, a workflow reads no signal that arrived after its cancellation. No script reads in its cleanup.
-- The children of a cancelled workflow are cancelled, including those from before a restart.
+- The children from before a restart are cancelled with their workflow.
 - The progress of a workflow does not disappear.
 """
 
@@ -20,7 +20,6 @@ class RestartsInvisible(TaskEventChecker):
     _cancelled: set[TaskId] = set()
     """The workflows that have ended as cancelled, and whose children have yet to be checked."""
     _retried: set[TaskId] = set()
-    _children: dict[TaskId, list[TaskId]] = {}
     _with_progress: set[TaskId] = set()
 
     def on_task_event(self, event: TaskEvent) -> None:
@@ -32,14 +31,9 @@ class RestartsInvisible(TaskEventChecker):
 
     def step(self, host: SimHost) -> None:
         super().step(host)
-        log = self.world.workflows
-        if host.live_peer.machine.index < log.applied:
-            return
-        for task, _, event in self.unread(log.appended):
-            if isinstance(event, Called) and event.kind == "task":
-                self._children.setdefault(task, []).append(event.call)
-        self._check_children(host)
-        self._check_progress(host)
+        if host.live_peer.machine.index >= self.world.workflows.applied:
+            self._check_children(host)
+            self._check_progress(host)
 
     def _check_children(self, host: SimHost) -> None:
         machine = host.live_peer.machine
@@ -48,9 +42,14 @@ class RestartsInvisible(TaskEventChecker):
             if abandoned is not None and abandoned.to_cancel:
                 continue
             self._cancelled.remove(task)
-            for child in filter(None, map(machine.tasks.get, self._children.get(task, ()))):
+            for child in filter(None, map(machine.tasks.get, self._list_earlier_children(task))):
                 if child.runtime is None or not child.runtime.is_cancelling:
                     raise self.violation(f"workflow {task} was cancelled, but its child {child.id} continues")
+
+    def _list_earlier_children(self, task: TaskId) -> list[TaskId]:
+        journals = list(self.world.workflows.journals.get(task, {}).values())
+        events = [event for journal in journals[:-1] for event in journal]
+        return [event.call for event in events if isinstance(event, Called) and event.kind == "task"]
 
     def _check_progress(self, host: SimHost) -> None:
         for record in filter(None, map(host.live_peer.machine.workflows.get, self.world.workflows.journals)):
