@@ -101,6 +101,7 @@ class JournalEntryInfo(msgspec.Struct, omit_defaults=True):
         next_run: The workflow that received those signals instead. Only the first 16 keep their `value` here.
         problem: Why the value of that signal does not have the signal's type.
         reason: The reason for the cancellation request.
+        restarts: How often the workflow has restarted since that request.
         stack: Where the workflow or its step was when the attempt timed out.
         skip: Whether the operator who released the workflow skipped its failed compensation.
         accept: The step or task whose other arguments the operator accepted.
@@ -144,6 +145,7 @@ class JournalEntryInfo(msgspec.Struct, omit_defaults=True):
     next_run: str = ""
     problem: str = ""
     reason: str = ""
+    restarts: int = 0
     stack: str = ""
     skip: bool = False
     accept: str = ""

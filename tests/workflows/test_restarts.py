@@ -2,13 +2,14 @@
 
 import asyncio
 import contextlib
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 import quorate
 from quorate.scheduling.model.journal import MAX_CANCELLED_RESTARTS
-from quorate.testing import Cluster
+from quorate.testing import Cluster, replay_journals, save_journal
 
 pytestmark = [pytest.mark.sampled, pytest.mark.exhaustive]
 
@@ -136,6 +137,21 @@ def test_total_timeout_ends_a_workflow_that_only_restarts(cluster: Cluster, is_a
     error = cluster.info(handle.id).error
     assert error is not None
     assert error.type == "TotalTimeout"
+
+
+def test_journal_with_a_carried_cancellation_can_be_saved_and_replayed(
+    cluster: Cluster, counter: Any, tmp_path: Path
+) -> None:
+    handle = counter.submit(True)
+    handle.update(add, 1)
+    cluster.pause("handler", counter.name)
+    send(handle, "ab")
+    handle.cancel()
+    send(handle, "c")
+    cluster.resume("handler", counter.name)
+    handle.exception()
+    save_journal(cluster, handle.id, tmp_path)
+    replay_journals(tmp_path, counter)
 
 
 def test_parent_cancels_a_child_that_restarts(cluster: Cluster) -> None:
