@@ -29,6 +29,7 @@ from quorate.client.protocol.tasks import (
     build_signal,
     build_update,
 )
+from quorate.connections.callers import HANDLER_LISTENERS
 from quorate.conversion.converter import join_arguments
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.conversion.plain import ConversionError
@@ -304,6 +305,8 @@ class ConfiguredTask(Generic[P, R_co]):
     def to_template(self) -> dict[str, Any]:
         """Build a task request without arguments, to which a ready-made workflow adds them."""
         handler = self.handler
+        for listener in HANDLER_LISTENERS:
+            listener(handler)
         retry = handler.retry and normalize_retry(handler.retry)
         declared = {"queue": handler.queue, "priority": handler.priority, "timeout": handler.timeout_s, "retry": retry}
         given = {name: value for name, value in declared.items() if value is not None}

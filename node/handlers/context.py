@@ -164,6 +164,8 @@ class Context:
     """Internal check of the peer's lease, which unlike `lost` reflects a renewal. Without it, a loss is final."""
     unreadable_blobs: Mapping[BlobId, ValueLostError] | None = None
     """Internal record of the blobs for which an async attempt has already waited in vain."""
+    is_in_test_mode = False
+    """Whether the attempt runs in a test mode. It then shares the test's connections, which cleanup must leave open."""
     is_dry_run = False
     """Internal mark of an attempt that only checks new code, whose failures are therefore not reported."""
     _deadline: Deadline | None = None

@@ -54,6 +54,8 @@ class ClientOptions(TypedDict, total=False):
 
 
 simulated_clusters: list[Client] = []
+test_modes: list[Callable[[], Client | None]] = []
+"""For each enclosing test mode, a function that returns its simulated cluster, or None if the mode is "off"."""
 _configured: Client | None = None
 _django_finder: ClientFinder | None = None
 
@@ -82,17 +84,31 @@ def configure(endpoints: str | Sequence[str] | None = None, **options: Unpack[Cl
 
 def find_client() -> tuple[Client, Mapping[str, str]]:
     """Return the default client, and the fields that it adds to a task request that lacks them."""
-    for client in (*reversed(simulated_clusters), _configured):
-        if client is not None:
-            return client, {}
+    if simulated_clusters:
+        return simulated_clusters[-1], {}
+    if _configured is not None:
+        return find_test_client() or _configured, {}
     if (from_django := _find_django_client()) is not None:
         return from_django
+    if (simulated := find_test_client()) is not None:
+        return simulated, {}
     if not (endpoints := os.environ.get("QUORATE_ENDPOINTS")):
         for peer in EMBEDDED_PEERS[-1:]:
             return _create_client(peer.endpoints, peer.ca), {}
         if data := os.environ.get("QUORATE_DATA"):
             return _create_client((locate_peer(data),), None), {}
     return _create_client(endpoints or None, None), {}
+
+
+def find_test_client() -> Client | None:
+    """Return the simulated cluster that replaces the application's own during a test, if there is one."""
+    if simulated_clusters:
+        return simulated_clusters[-1]
+    return test_modes[-1]() if test_modes else None
+
+
+def list_configured_middleware() -> tuple[Hook, ...]:
+    return () if _configured is None else tuple(_configured._core.middleware)
 
 
 @functools.lru_cache(maxsize=1)

@@ -1,7 +1,7 @@
 """Tell the clients of a process about its handlers and embedded peers, without making them import the server."""
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop
@@ -20,6 +20,10 @@ RETURN_HOOKS: list[Callable[[], None]] = []
 """These run before a client's blocking call or a handler's `print` returns, so a worker can interrupt the handler."""
 TASK_FINDERS: list[Callable[[], str]] = []
 """Each worker in this process adds a function that returns the ID of the calling task, or an empty string."""
+HANDLER_LISTENERS: list[Callable[[Any], None]] = []
+"""These receive each handler for which a task request is built, so that a test mode needs no registration."""
+FAILURE_LISTENERS: list[Callable[[str], None]] = []
+"""These receive the ID of each failed task whose error a caller gets, so that a test mode can report the others."""
 
 
 def find_calling_task() -> str:

@@ -1,6 +1,7 @@
-"""Test your handlers on a simulated cluster that runs the real peer code with virtual time and seeded faults.
+"""Test your application and its handlers on a simulated cluster that runs the real peer code in virtual time.
 
-Installing Quorate provides the pytest fixture `cluster`. Without pytest, use `with Cluster(seed=1) as cluster:`.
+`set_mode` makes an existing suite run or record the tasks that it submits. To inject faults, use the pytest fixture
+`cluster` or, without pytest, `with Cluster(seed=1) as cluster:`.
 """
 
 from importlib import import_module
@@ -18,6 +19,8 @@ if TYPE_CHECKING:
     from quorate.testing.journals.files import JournalError
     from quorate.testing.ledger import Ledger, LedgerFenceError
     from quorate.testing.lockstep import HandlerStuckError, PeerDied, WrongThreadError
+    from quorate.testing.modes.helpers import current_cluster, run_tasks, submitted_tasks, take_failures
+    from quorate.testing.modes.selection import override_mode, set_mode
     from quorate.testing.workflows import NondeterminismError
 
 __all__ = [
@@ -38,10 +41,21 @@ __all__ = [
     "Violation",
     "WaitLimitError",
     "WrongThreadError",
+    "current_cluster",
+    "override_mode",
     "replay_journals",
+    "run_tasks",
     "save_journal",
+    "set_mode",
+    "submitted_tasks",
+    "take_failures",
 ]
 
+_MODE_MODULES = {
+    **dict.fromkeys(("override_mode", "set_mode"), "modes.selection"),
+    **dict.fromkeys(("current_cluster", "run_tasks", "submitted_tasks", "take_failures"), "modes.helpers"),
+}
+"""The exports that do not load the simulator."""
 _MODULES = (
     "cluster",
     "backend",
@@ -59,7 +73,8 @@ _MODULES = (
 def __getattr__(name: str) -> Any:
     if name not in __all__:
         raise AttributeError(f"module 'quorate.testing' has no attribute {name!r}")
-    modules = (vars(import_module(f"{__name__}.{module}")) for module in _MODULES)
+    candidates = [_MODE_MODULES[name]] if name in _MODE_MODULES else _MODULES
+    modules = (vars(import_module(f"{__name__}.{module}")) for module in candidates)
     return next(module[name] for module in modules if name in module)
 
 

@@ -36,6 +36,8 @@ class VirtualAttempt(LockstepThread):
         pause_count: Identifies the current pause, so that wake-ups for earlier pauses are ignored.
     """
 
+    loop_class: type[VirtualLoop] = VirtualLoop
+
     def __init__(self, attempt: Attempt, peer: str, clock: Clock) -> None:
         super().__init__(f"handler {attempt.handler} of task {attempt.task} on peer {peer}")
         self.attempt, self.peer, self.clock = attempt, peer, clock
@@ -169,7 +171,7 @@ class VirtualContext(Context):
         return "lost" if self.run.is_dead else super().find_stop_reason()
 
     def loop_factory(self) -> VirtualLoop:
-        return VirtualLoop(self.run.clock, self.run.pause_loop)
+        return self.run.loop_class(self.run.clock, self.run.pause_loop)
 
     def submit(self, handler: str | TaskRequestBuilder[...], /, *args: Any, **kwargs: Any) -> StagedHandle:
         if self.run.is_current:

@@ -69,9 +69,10 @@ class _Runner(BlockingRunner):
     def run(self, operation: Callable[[ClientCore], Coroutine[Any, Any, T]]) -> T:
         if self._host.loop.is_closed():
             raise RuntimeError("the simulated cluster is closed; create a new one")
-        self._driver.wait(lambda: True, 0.0)  # This starts the cluster and checks the calling thread.
         try:
-            return super().run(operation)
+            with self._driver.take_turn():
+                self._driver.wait(lambda: True, 0.0)  # This starts the cluster and checks the calling thread.
+                return super().run(operation)
         except RequestRejectedError as error:
             if "allow_unknown_handler" in error.detail:
                 error.add_note("In a test, register the handler with cluster.register(...).")

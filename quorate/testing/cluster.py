@@ -52,7 +52,7 @@ from quorate.testing.client import SimulatedClient
 from quorate.testing.crashes import CrashPoints
 from quorate.testing.driver import MAX_WAIT_S, WAIT_LIMIT_S, Driver
 from quorate.testing.effects import Action, Effect, ExternalSystems
-from quorate.testing.guarantees import GuaranteeChecker
+from quorate.testing.guarantees import GuaranteeChecker, are_peers_ready
 from quorate.testing.hooks import HookRunner
 from quorate.testing.idle.condition import PolledCondition, VisibleClock
 from quorate.testing.idle.skipper import IdleSkipper
@@ -95,6 +95,8 @@ class Cluster(SimulatedClient):
         ValueError: `peers` or `start` is invalid.
     """
 
+    _checks_guarantees = True
+
     def __init__(self, seed: int = 0, *, peers: int = 3, start: datetime | None = None) -> None:
         if not 1 <= peers <= MAX_PEERS:
             raise ValueError(f"peers: got {peers}, expected 1 to {MAX_PEERS}")
@@ -103,12 +105,12 @@ class Cluster(SimulatedClient):
         self.seed = seed
         self.random = random.Random(f"{seed} test")
         """A seeded random number generator for tests and handlers."""
-        self._world = World(seed, conditions=Conditions(peers=peers), trace=Trace(keep=True))
+        self._world = self._create_world(peers)
         if start is not None:
             self._world.wall_start_ms = _start_ms(start)
         for peer_host in self._world.hosts.values():
             peer_host.zones = load_zone
-        self._registry = HandlerRegistry([*BUILTIN_HANDLERS, *ready_made_workflows()])
+        self._registry = self._create_registry()
         self._hooks = HookRunner(self._registry.hooks)
         self._workers: dict[str, LockstepWorkers] = {}
         self._world.make_work = self._make_workers
@@ -119,15 +121,22 @@ class Cluster(SimulatedClient):
         self._workflows = WorkflowMonitor(self._find, self._find_unregistered, self._find_held)
         self._external = ExternalSystems(self._world, self._crashes)
         self._ledgers: dict[str, Ledger] = {}
-        self._guarantees = GuaranteeChecker(self._world)
+        self._guarantees = GuaranteeChecker(self._world) if self._checks_guarantees else None
         self._chaos: list[ChaosInjector] = []
         self._is_started = False
         self._peer_clients: dict[str, Client] = {}
         self._clock = VisibleClock(self._world)
         host = ClientHost(self._world, self._servers)
-        skipper = IdleSkipper(self._world, host.activity)
-        driver = Driver(self._world, self._external, self._crashes, self._workflows, skipper, self._ensure_started)
-        super().__init__(host, driver, host.all_peers)
+        super().__init__(host, self._create_driver(IdleSkipper(self._world, host.activity)), host.all_peers)
+
+    def _create_world(self, peers: int) -> World:
+        return World(self.seed, conditions=Conditions(peers=peers), trace=Trace(keep=True))
+
+    def _create_registry(self) -> HandlerRegistry:
+        return HandlerRegistry(list_builtin_handlers())
+
+    def _create_driver(self, skipper: IdleSkipper) -> Driver:
+        return Driver(self._world, self._external, self._crashes, self._workflows, skipper, self._ensure_started)
 
     def register(self, *handlers: Definition | ModuleType) -> None:
         """Register handlers and hooks on every peer. `builtin.echo`, `noop`, `sleep` and `fail` are always available.
@@ -160,6 +169,14 @@ class Cluster(SimulatedClient):
         self.register(*handlers)
 
     def _advertise_handlers(self) -> None:
+        info = self._world.info = self._describe_peer()
+        self._servers.declarations.update((each.name, each) for each in info.declared)
+        for host in self._world.hosts.values():
+            if host.peer is not None:
+                host.peer.describe(info)
+                self._world.wake(host.id)
+
+    def _describe_peer(self) -> PeerDescriptor:
         manifest = self._registry.manifest()
         declared = manifest.declarations
         needs = [each.options for each in declared if each.options is not None]
@@ -169,7 +186,7 @@ class Cluster(SimulatedClient):
             for constraint in options.where
             if constraint.operator in ("=", "in", "<=", ">=")
         ]
-        self._world.info = PeerDescriptor(
+        return PeerDescriptor(
             http="",
             region=dict(wanted).get(REGION, ""),
             capabilities=tuple(sorted({value for name, value in wanted if name == CAPABILITY})),
@@ -181,11 +198,6 @@ class Cluster(SimulatedClient):
             declared=declared,
             versions=manifest.versions(),
         )
-        self._servers.declarations.update((each.name, each) for each in declared)
-        for host in self._world.hosts.values():
-            if host.peer is not None:
-                host.peer.describe(self._world.info)
-                self._world.wake(host.id)
 
     def connect(self, *peers: str, **options: Any) -> Client:
         """Create another client of this cluster, with its own sessions and locks.
@@ -360,7 +372,7 @@ class Cluster(SimulatedClient):
         self._is_started = True
         for peer in self._world.ids:
             self._world.start(peer)
-        if not self._world.run_until(self._guarantees.all_peers_ready, STARTUP_TIMEOUT_S):
+        if not self._world.run_until(lambda: are_peers_ready(self._world), STARTUP_TIMEOUT_S):
             raise Violation("startup", f"the cluster did not start within {STARTUP_TIMEOUT_S:g} s", self.now)
 
     @property
@@ -625,7 +637,7 @@ class Cluster(SimulatedClient):
         Raises:
             Violation: A guarantee was broken, or the replicas did not converge.
         """
-        if self._is_started:
+        if self._is_started and self._guarantees is not None:
             self.heal()
             self._guarantees.settle(to_seconds(timeout))
             self._guarantees.check()
@@ -670,6 +682,10 @@ class Cluster(SimulatedClient):
         workers = LockstepWorkers(process, self._registry, self._hooks.variables, self._crashes, self._workflows)
         self._workers[process.host.id] = workers
         return workers
+
+
+def list_builtin_handlers() -> list[Handler]:
+    return [*BUILTIN_HANDLERS, *ready_made_workflows()]
 
 
 def _check_names(argument: str, names: Sequence[str], valid: Collection[str]) -> None:

@@ -6,6 +6,7 @@ another one may take its place, as the threads of a web framework's test client 
 
 import math
 from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 
 from quorate.errors import QuorateError
@@ -49,6 +50,10 @@ class Driver:
     skipper: IdleSkipper
     ensure_started: Callable[[], None]
     wait_limit_s: float | None = None
+
+    def take_turn(self) -> AbstractContextManager[None]:
+        """Return the context of one client operation. A test mode runs tasks when it ends."""
+        return nullcontext()
 
     def wait_up_to_limit(self, condition: Callable[[], bool]) -> bool:
         """Wait until the condition holds, and return False if `Cluster.wait_limit` is reached first."""

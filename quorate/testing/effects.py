@@ -170,9 +170,10 @@ class ExternalSystems:
 
     def handler_context(self) -> VirtualContext | None:
         """Return the calling handler's context, or None if the caller is not a handler."""
-        if threading.get_ident() == self._thread:
-            return None
         context = current_or_none()
+        has_turn = isinstance(context, VirtualContext) and context.run.is_current  # A test mode lends it this thread.
+        if threading.get_ident() == self._thread and not has_turn:
+            return None
         if context is not None and context.workflow is not None and context.workflow.is_in_body:
             raise RuntimeError(
                 f"the body of the workflow {context.handler} cannot use a client or an external system, because every "

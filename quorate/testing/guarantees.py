@@ -13,14 +13,15 @@ CLOCK_REPORTS_S = 2.0
 """The time that the peers get to report corrected clocks to the leader, which follows their median."""
 
 
+def are_peers_ready(world: World) -> bool:
+    """Return whether every peer is running and has a valid session lease."""
+    return all(host.has_lease for host in world.hosts.values())
+
+
 class GuaranteeChecker:
     def __init__(self, world: World) -> None:
         self._world = world
         self._watch = InvariantMonitor(world, ClientRecord(), APPLICATION_CHECKERS)
-
-    def all_peers_ready(self) -> bool:
-        """Return whether every peer is running and has a valid session lease."""
-        return all(host.has_lease for host in self._world.hosts.values())
 
     def settle(self, timeout_s: float) -> None:
         """Advance time until all replicas converge, and report a violation if they do not."""
@@ -32,7 +33,7 @@ class GuaranteeChecker:
             raise Violation("progress", text, self._world.now)
 
     def _is_settled(self) -> bool:
-        return self.all_peers_ready() and not self._watch.outstanding()
+        return are_peers_ready(self._world) and not self._watch.outstanding()
 
     def check(self) -> None:
         """Check the cluster's guarantees at the end of a test, once all replicas have the same state."""

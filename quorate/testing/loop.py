@@ -12,6 +12,7 @@ from collections.abc import Callable
 from typing import Any, TypeVar, TypeVarTuple
 
 from quorate.consensus.protocol.ports import Clock
+from quorate.node.workers.event_loops import switch_loop
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
@@ -66,7 +67,8 @@ class VirtualLoop(asyncio.SelectorEventLoop):
     ) -> asyncio.Future[T]:
         future: asyncio.Future[T] = self.create_future()
         try:
-            future.set_result(func(*args))
+            with switch_loop(None):  # As in a thread, the function sees no loop. Django's ORM checks that.
+                future.set_result(func(*args))
         # Pass every exception on to the awaiting code.
         except Exception as error:  # noqa: BLE001
             future.set_exception(error)

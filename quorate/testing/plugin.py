@@ -3,13 +3,15 @@
 Invariants:
 - Each seed is a separate test case, so a failing seed can be rerun by name.
 - Every pytest run loads this module, so it must not affect an unrelated suite. It imports none of Quorate's
-  dependencies, loads with old versions of pytest and pluggy, and wraps no test until one requests `cluster`.
+  dependencies, loads with old versions of pytest and pluggy, and wraps no test until one requests `cluster` or a
+  test mode is selected.
 """
 
 from __future__ import annotations
 
 import argparse
 import re
+import sys
 from types import FunctionType
 
 try:
@@ -63,6 +65,11 @@ def _find_fixture_name(attribute: str, value: object) -> str | None:
     if type(value) is FunctionType and "_pytestfixturefunction" in vars(value):
         return vars(value)["_pytestfixturefunction"].name or attribute
     return None
+
+
+def pytest_collection_finish(session: pytest.Session) -> None:
+    if "quorate.testing.modes.selection" in sys.modules:  # The suite uses `set_mode` or `override_mode`.
+        session.config.pluginmanager.import_plugin("quorate.testing.modes.pytest_hooks")
 
 
 def pytest_configure(config: pytest.Config) -> None:

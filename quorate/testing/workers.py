@@ -83,10 +83,10 @@ class LockstepWorkers:
     variables: contextvars.Context
     crashes: CrashPoints
     workflows: WorkflowMonitor
-    runs: dict[tuple[TaskId, int], "_Run"] = field(default_factory=dict)
+    runs: dict[tuple[TaskId, int], "TaskRun"] = field(default_factory=dict)
     pending_requests: int = 0
-    cache: WorkflowCache["_WorkflowRun"] = field(init=False)
-    unwinding: list["_WorkflowRun"] = field(default_factory=list)
+    cache: WorkflowCache["WorkflowRun"] = field(init=False)
+    unwinding: list["WorkflowRun"] = field(default_factory=list)
 
     def __post_init__(self) -> None:
         self.cache = WorkflowCache(CACHED_WORKFLOWS, sys.maxsize, lambda _task, run: run.evict())
@@ -105,10 +105,13 @@ class LockstepWorkers:
             self.process.world.after(0.0, self.report, attempt, Failed(error))
             return
         self.process.on_start(attempt)
-        self.runs[attempt.task, attempt.fence] = (_WorkflowRun if handler.is_workflow else _Run)(self, attempt, handler)
+        self.runs[attempt.task, attempt.fence] = self.create_run(attempt, handler)
+
+    def create_run(self, attempt: Attempt, handler: Handler) -> "TaskRun":
+        return (WorkflowRun if handler.is_workflow else TaskRun)(self, attempt, handler)
 
     def deliver(self, task: TaskId, fence: int, page: JournalPage) -> None:
-        if isinstance(run := self.runs.get((task, fence)), _WorkflowRun):
+        if isinstance(run := self.runs.get((task, fence)), WorkflowRun):
             run.execution.post(page)
 
     def evict(self, task: TaskId) -> None:
@@ -146,7 +149,7 @@ class LockstepWorkers:
             self.workflows.record(attempt, outcome)
 
 
-class _Run(VirtualAttempt):
+class TaskRun(VirtualAttempt):
     _outcome: AttemptOutcome | None = None
     _timeout: Failed | None = None
     """The failure of an attempt that has timed out, which replaces the handler's own outcome."""
@@ -196,7 +199,7 @@ class _Run(VirtualAttempt):
             return
         self.has_started = True
         self.resume()
-        if self._outcome is not None:
+        if self._outcome is not None and (self.attempt.task, self.attempt.fence) in self._pool.runs:
             self._finish(self._outcome)
 
     def run_body(self) -> None:
@@ -284,7 +287,7 @@ class _StartedStep:
     """Set while an async step keeps the event loop in a blocking call, as `asyncio.to_thread` does here."""
 
 
-class _WorkflowRun(_Run):
+class WorkflowRun(TaskRun):
     """Implements `Host` on one thread, which takes turns between the function, its steps and their event loop."""
 
     def __init__(self, pool: LockstepWorkers, attempt: Attempt, handler: Handler) -> None:
@@ -413,7 +416,7 @@ class _WorkflowRun(_Run):
                 self._notified = None
 
     def pause(self, seconds: float | None) -> None:
-        has_loop_work = self._tasks or self._loop_calls
+        has_loop_work = (self._tasks or self._loop_calls) and not self._is_loop_running
         if self._is_in_step and has_loop_work and asyncio._get_running_loop() is None and self.is_current:
             self._runner.run(self._pause_on_loop(seconds))
             self.interrupt_if_overdue()
@@ -421,6 +424,11 @@ class _WorkflowRun(_Run):
             self._block_loop(started, seconds)
         else:
             super().pause(seconds)
+
+    @property
+    def _is_loop_running(self) -> bool:
+        """Whether the loop of the async steps is running. A function in `asyncio.to_thread` cannot see it."""
+        return not self.is_dead and self._runner.get_loop().is_running()
 
     def _find_async_caller(self) -> _StartedStep | None:
         caller = current_or_none()

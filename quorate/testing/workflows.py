@@ -39,7 +39,8 @@ class WorkflowMonitor:
         self._find = find
         self._find_unregistered = find_unregistered
         self._find_held = find_held
-        self._waits: dict[TaskId, tuple[str, Suspend]] = {}
+        self.waits: dict[TaskId, tuple[str, Suspend]] = {}
+        """The name and the latest outcome of each workflow whose latest attempt has suspended it."""
 
     def should_replay(self, start_length: int, length: int) -> bool:
         """Return whether to suspend an attempt, given the length of the journal when it started and now."""
@@ -47,9 +48,9 @@ class WorkflowMonitor:
 
     def record(self, attempt: Attempt, outcome: AttemptOutcome) -> None:
         """Record an outcome. Raise `NondeterminismError` if the workflow has stopped diverging by chance."""
-        self._waits.pop(attempt.task, None)
+        self.waits.pop(attempt.task, None)
         if isinstance(outcome, Suspend):
-            self._waits[attempt.task] = attempt.handler, outcome
+            self.waits[attempt.task] = attempt.handler, outcome
         if isinstance(outcome, Suspend) and outcome.hold == "diverged":
             self.diverged[attempt.task] = outcome.reason
         elif not isinstance(outcome, Returned) and (reason := self.diverged.pop(attempt.task, "")):
@@ -58,7 +59,7 @@ class WorkflowMonitor:
     def describe_waits(self) -> str:
         """Return a line for each suspended workflow, starting with those that need an operator or a signal."""
         waits = []
-        for task, (name, wait) in self._waits.items():
+        for task, (name, wait) in self.waits.items():
             found = self._find(task)
             if found is None or found.state not in (State.HELD, State.BLOCKED, State.SCHEDULED):
                 continue

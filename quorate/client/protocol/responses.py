@@ -9,6 +9,7 @@ from quorate.api import tasks as tasks_api
 from quorate.api.compatibility import is_unknown_line
 from quorate.api.endpoint import Endpoint
 from quorate.api.tasks import AcceptedLineInfo, MissingTaskInfo, RejectedLineInfo, TaskInfo
+from quorate.connections.callers import FAILURE_LISTENERS
 from quorate.conversion.converter import Converter
 from quorate.conversion.exceptions.task_errors import make_task_error
 from quorate.conversion.untyped import decode_untyped
@@ -29,6 +30,8 @@ U = TypeVar("U")
 def task_error(task: TaskInfo) -> TaskFailedError | TaskCancelledError | None:
     """Return the exception for a failed or cancelled task, or None for any other state."""
     if task.state is State.FAILED:
+        for listener in FAILURE_LISTENERS:
+            listener(task.id)
         return make_task_error(task.id, msgspec.to_builtins(task.error) if task.error else {})
     if task.state is State.CANCELLED:
         stack = task.error.traceback if task.error and task.error.type == "Cancelled" else ""

@@ -170,7 +170,7 @@ class QuorateBackend(BaseTaskBackend):
     def check(self, **_kwargs: Any) -> Iterator[checks.CheckMessage]:
         """Report invalid settings to Django's system check framework, without contacting the cluster."""
         try:
-            _shared_client(self._parse_options())
+            _connect(self._parse_options())
         except ImproperlyConfigured as error:
             yield checks.Error(str(error), id="quorate.E001")
         except ValueError as error:
@@ -243,6 +243,10 @@ def _options_of(alias: str | None) -> BackendOptions | None:
 
 
 def _shared_client(options: BackendOptions) -> Client:
+    return default.find_test_client() or _connect(options)
+
+
+def _connect(options: BackendOptions) -> Client:
     if options not in _clients:
         arguments = msgspec.structs.asdict(options)
         del arguments["namespace"], arguments["enqueue_on_commit"]

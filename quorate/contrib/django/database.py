@@ -4,6 +4,7 @@ Invariants:
 - An attempt never starts with a connection that the server has closed, even without `CONN_HEALTH_CHECKS`.
 - A worker's async handlers use at most `DATABASE_THREADS` connections per database, however many of them run.
 - A cached workflow has no connection.
+- In a test mode, the connections and their query logs belong to the test, and are left as they are.
 """
 
 import sys
@@ -36,6 +37,11 @@ _threads = [_DatabaseThread() for _ in range(DATABASE_THREADS)]
 @attempt_middleware
 def manage_connections(context: Context) -> Iterator[None]:
     """Close broken and expired connections before and after a synchronous attempt."""
+    if context.is_in_test_mode:
+        for connection in connections.all(initialized_only=True):
+            _watch_queries(connection)  # The test may have connected before this module was imported.
+        yield
+        return
     if context.workflow is not None:
         # A validator or `atomic` can connect in a workflow's function, whose thread may then wait in the cache.
         yield
@@ -55,7 +61,7 @@ manage_connections.wraps_workflows = True
 
 
 @attempt_middleware
-async def manage_async_connections(_context: Context) -> AsyncIterator[None]:
+async def manage_async_connections(context: Context) -> AsyncIterator[None]:
     """Send the `sync_to_async` calls of an async attempt to the least busy database thread, and clean up there.
 
     Django's ASGI handler starts a thread for every request. With a thousand concurrent attempts, that would exceed the
@@ -63,6 +69,9 @@ async def manage_async_connections(_context: Context) -> AsyncIterator[None]:
     """
     thread = min(_threads, key=lambda thread: thread.attempts)
     async with ThreadSensitiveContext(executor=thread.executor):
+        if context.is_in_test_mode:
+            yield
+            return
         thread.attempts += 1
         try:
             await sync_to_async(_prepare_connections)(shared=thread.attempts > 1)

@@ -40,7 +40,7 @@ from quorate.scheduling.model.task import Task
 from quorate.scheduling.workflows.observations import Observations
 from quorate.scheduling.workflows.published import Publications
 from quorate.scheduling.workflows.replay import Call, Replay
-from quorate.testing.workers import LockstepWorkers, _WorkflowRun
+from quorate.testing.workers import LockstepWorkers, WorkflowRun
 from tests.mutation.patch import Patcher
 from tests.mutation.scenarios.upgrades import TRIAL_LEVEL
 
@@ -345,7 +345,7 @@ def resume_after_any_attempt(patch: Patcher) -> None:
 def continue_stale_cached_function(patch: Patcher) -> None:
     """Keep a function in the cache, and continue it, although the workflow has run elsewhere since."""
     patch.setattr(LockstepWorkers, "evict", lambda _self, _task: None)
-    patch.setattr(_WorkflowRun, "may_continue", lambda _self, _attempt, _handler: True)
+    patch.setattr(WorkflowRun, "may_continue", lambda _self, _attempt, _handler: True)
 
 
 def compensate_on_eviction(patch: Patcher) -> None:

@@ -18,7 +18,7 @@ from quorate.node.workers.workflows.body import ChildHandle
 from quorate.scheduling.model.journal import Restart
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed
 from quorate.tasks import find_workflow
-from quorate.testing.workers import LockstepWorkers, _WorkflowRun
+from quorate.testing.workers import LockstepWorkers, WorkflowRun
 from quorate.workflows import Saga
 from tests.workflows.generated import statements
 from tests.workflows.generated.campaign import check_seeds
@@ -125,11 +125,11 @@ def test_planted_bug_is_found_and_shrunk(plant: Callable[[pytest.MonkeyPatch], N
 
 
 def never_cache(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_WorkflowRun, "may_continue", lambda *_: False)
+    monkeypatch.setattr(WorkflowRun, "may_continue", lambda *_: False)
 
 
 def continue_after_deploy(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_WorkflowRun, "may_continue", lambda run, new, _: new.resumed_fence == run.attempt.fence)
+    monkeypatch.setattr(WorkflowRun, "may_continue", lambda run, new, _: new.resumed_fence == run.attempt.fence)
 
 
 def continue_stale_function(ending: type, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -148,7 +148,7 @@ def continue_stale_function(ending: type, monkeypatch: pytest.MonkeyPatch) -> No
             attempt = msgspec.structs.replace(attempt, resumed_fence=stale.attempt.fence)
         start(pool, attempt)
 
-    monkeypatch.setattr(_WorkflowRun, "evict", lambda run: run._pool.unwinding.append(run))
+    monkeypatch.setattr(WorkflowRun, "evict", lambda run: run._pool.unwinding.append(run))
     monkeypatch.setattr(LockstepWorkers, "report", report_and_note)
     monkeypatch.setattr(LockstepWorkers, "start", start_stale)
 
