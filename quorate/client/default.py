@@ -65,7 +65,8 @@ def configure(endpoints: str | Sequence[str] | None = None, **options: Unpack[Cl
 
     Without this call, the default client follows the first of these that exists: a Quorate backend in Django's `TASKS`
     setting, `QUORATE_ENDPOINTS`, the peer of this process or worker, the lone peer in the directory `QUORATE_DATA`, and
-    ports 8101-8103 on 127.0.0.1. The `cluster` fixture takes precedence over all of them and over this call.
+    ports 8101-8103 on 127.0.0.1. The `cluster` fixture and the test modes take precedence over all of them and over
+    this call.
 
     Args:
         endpoints: Peer addresses, as for `Client`.

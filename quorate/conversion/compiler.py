@@ -116,6 +116,8 @@ class Compiler:
             return self._compile_alias(origin, args, scope, bindings)
         if not isinstance(origin, type):
             raise _unsupported(annotation)
+        if origin.__module__ == "freezegun.api":  # It replaces `datetime` and `date` in every module during a test.
+            return self.compile(origin.__bases__[0], scope, bindings)
         self.has_typed_values |= origin not in _PLAIN and not issubclass(origin, dict)
         if origin in REGISTERED:
             return REGISTERED[origin]

@@ -74,9 +74,11 @@ class ModeScope:
             self.cluster.failures.check()
 
     def discard_cluster(self) -> None:
-        cluster, self.cluster = self.cluster, None
-        if cluster is not None:
-            cluster.close()
+        try:
+            if self.cluster is not None:
+                self.cluster.close()  # A stop hook may still look for the default client.
+        finally:
+            self.cluster = None
 
     def close(self) -> None:
         try:

@@ -215,13 +215,13 @@ def test_task_that_resubmits_itself_forever_raises() -> None:
     assert len(calls) == 6
 
 
-def test_timeout_interrupts_a_handler() -> None:
+def test_attempt_times_out_in_virtual_time() -> None:
     @quorate.task("modes.stubborn", timeout=10, retry=quorate.Retry(max=1))
     def stubborn() -> None:
         calls.append("start")
         try:
-            while quorate.current().attempt == 1:
-                quorate.current().sleep(1)
+            if quorate.current().attempt == 1:
+                quorate.current().sleep(3600)
         finally:
             calls.append("end")
 

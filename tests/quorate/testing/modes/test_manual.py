@@ -59,7 +59,7 @@ def test_limited_time_runs_a_task_that_repeats_forever() -> None:
 
 
 def test_paused_queue_does_not_block_the_test() -> None:
-    current_cluster().operations.pause("queue", "default/default")
+    current_cluster().pause("queue", "default/default")
     note.submit(1)
     run_tasks()
     assert calls == []

@@ -1,0 +1,32 @@
+"""The test modes in the suite of a Django project, which `django_suite` contains."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.live.postgres import PostgresServer
+
+SUITE = Path(__file__).with_name("django_suite")
+
+pytestmark = pytest.mark.slow
+
+
+def run_suite(*options: str, port: int | str = "") -> None:
+    environment = {**os.environ, "DJANGO_SETTINGS_MODULE": "suite_settings", "SUITE_DATABASE_PORT": str(port)}
+    command = [sys.executable, "-m", "django", "test", "library.checks", "--noinput", *options]
+    ran = subprocess.run(command, cwd=SUITE, env=environment, capture_output=True, text=True, check=False)
+    assert ran.returncode == 0, ran.stdout + ran.stderr
+    assert "Ran 0 tests" not in ran.stderr
+
+
+@pytest.mark.parametrize("options", [(), ("--parallel", "2")], ids=["serial", "parallel"])
+def test_suite_passes_on_sqlite_in_memory(options: tuple[str, ...]) -> None:
+    run_suite(*options)
+
+
+def test_suite_passes_on_postgresql() -> None:
+    with PostgresServer() as server:
+        run_suite(port=server.port)
