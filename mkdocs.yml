@@ -99,6 +99,7 @@ nav:
           - guide/members.md
           - guide/plugins.md
       - Testing:
+          - guide/testing.md
           - guide/simulator.md
   - Concepts:
       - concepts/guarantees.md

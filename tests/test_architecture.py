@@ -55,6 +55,8 @@ VIRTUAL_SLEEPS: dict[str, str] = {
     "tests/workflows/generated/system.py": "handlers of a simulated cluster",
     "tests/live/hosted_workflows.py": "a slow step, of which 2,000 wait at once",
     "tests/workflows/test_calls.py": "handlers of a simulated cluster",
+    "tests/live/django_suite/library/tasks.py": "handlers of a simulated cluster",
+    "tests/quorate/testing/modes/test_inline.py": "handlers of a simulated cluster",
     "tests/quorate/testing/test_cluster.py": "handlers of a simulated cluster",
     "tests/quorate/testing/test_effects.py": "handlers of a simulated cluster",
     "tests/quorate/testing/test_executor.py": "handlers of a simulated cluster",

@@ -135,6 +135,7 @@ class Context:
         cancelled: Signal that is set when the task is cancelled, the attempt times out or the peer shuts down.
         lost: Signal that is set when the peer's lease expires. Another peer may then be running the task, so external
             writes need the fencing token.
+        is_in_test_mode: Whether the attempt runs in a test mode, and so shares the connections of the test.
     """
 
     loop_factory: Callable[[], asyncio.AbstractEventLoop] | None = None
@@ -165,7 +166,6 @@ class Context:
     unreadable_blobs: Mapping[BlobId, ValueLostError] | None = None
     """Internal record of the blobs for which an async attempt has already waited in vain."""
     is_in_test_mode = False
-    """Whether the attempt runs in a test mode. It then shares the test's connections, which cleanup must leave open."""
     is_dry_run = False
     """Internal mark of an attempt that only checks new code, whose failures are therefore not reported."""
     _deadline: Deadline | None = None

@@ -53,3 +53,9 @@ def parse_formatted(name: str, data: Any) -> Any:
         return msgspec.convert(split_zone(data)[0] if kind == "datetime" else data, cls)
     except (ValueError, ArithmeticError):
         raise ConversionError(f"expected {description}, got a string in another format") from None
+
+
+def to_base_datetime(value: datetime) -> datetime:
+    """Convert an instance of a subclass, which msgspec does not encode. freezegun also replaces the name `datetime`."""
+    converted: datetime = FORMATS["datetime"].cls.combine(value.date(), value.timetz())  # type: ignore[attr-defined]
+    return converted

@@ -4,13 +4,14 @@ Invariant: arguments are either converted by a decorated function's annotations 
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any, Final
 
 import msgspec
 
 from quorate.conversion.converter import Converter, Encoded, EncodedArray, EncodedObject
 from quorate.conversion.durations import convert_durations, to_seconds
+from quorate.conversion.formats import to_base_datetime
 from quorate.conversion.plain import ConversionError, convert_named, get_tag
 from quorate.conversion.references import (
     add_dependencies,
@@ -49,6 +50,7 @@ def normalize_request(request: Mapping[str, Any]) -> Mapping[str, Any]:
     if isinstance(request.get("not_before"), timedelta):
         raise ConversionError("not_before: got a timedelta, expected a datetime; use `delay` for a relative time")
     changed = convert_durations(request)
+    changed |= {name: to_base_datetime(value) for name, value in request.items() if isinstance(value, datetime)}
     if request.get("after"):
         changed["after"] = list_dependencies(request)
     if "retry" in request:

@@ -12,7 +12,7 @@ import msgspec
 
 from quorate.conversion.blobs import INLINE_BYTES
 from quorate.conversion.codec import Codec, SchemaBuilder, call_user_code
-from quorate.conversion.formats import FORMATS, is_tagged_text, parse_formatted, split_zone
+from quorate.conversion.formats import FORMATS, is_tagged_text, parse_formatted, split_zone, to_base_datetime
 from quorate.conversion.plain import (
     SCALARS,
     ConversionError,
@@ -30,8 +30,8 @@ from quorate.conversion.schema import PRIMITIVES, TypeNode, describe_choices, re
 _OTHER_JSON_TYPES: Final = {"decimal": PRIMITIVES["float"], "bytes": frozenset[type]({bytes})}
 _TO_BASE_CLASS: Final[dict[type, Callable[[Any], Any]]] = {
     Decimal: Decimal,
-    datetime: lambda value: datetime.combine(value.date(), value.timetz()),
-    date: lambda value: date(value.year, value.month, value.day),
+    datetime: to_base_datetime,
+    date: lambda value: FORMATS["date"].cls(value.year, value.month, value.day),
     time: lambda value: datetime.combine(date.min, value).timetz(),
     timedelta: lambda value: timedelta(value.days, value.seconds, value.microseconds),
     FORMATS["uuid"].cls: lambda value: FORMATS["uuid"].cls(int=value.int),

@@ -685,6 +685,7 @@ class Cluster(SimulatedClient):
 
 
 def list_builtin_handlers() -> list[Handler]:
+    """Return the handlers that a simulated cluster has without registration."""
     return [*BUILTIN_HANDLERS, *ready_made_workflows()]
 
 

@@ -15,6 +15,7 @@ from django.conf import settings
 from django.utils import timezone
 
 from quorate.contrib.django.api import Task, TaskResult, TaskResultStatus, normalize_json, task_backends
+from quorate.conversion.formats import to_base_datetime
 
 RESERVED_ARGUMENT = "_django"
 ID_LABEL = "django.id"
@@ -98,9 +99,9 @@ def after_enqueue(result: TaskResult, at: datetime | None) -> datetime | None:
 
 def to_aware(at: datetime | None) -> datetime | None:
     """Interpret a naive time, which a project with `USE_TZ = False` uses, in the project's time zone."""
-    if at is None or timezone.is_aware(at):
-        return at
-    return at.replace(tzinfo=timezone.get_default_timezone())
+    if at is None:
+        return None
+    return to_base_datetime(at if timezone.is_aware(at) else at.replace(tzinfo=timezone.get_default_timezone()))
 
 
 def from_aware(at: datetime | None) -> datetime | None:

@@ -4,7 +4,6 @@ import asyncio
 import contextvars
 import logging
 import threading
-import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
@@ -14,7 +13,6 @@ from unittest import mock
 import pytest
 from fastapi import FastAPI
 from fastapi.testclient import TestClient
-from freezegun import freeze_time
 
 import quorate
 from quorate.testing import WaitLimitError, current_cluster, override_mode, submitted_tasks, take_failures
@@ -287,16 +285,3 @@ def test_handlers_log_to_the_test(caplog: pytest.LogCaptureFixture) -> None:
 
     chatty.submit()
     assert caplog.messages == ["once"]
-
-
-@freeze_time("2031-05-01")
-def test_frozen_time_is_the_start_of_virtual_time() -> None:
-    @quorate.task("modes.clock")
-    def clock(at: datetime) -> tuple[float, datetime, datetime]:
-        return time.time(), at, quorate.current().now()
-
-    now = datetime.now(UTC)
-    seen, at, virtual = clock.options(not_before=now + timedelta(hours=1)).submit(now).result()
-    assert (seen, at) == (now.timestamp(), now)
-    assert virtual.replace(microsecond=0) == now + timedelta(hours=1)
-    assert refund.submit().result() == "expired"

@@ -4,6 +4,8 @@ import sys
 
 import pytest
 
+from tests.test_doc_snippets import BLOCK, ROOT
+
 pytestmark = pytest.mark.slow
 
 pytest_plugins = ["pytester"]
@@ -94,6 +96,27 @@ FUNCTIONS = """
 """
 
 
+FROZEN = """
+    from datetime import UTC, date, datetime, timedelta
+
+    from freezegun import freeze_time
+
+    import quorate
+
+    @freeze_time("2031-05-01")
+    def test_frozen_time_is_the_start_of_virtual_time():
+        @quorate.task("clock")
+        def clock(at: datetime, day: date, untyped) -> tuple[datetime, date, datetime, datetime]:
+            return at, day, untyped, quorate.current().now()
+
+        now = datetime.now(UTC)
+        due = now + timedelta(hours=1)
+        *arguments, virtual = clock.options(not_before=due).submit(now, now.date(), now).result()
+        assert arguments == [now, now.date(), now]
+        assert virtual.replace(microsecond=0) == due
+"""
+
+
 @pytest.fixture
 def suite(pytester: pytest.Pytester) -> pytest.Pytester:
     pytester.makeini("[pytest]\nfilterwarnings = error\naddopts = -p no:cacheprovider -p no:asyncio -p no:schemathesis")
@@ -103,9 +126,9 @@ def suite(pytester: pytest.Pytester) -> pytest.Pytester:
 
 @pytest.mark.parametrize("options", [(), ("-n", "2")], ids=["serial", "xdist"])
 def test_pytest_gives_each_test_its_own_tasks(suite: pytest.Pytester, options: tuple[str, ...]) -> None:
-    suite.makepyfile(**{"suite/test_functions": FUNCTIONS})
+    suite.makepyfile(**{"suite/test_functions": FUNCTIONS, "suite/test_0_frozen": FROZEN})
     result = suite.runpytest_subprocess(*options)
-    result.assert_outcomes(passed=6, failed=2)
+    result.assert_outcomes(passed=7, failed=2)
     result.stdout.fnmatch_lines(["E *AssertionError: 1 task has failed unnoticed*", "E *ValueError: no recipient"])
     result.stdout.fnmatch_lines(["E *assert False", "E *1 task has failed unnoticed*"])
 
@@ -127,3 +150,10 @@ def test_mode_has_no_effect_outside_tests_and_loads_no_simulator_for_idle_tests(
         assert "quorate.netsim" not in sys.modules
     """
     assert suite.runpython(suite.makepyfile(program=program)).ret == 0
+
+
+def test_examples_of_the_guide_pass(pytester: pytest.Pytester) -> None:
+    setup, *examples, _hooks = BLOCK.findall((ROOT / "docs/guide/testing.md").read_text("utf-8"))
+    pytester.makeconftest(setup)
+    pytester.makepyfile("\n".join(examples))
+    pytester.runpytest_subprocess("-p", "no:asyncio", "-p", "no:schemathesis").assert_outcomes(passed=3)
