@@ -50,7 +50,7 @@ def parse_formatted(name: str, data: Any) -> Any:
     elif kind is not str:
         raise ConversionError(f"expected {description}, got {describe_json(data)}")
     try:
-        return msgspec.convert(split_zone(data)[0] if kind == "datetime" else data, cls)
+        return msgspec.convert(split_zone(data)[0] if cls is FORMATS["datetime"].cls else data, cls)
     except (ValueError, ArithmeticError):
         raise ConversionError(f"expected {description}, got a string in another format") from None
 

@@ -47,7 +47,7 @@ class PacedLoop(VirtualLoop):
     ) -> asyncio.Handle:
         # `async_to_sync` inside `sync_to_async` would wait forever for this loop, whose thread it occupies. After this
         # error, it runs the coroutine on a new loop.
-        if callback == self.create_task and asyncio._get_running_loop() is None:
+        if getattr(callback, "__name__", "") == "create_task" and asyncio._get_running_loop() is None:
             raise RuntimeError("a simulated event loop cannot start a task for a function that blocks it")
         return super().call_soon_threadsafe(callback, *args, context=context)
 

@@ -54,14 +54,12 @@ class ModeScope:
 
     def get_cluster(self) -> "ModeCluster | None":
         """Return the cluster, which the first call creates, or None if the mode is "off"."""
-        if self.mode != "off" and self.cluster is None:
-            from quorate.testing.modes.cluster import ModeCluster
+        with self._lock:
+            if self.mode != "off" and self.cluster is None:
+                from quorate.testing.modes.cluster import ModeCluster
 
-            with self._lock:
                 is_inline = self.mode == "inline"
-                self.cluster = self.cluster or ModeCluster(
-                    _suite.modules, self._used_handlers, self._connections, is_inline=is_inline
-                )
+                self.cluster = ModeCluster(_suite.modules, self._used_handlers, self._connections, is_inline=is_inline)
         return self.cluster
 
     def _note_handler(self, handler: "Handler") -> None:
