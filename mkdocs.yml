@@ -75,6 +75,8 @@ nav:
       - Integrations:
           - guide/django.md
           - guide/fastapi.md
+          - guide/flask.md
+          - guide/sqlalchemy.md
           - guide/agents.md
           - guide/hooks.md
           - guide/logging.md

@@ -333,6 +333,7 @@ class Node:
             identify_certificate=lambda presented: None if self._tls is None else self._tls.identify(presented),
             extra_checks=self._readiness_checks,
             telemetry=self._telemetry,
+            count_ended=lambda query: self._loop.run_in_executor(threads, self.history.count_ended, query),
             failures=lambda query: self._loop.run_in_executor(threads, self.history.summarize_failures, query),
             host_status=self._host_status,
         )

@@ -1,7 +1,7 @@
 """The `@quorate.task` decorator, which declares a function as a handler.
 
 The decorator has no global registry. A handler belongs to the module whose import declares it, and a peer serves
-those of its configured modules.
+those of its configured modules and of all modules that they import.
 """
 
 import dis
@@ -675,8 +675,9 @@ def _bind(handler: Handler, args: tuple[Any, ...], kwargs: dict[str, Any]) -> di
     try:
         bound = handler.signature.bind(*args, **kwargs)
     except TypeError as error:
-        advice = WRAPPER_ADVICE if is_wrapper and str(error).startswith("missing") else ""
-        raise BadArguments(f"{handler.name}{handler.signature}: {error}{advice}") from None
+        problem = handler.describe_unknown(len(args), kwargs) or str(error)
+        advice = WRAPPER_ADVICE if is_wrapper and problem.startswith("missing") else ""
+        raise BadArguments(f"{handler.name}{handler.signature}: {problem}{advice}") from None
     if is_wrapper and args:
         return join_arguments(args, kwargs)  # A wrapper may read `args[0]` or accept no keywords.
     named: dict[str, Any] = {}

@@ -21,6 +21,7 @@ from quorate.consensus.execution.placement import NO_LOAD, LoadMeter, is_distant
 from quorate.consensus.execution.planner import Planner, UrgentQueue, find_successors, find_woken, may_wake_at_once
 from quorate.consensus.execution.plugins import DEFAULT_OPTIONS, TaskAnnotator, plan_recovery
 from quorate.consensus.execution.proctor import Proctor
+from quorate.consensus.execution.staging import StagedBatches
 from quorate.consensus.fsm import PeerSession, StateMachine
 from quorate.consensus.fsm.records.sort_keys import effective_priority, sort_priority
 from quorate.consensus.fsm.records.workflows import WorkflowRecord
@@ -37,6 +38,7 @@ from quorate.consensus.protocol.commands import (
     SetError,
     SetResult,
     SnoozeAttempt,
+    StageBatch,
     StageTasks,
     Unknown,
 )
@@ -48,6 +50,7 @@ from quorate.consensus.replica.lookup import HISTORY_INCOMPLETE, READ_FAILED, Su
 from quorate.consensus.replica.proposer import Reply, ignore
 from quorate.consensus.replica.replica import Replica
 from quorate.consensus.replica.ticker import Tickable
+from quorate.scheduling.model.effects import EXCEEDED_LIMITS
 from quorate.scheduling.model.hlc import clock_offset_ms
 from quorate.scheduling.model.journal import JournalPage, Restart, Suspend, WorkflowOutcome
 from quorate.scheduling.model.options import OnPartition
@@ -57,6 +60,7 @@ from quorate.scheduling.model.task import (
     AttemptOutcome,
     Failed,
     NewTask,
+    RetryOverride,
     Returned,
     Snoozed,
     State,
@@ -450,7 +454,7 @@ class AttemptManager(Tickable):
             self._reported_stops.add(fence)
             self._commit(ReportStop(task, fence, "", True), lambda _outcome: self._reported_stops.discard(fence))
 
-    def _commit(self, command: Finish | ReportStop, then: Callable[[Outcome], None]) -> None:
+    def _commit(self, command: Finish | StageBatch | ReportStop, then: Callable[[Outcome], None]) -> None:
         """Propose a command until the state machine has answered it, and pass that answer to `then`."""
 
         def on_outcome(outcome: Outcome, _index: int) -> None:
@@ -519,7 +523,8 @@ class AttemptManager(Tickable):
         if self.island.on_work_done(task, fence, result):
             self._finishing.add((task, fence))
         elif isinstance(result, Succeeded) and result.staged:
-            self._finish_with_staged(task, fence, result)
+            batches = StagedBatches(result, self._settings.atomic_tasks, self._replica.machine.id_key)
+            self._finish_with_staged(task, fence, batches)
         elif isinstance(result, Restart):
             self._finish(task, fence, (result,), partial(self._fail_if_too_large, task, fence))
         else:
@@ -531,20 +536,26 @@ class AttemptManager(Tickable):
         if self._replica.machine.stopping and self._is_stopping(task, fence):
             self._report_if_stopped(task, fence)
 
-    def _finish_with_staged(self, task: TaskId, fence: int, result: Succeeded) -> None:
-        """Propose the completion of an attempt whose handler submitted new tasks.
+    def _finish_with_staged(self, task: TaskId, fence: int, batches: StagedBatches) -> None:
+        """Propose the next batch of the tasks that a handler submitted, and the attempt's result with the last one.
 
         The idempotency keys and dependencies of those tasks are first looked up in the task history.
         """
         self._finishing.add((task, fence))
-        staged, deadline = self._annotator.annotate(result.staged), self._replica.now() + FINISH_DEADLINE_S
-        look_up_current(self._replica, staged, deadline, partial(self._finish_looked_up, task, fence, result))
+        replica, record = self._replica, self._replica.machine.tasks.get(task)
+        is_repeated = record is not None and record.runtime is not None and record.runtime.has_staged_batches
+        if is_repeated and not replica.history_complete:
+            self._retry_finish(partial(self._finish_with_staged, task, fence, batches))
+            return
+        staged = self._annotator.annotate(batches.prepare(replica.find if is_repeated else None))
+        then = partial(self._finish_looked_up, task, fence, batches)
+        look_up_current(replica, staged, replica.now() + FINISH_DEADLINE_S, then)
 
     def _finish_looked_up(
-        self, task: TaskId, fence: int, result: Succeeded, lookup: SubmissionLookup | Refused
+        self, task: TaskId, fence: int, batches: StagedBatches, lookup: SubmissionLookup | Refused
     ) -> None:
         if lookup in (HISTORY_INCOMPLETE, READ_FAILED):
-            self._retry_finish(partial(self._finish_with_staged, task, fence, result))
+            self._retry_finish(partial(self._finish_with_staged, task, fence, batches))
             return
         if isinstance(lookup, Refused):
             self._fail_staged(task, fence, lookup)
@@ -552,13 +563,28 @@ class AttemptManager(Tickable):
 
         def on_outcome(outcome: Outcome) -> None:
             if isinstance(outcome, Refused) and outcome.reason == "stale_lookup":
-                self._finish_with_staged(task, fence, result)
+                self._finish_with_staged(task, fence, batches)
             self._fail_if_too_large(task, fence, outcome)
 
         # Missing dependencies need no check here, because the state machine rejects them.
         stage = StageTasks(lookup.new_tasks, self._replica.machine.index, lookup.found)
-        self._finish(task, fence, (stage, *self._operations(task, result)), on_outcome)
+        if not batches.is_last:
+            self._commit(StageBatch(task, fence, stage), partial(self._on_batch, task, fence, batches, lookup))
+            return
+        self._finish(task, fence, (stage, *self._operations(task, batches.result)), on_outcome)
         self._claim_successors(task, lookup.new_tasks)
+
+    def _on_batch(
+        self, task: TaskId, fence: int, batches: StagedBatches, lookup: SubmissionLookup, outcome: Outcome
+    ) -> None:
+        if isinstance(outcome, Done):
+            batches.on_committed(lookup, outcome)
+        elif isinstance(outcome, Refused) and outcome.reason != "stale_lookup":
+            progress = f"{batches.committed:,} of the {len(batches.result.staged):,} tasks exist"
+            detail = f"{outcome.detail}; {progress}, and a retry creates only the others"
+            self._fail_staged(task, fence, Refused(outcome.reason, detail))
+            return
+        self._finish_with_staged(task, fence, batches)
 
     def _fail_if_too_large(self, task: TaskId, fence: int, outcome: Outcome) -> None:
         if isinstance(outcome, Refused) and outcome.reason == "too_large":
@@ -566,7 +592,8 @@ class AttemptManager(Tickable):
 
     def _fail_staged(self, task: TaskId, fence: int, refused: Refused) -> None:
         """Fail an attempt with a `StagedRefused` error, because a task that its handler submitted was rejected."""
-        operations = self._operations(task, Failed(staging_error(refused)))
+        override: RetryOverride = "fail" if refused.reason in EXCEEDED_LIMITS else ""
+        operations = self._operations(task, Failed(staging_error(refused), retry_override=override))
         self._finish(task, fence, operations, lambda _outcome: self._report_rejected_effects(task, fence))
 
     def _report_rejected_effects(self, task: TaskId, fence: int) -> None:

@@ -20,6 +20,7 @@ from quorate.consensus.protocol.commands import (
     Claim,
     Command,
     Finish,
+    StageBatch,
     StageTasks,
     Submit,
 )
@@ -42,7 +43,7 @@ def count_work(command: Command) -> int:
         return len(command.tasks) or 1
     if type(command) is Finish and command.ops:
         return sum([len(op.tasks) if type(op) is StageTasks else 1 for op in command.ops]) + 1
-    if type(command) is AppendJournal and command.tasks is not None:
+    if (type(command) is AppendJournal or type(command) is StageBatch) and command.tasks is not None:
         return len(command.tasks.tasks) + 1
     return 1
 

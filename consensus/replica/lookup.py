@@ -104,7 +104,7 @@ def look_up_submission(replica: Replica, tasks: Sequence[NewTask]) -> Submission
         duplicates[task.id] = first.id
     tasks = new_tasks = tuple([_note_superseded(replica, task) if _is_debounced(task) else task for task in tasks])
     if duplicates:
-        new_tasks = tuple(_redirect_dependencies(task, duplicates) for task in tasks if task.id not in duplicates)
+        new_tasks = tuple(redirect_dependencies(task, duplicates) for task in tasks if task.id not in duplicates)
     if (rejection := check_dependency_scopes(replica, new_tasks)) is not None:
         return rejection
     submitted = {task.id for task in new_tasks}
@@ -345,7 +345,7 @@ def _find_sent_update(replica: Replica, task: NewTask) -> KeyUse | None:
     return KeyUse(receiver, task.digest) if is_repeated(known, signal.name, signal.value) else None
 
 
-def _redirect_dependencies(task: NewTask, duplicates: dict[TaskId, TaskId]) -> NewTask:
+def redirect_dependencies(task: NewTask, duplicates: dict[TaskId, TaskId]) -> NewTask:
     """Replace references to duplicate tasks with the original IDs, in `after` and in `$result` references.
 
     Byte replacement is safe because task IDs have a fixed length and are random enough not to occur by accident.

@@ -10,6 +10,7 @@ from quorate.consensus.protocol.levels import NEWEST, OLDEST
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft import RaftSettings
 from quorate.scheduling.model.declaration import ClusterDefaults
+from quorate.scheduling.model.effects import ATOMIC_MAX
 from quorate.scheduling.model.shards import ShardMap
 from quorate.scheduling.placement.strategies import PlacementPolicy
 from quorate.scheduling.policy.priority import PriorityPolicy
@@ -84,6 +85,8 @@ class PeerSettings(RaftSettings, frozen=True, kw_only=True):
         """
         return max(self.session_ttl_s / 2, 2 * self.election_max_s)
 
+    atomic_tasks: int = ATOMIC_MAX
+    """The number of staged tasks above which they are committed in batches."""
     pending_ops: int = 6_000
     """The maximum number of unanswered proposals. Further ones are rejected as `overloaded`."""
     pending_reads: int = 16_384

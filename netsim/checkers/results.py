@@ -2,11 +2,11 @@
 
 from typing import NamedTuple
 
-from quorate.consensus.protocol.commands import AppendJournal, Finish, FinishOp, Reconcile, StageTasks
+from quorate.consensus.protocol.commands import AppendJournal, Finish, FinishOp, Reconcile, StageBatch, StageTasks
 from quorate.consensus.protocol.events import TaskEvent
 from quorate.netsim.checkers.core.checker import LedgerChecker, TaskEventChecker
 from quorate.netsim.checkers.core.ledger import LedgerEntry
-from quorate.netsim.world.workers import HANDLER, fences_in, is_result_of, result_of, value_key
+from quorate.netsim.world.workers import HANDLER, count_staged, fences_in, is_result_of, result_of, value_key
 from quorate.scheduling.model.effects import CustomEvent, PutValue
 from quorate.scheduling.model.task import TERMINAL_STATES, Lineage, State, Task, TaskId, unique_key_of
 
@@ -115,6 +115,8 @@ class AtomicEffects(LedgerChecker):
     Invariants:
     - A log entry that commits a success creates all staged tasks and emits all staged events. Any other entry does
       neither.
+    - Tasks that commit in batches are created only once. All of them exist when their
+      parent succeeds.
     - At the end, every peer stores the value written by a task's last successful attempt, and no value from a task that
       never succeeded.
     """
@@ -123,11 +125,30 @@ class AtomicEffects(LedgerChecker):
 
     _expected_values: dict[tuple[str, str], bytes | None] = {}
     """The expected value for each (namespace, key)."""
+    _children: dict[TaskId, list[TaskId]] = {}
+    """The tasks that each parent with batches has created."""
 
     def read(self, entry: LedgerEntry) -> None:
+        self._check_batches(entry)
         for command in entry.commands:
             if isinstance(command, Finish) and len(command.ops) > 1:
                 self._check_finish(entry, command)
+
+    def _check_batches(self, entry: LedgerEntry) -> None:
+        for command in entry.commands:
+            if isinstance(command, StageBatch):
+                self._children.setdefault(command.task, [])
+        for event in entry.tasks:
+            lineage = event.record.lineage
+            if event.kind == "submitted" and lineage is not None and lineage.parent in self._children:
+                self._children[lineage.parent].append(event.task)
+        for event in entry.tasks:
+            if event.state is State.SUCCEEDED and event.task in self._children and event.handler == HANDLER:
+                children, staged = self._children.pop(event.task), count_staged(event.record.args)
+                purged = self.record.purge_requested.intersection(children)  # A later attempt creates these again.
+                created = len(purged) + sum(child not in purged for child in children)
+                if created != staged:
+                    raise self.bad_entry(f"ends task {event.task}, which has created {created} of {staged} child tasks")
 
     def _check_finish(self, entry: LedgerEntry, finish: Finish) -> None:
         succeeded = any(
@@ -198,7 +219,7 @@ class LineageRecorded(LedgerChecker):
         for command in entry.commands:
             if isinstance(command, Finish):
                 self._note_staged(command.ops, command.task)
-            elif isinstance(command, AppendJournal) and command.tasks is not None:
+            elif isinstance(command, AppendJournal | StageBatch) and command.tasks is not None:
                 self._note_staged((command.tasks,), command.task)
             elif isinstance(command, Reconcile):
                 for result in command.results:

@@ -63,6 +63,8 @@ class Conditions(StrictSpec, frozen=True):
     snapshot_entries: Size = 400
     keep_entries: Size = 100
     pending_ops: Size = 6_000
+    atomic_tasks: Size = 10_000
+    """Number of staged tasks above which an attempt commits them in batches."""
     segment_bytes: Size = 65_536
     events_kept: Size = 10_000
     """Number of events that each peer buffers for subscribers that resume."""

@@ -43,6 +43,7 @@ def build_settings(
         clock_rate_percent=100 * RATE_BOUND,
         snapshot_entries=conditions.snapshot_entries,
         keep_entries=conditions.keep_entries,
+        atomic_tasks=conditions.atomic_tasks,
         pending_ops=conditions.pending_ops,
         segment_bytes=conditions.segment_bytes,
         events_kept=conditions.events_kept,

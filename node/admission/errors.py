@@ -4,7 +4,8 @@ Invariant: every problem has one of two outcomes. `refused` means that the reque
 it may have been applied, and that retrying with the same idempotency key is safe.
 """
 
-from collections.abc import Iterator
+import difflib
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from dataclasses import KW_ONLY, dataclass
 from typing import Final
@@ -146,10 +147,18 @@ def problem_from_outcome(outcome: Refused | Unknown) -> ProblemError:
     return ProblemError(status, outcome.reason, detail, field=outcome.field, retry_after_s=retry_after_s)
 
 
-def unknown_handler_message(handler: str) -> str:
+TYPO_SIMILARITY = 0.8
+"""It is high, because the handlers of one module share most of their names."""
+
+
+def unknown_handler_message(handler: str, visible: Collection[str] = ()) -> str:
+    """Explain that a handler is unknown, and suggest the most similar of those that the caller may see."""
     if handler == "builtin.shell":
         return f"handler {handler!r} is disabled; set `builtin_shell: true` in the cluster file to enable it"
+    namesakes = sorted(name for name in visible if name.rpartition(".")[2] == handler.rpartition(".")[2])
+    similar = difflib.get_close_matches(handler, visible, n=1, cutoff=TYPO_SIMILARITY) or namesakes
+    suggestion = f" (did you mean {similar[0]!r}?)" if similar else ""
     return (
-        f"no peer has ever registered the handler {handler!r}; add its module to the cluster file, or set "
-        "`allow_unknown_handler: true` to let the task wait for it"
+        f"no peer has ever registered the handler {handler!r}{suggestion}; add its module to the peers' `modules`, or "
+        "import it from one of those, or set `allow_unknown_handler: true` to let the task wait for it"
     )

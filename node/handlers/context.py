@@ -461,7 +461,8 @@ class Context:
 
         Raises:
             ConversionError: The arguments do not match the decorated function's signature or annotations.
-            InvalidEffectError: The task is invalid, too large or not permitted.
+            InvalidEffectError: The task is invalid, is not permitted or exceeds a limit. In the last case, the attempt
+                fails without a retry, even if the handler catches the error.
         """
         if self.workflow is not None:
             return self.workflow.prepare(build_request(handler, args, kwargs))()
@@ -736,7 +737,9 @@ class Context:
     def create_buffer(self) -> EffectBuffer:
         """Create an empty buffer, whose task IDs derive from `call_id`. For internal use."""
         attempt = msgspec.structs.replace(self.assignment, task=self.call_id)
-        return EffectBuffer(attempt, self.settings, self.hooks.submit_middleware, self.open_values())
+        # The effects of a step commit in one write to the journal, and those from an island in one upload.
+        allows_batches = self.origin is None and self.workflow is None and attempt.on_partition == "stop"
+        return EffectBuffer(attempt, self.settings, self.hooks.submit_middleware, self.open_values(), allows_batches)
 
     def _effect_buffer(self) -> EffectBuffer:
         if self.workflow is not None:
@@ -800,6 +803,11 @@ class Context:
     def staged(self) -> tuple[NewTask, ...]:
         """The tasks that the handler has submitted so far. They are created when its result is committed."""
         return () if self._buffer is None else tuple(self._buffer.tasks)
+
+    @property
+    def exceeded_limit(self) -> Exception | None:
+        """The error of the first staged effect that was rejected for a limit, or None. For internal use."""
+        return None if self._buffer is None else self._buffer.exceeded
 
     @property
     def effects(self) -> tuple[Effect, ...]:

@@ -8,6 +8,7 @@ Invariants:
   one immediately raises an error that names the field.
 - The ID of a staged task derives from the parent's ID, a sequence number and the cluster's secret, so a retry cannot
   create duplicates.
+- An attempt that has exceeded a limit cannot succeed, even if its handler has caught the error.
 - A staged task inherits the parent's principal and, by default, its namespace.
 """
 
@@ -17,6 +18,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass
 from functools import partial
+from http import HTTPStatus
 from typing import Any, NoReturn, ParamSpec, Protocol, TypeVar
 
 import msgspec
@@ -41,13 +43,15 @@ from quorate.conversion.requests import encode_untyped_arguments, find_converter
 from quorate.conversion.schema import Budget
 from quorate.conversion.untyped import encode_untyped
 from quorate.errors import QuorateError
-from quorate.node.handlers.values import ValueStore
+from quorate.node.handlers.values import NoRoomError, ValueStore
 from quorate.node.security.authorization import AccessDeniedError, Permissions, identify_task
 from quorate.scheduling.model import ulid
 from quorate.scheduling.model.addresses import Address
 from quorate.scheduling.model.configs import MODE_BY_HANDLER
 from quorate.scheduling.model.declaration import ClusterDefaults
 from quorate.scheduling.model.effects import (
+    ATOMIC_MAX,
+    ATOMIC_MAX_BYTES,
     KEY_DESCRIPTION,
     KEY_PATTERN,
     Checkpoint,
@@ -66,10 +70,10 @@ from quorate.scheduling.model.types import MAX_TOKEN
 P = ParamSpec("P")
 T = TypeVar("T")
 
-STAGED_MAX = 10_000
-"""Maximum number of side effects that one attempt can stage. It matches the default task limit of an HTTP request."""
-STAGED_MAX_BYTES = 4 * 1024 * 1024
-"""Maximum encoded size of the side effects of one attempt. It matches the default size limit of an HTTP request."""
+STAGED_TASKS_MAX = 250_000
+"""Maximum number of tasks that one attempt can submit. Its worker and its peer hold them in memory."""
+STAGED_TASKS_MAX_BYTES = 128 * 1024 * 1024
+"""Maximum encoded size of those tasks."""
 READY_MADE_STEPS = 1_000_000
 """Limit for the checks of the tasks in one ready-made workflow."""
 EVENTS_MAX = 16
@@ -152,6 +156,8 @@ class EffectBuffer:
     settings: StagingSettings
     middleware: Sequence[Hook]
     values: ValueStore
+    allows_batches: bool = False
+    """Whether the tasks may be too many for one command, so that the peer has to commit them in batches."""
 
     def __post_init__(self) -> None:
         attempt = self.attempt
@@ -163,6 +169,9 @@ class EffectBuffer:
         self._caller = identify_task(self.settings.principals, attempt.principal, attempt.namespace)
         self._task_ids: dict[str, TaskId] = {}
         self.size_bytes = 0
+        self.exceeded: InvalidEffectError | NoRoomError | None = None
+        """The error of the first call that has exceeded a limit."""
+        self._effect_bytes = 0
         self._event_count = 0
         # A failure handler commits its tasks, but a manual retry can run the task again, so each needs its own IDs.
         self._sequence = itertools.count(0 if attempt.failure is None else attempt.attempt << 32)
@@ -171,10 +180,14 @@ class EffectBuffer:
         """Buffer a new task, by default with the next ID of the attempt, and return its ID."""
         wrapper = apply_submit_middleware(self.middleware, [request]) if self.middleware else nullcontext([request])
         with wrapper as (final,):
-            task = self._build_task(self._encode_request(final), task_id)
+            try:
+                task = self._build_task(self._encode_request(final), task_id)
+            except NoRoomError as error:
+                self.exceeded = self.exceeded or error
+                raise
             if task_id is not None and find_converter(final) is not None:  # Only a workflow chooses the ID.
                 task = msgspec.structs.replace(task, has_recorded_arguments=True)
-            self._reserve("tasks", len(msgspec.msgpack.encode(task)))
+            self._reserve_task(len(msgspec.msgpack.encode(task)))
             self.tasks.append(task)
             self._task_ids[task.id] = task.id
             return task.id
@@ -190,8 +203,10 @@ class EffectBuffer:
             body = {"namespace": self.attempt.namespace, **normalize_request(request)}
             _check_ready_made(body)
             if body.get("args") and IDENTIFIER_PATTERN.fullmatch(str(body["namespace"])):
-                # As the buffer fills, smaller arguments move out of it too.
-                inline_bytes = INLINE_BYTES if self.size_bytes < STAGED_MAX_BYTES // 2 else PART_MIN_BYTES
+                # As the buffer fills, smaller arguments move out of it too, for as long as that keeps it atomic.
+                is_filling = ATOMIC_MAX_BYTES // 2 <= self.size_bytes <= ATOMIC_MAX_BYTES
+                is_tight = is_filling or self.size_bytes >= STAGED_TASKS_MAX_BYTES // 2
+                inline_bytes = PART_MIN_BYTES if is_tight else INLINE_BYTES
                 write = partial(self.values.files.write, body["namespace"])
                 body["args"] = pack(body["args"], write, is_arguments=True, inline_bytes=inline_bytes)
             if body.get("signal") and IDENTIFIER_PATTERN.fullmatch(str(body["namespace"])):
@@ -225,7 +240,7 @@ class EffectBuffer:
     def event(self, name: str, data: Any) -> None:
         check_identifier("name", name)
         if self._event_count >= EVENTS_MAX:
-            raise InvalidEffectError("events", f"a handler can emit at most {EVENTS_MAX} events in one attempt")
+            raise self._exceed("events", f"a handler can emit at most {EVENTS_MAX} events in one attempt")
         encoded = b"" if data is None else encode_json("data", data, EVENT_MAX_BYTES)
         self.stage(CustomEvent(name, encoded.decode()), "events", len(encoded))
         self._event_count += 1
@@ -238,18 +253,38 @@ class EffectBuffer:
             raise InvalidEffectError(denial.field, denial.detail) from None
 
     def stage(self, effect: Effect, field: str, size: int) -> None:
-        self._reserve(field, size)
+        subject = "side effects other than tasks, such as key-value writes"
+        if len(self.effects) >= ATOMIC_MAX:
+            problem = f"one attempt can have at most {ATOMIC_MAX:,} {subject}"
+            raise self._exceed(field, f"{problem}; split the work into several tasks")
+        if (self._effect_bytes if self.allows_batches else self.size_bytes) + size > ATOMIC_MAX_BYTES:
+            limit = f"{ATOMIC_MAX_BYTES:,} bytes in total"
+            raise self._exceed(field, f"the {subject}, of one attempt can take at most {limit}")
+        self._effect_bytes += size
+        self.size_bytes += size
         self.effects.append(effect)
 
-    def _reserve(self, field: str, size: int) -> None:
-        examples = "such as new tasks and key-value writes"
-        if len(self.tasks) + len(self.effects) >= STAGED_MAX:
-            problem = f"one attempt can have at most {STAGED_MAX:,} side effects, {examples}"
-            raise InvalidEffectError(field, f"{problem}; split the work into several tasks")
-        if self.size_bytes + size > STAGED_MAX_BYTES:
-            limit = f"{STAGED_MAX_BYTES:,} bytes in total"
-            raise InvalidEffectError(field, f"the side effects of one attempt, {examples}, can take at most {limit}")
+    def _reserve_task(self, size: int) -> None:
+        subject, max_count, max_bytes = "one attempt", STAGED_TASKS_MAX, STAGED_TASKS_MAX_BYTES
+        advice = "submit a task for each part of the work, and let it submit the tasks of that part"
+        if not self.allows_batches:
+            subject, max_count, max_bytes = (
+                "a step, or a task that may run without a quorum,",
+                ATOMIC_MAX,
+                ATOMIC_MAX_BYTES,
+            )
+            advice = "submit them from an ordinary task"
+        if len(self.tasks) >= max_count:
+            raise self._exceed("tasks", f"{subject} can submit at most {max_count:,} tasks; {advice}")
+        if self.size_bytes + size > max_bytes:
+            raise self._exceed("tasks", f"{subject} can submit at most {max_bytes:,} bytes in total; {advice}")
         self.size_bytes += size
+
+    def _exceed(self, field: str, problem: str) -> InvalidEffectError:
+        """Return the error for an exceeded limit, and keep the attempt from succeeding without the rejected effect."""
+        error = InvalidEffectError(field, problem)
+        self.exceeded = self.exceeded or error
+        return error
 
     def _build_task(self, body: bytes, task_id: TaskId | None) -> NewTask:
         # Imported lazily to keep worker startup fast.
@@ -285,6 +320,8 @@ class EffectBuffer:
                 submitter = msgspec.structs.replace(submitter, default_queue=queue, inherited_priority=priority)
             return admit_task(request, "", submitter, self._task_ids, next_id)
         except ProblemError as problem:
+            if problem.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
+                raise self._exceed(problem.field, problem.detail) from None
             raise InvalidEffectError(problem.field, problem.detail) from None
 
     def _get_defaults(self, request: GetDefaults) -> DefaultsReply:
@@ -355,13 +392,16 @@ def verify_child_effects(
     """
     caller = identify_task(settings.principals, attempt.principal, attempt.namespace)
     staged = {task.id for task in tasks}
+    checked: set[tuple[str, bool, bool]] = set()
     try:
         for task in tasks:
             if task.principal != attempt.principal:
                 found = f"got {task.principal!r}, expected {attempt.principal!r}"
                 return f"principal: a task submitted by a handler must keep the submitting task's principal: {found}"
             has_existing, has_key = not staged.issuperset(task.after), unique_key_of(task) is not None
-            caller.check_submission(task.namespace, existing_dependencies=has_existing, unique_key=has_key)
+            if (task.namespace, has_existing, has_key) not in checked:
+                caller.check_submission(task.namespace, existing_dependencies=has_existing, unique_key=has_key)
+                checked.add((task.namespace, has_existing, has_key))
             if task.after and task.dependency_scope != caller.dependency_scope:
                 return "after: a task submitted by a handler must keep its principal's namespaces"
         for effect in effects:

@@ -9,6 +9,7 @@ import importlib
 import sys
 import traceback
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import partial
 from operator import attrgetter
 from pathlib import Path
 from types import ModuleType
@@ -19,8 +20,9 @@ from msgspec.structs import replace
 
 from quorate.errors import QuorateError
 from quorate.node.handlers.builtin import builtin_handlers
+from quorate.node.handlers.discovery import find_members
 from quorate.scheduling.model.declaration import Declaration, declare
-from quorate.scheduling.model.handler import Handler, HandlerDefinition, describe_wrapper, module_members
+from quorate.scheduling.model.handler import Handler, HandlerDefinition, describe_wrapper
 from quorate.scheduling.model.hooks import Hook, Hooks
 from quorate.scheduling.model.rollout import FIRST_VERSION, oldest_version
 from quorate.scheduling.model.schedules import MAX_DECLARED
@@ -156,16 +158,16 @@ class HandlerRegistry:
             raise ValueError(f"the handlers declare {len(owners):,} schedules, expected at most {MAX_DECLARED:,}")
 
     def load(self, module: str, *, may_be_empty: bool = False) -> None:
-        """Import a module and register the handlers and hooks that it and its imported submodules declare or import.
+        """Import a module and register the handlers and hooks that it declares, or any module that it imports.
 
         If the module defines a function `__quorate_discover__`, the handlers and hooks that it returns are registered
-        instead. Framework integrations use this to find tasks in other modules.
+        first. Framework integrations use this to import the modules of a project.
 
         Raises:
             HandlerModuleError: The import failed, or no handlers or hooks were found and `may_be_empty` is false.
             DuplicateHandlerError: Two handlers have the same name and version.
         """
-        found = _import(module, _find_definitions)
+        found = _import(module, partial(_find_definitions, set(sys.modules)))
         if not found and not may_be_empty:
             advice = (
                 "decorate a function with `@quorate.task(...)` or remove the module from the cluster file's `modules`"
@@ -267,10 +269,10 @@ def _describe_error(module: str, error: BaseException) -> str:
     return f"{type(error).__name__}: {error}{location}"
 
 
-def _find_definitions(module: ModuleType) -> list[Definition]:
-    if (discover := vars(module).get("__quorate_discover__")) is not None:
-        return list(discover())
-    names = [name for name in sorted(sys.modules) if f"{name}.".startswith(f"{module.__name__}.")]
-    members = [value for name in names for value in module_members(sys.modules[name])]
+def _find_definitions(imported_before: set[str], module: ModuleType) -> list[Definition]:
+    discover = vars(module).get("__quorate_discover__")
+    discovered = [] if discover is None else list(discover())
+    roots = [module.__name__] if discover is None else []
+    members = find_members(roots, sys.modules.keys() - imported_before)
     # `isinstance` would evaluate lazy proxy objects, such as Django's settings.
-    return [value for value in members if issubclass(type(value), HandlerDefinition | Hook)]
+    return discovered + [value for value in members if issubclass(type(value), HandlerDefinition | Hook)]

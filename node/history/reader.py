@@ -12,13 +12,14 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from itertools import islice
 from pathlib import Path
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 import msgspec
 from msgspec.structs import astuple
 
 from quorate.consensus.fsm import SeqRange, TaskFilter, payload_bytes
 from quorate.consensus.fsm.queries.tasks import CallFilter
+from quorate.node.history.buffer import Spans
 from quorate.node.history.database import (
     CorruptHistoryError,
     checksum_of,
@@ -36,6 +37,9 @@ from quorate.scheduling.model.task import State, Task, TaskId, UniqueKey, unique
 SqlValue = str | int | bytes
 _CODED = msgspec.msgpack.encode(MESSAGE_TAG)
 _HAS_LABEL = "EXISTS (SELECT 1 FROM label WHERE name = ? AND value = ? AND label.seq = ended.seq)"
+_IS_IN_SHARE = (
+    "NOT EXISTS (SELECT 1 FROM (VALUES {}) WHERE column1 = is_failure AND column2 = namespace AND column3 >= end_seq)"
+)
 
 
 def build_list_query(
@@ -46,6 +50,44 @@ def build_list_query(
     The query also selects some expired tasks and, for a search or a retry, tasks that only their records can rule
     out. The caller must filter them out.
     """
+    selection, values = _build_selection(task_filter, window, floor)
+    order = "DESC" if window.order == "newest" else "ASC"
+    return f"SELECT checksum, record {selection} ORDER BY seq {order}", values
+
+
+class CountQuery(NamedTuple):
+    """Selects the retained tasks that match a filter and have finished up to the completion `last_end_seq`."""
+
+    task_filter: TaskFilter
+    floor: RetentionFloor
+    last_end_seq: int
+
+    @property
+    def needs_records(self) -> bool:
+        """Whether the filter has criteria that the columns of the table cannot decide."""
+        given = self.task_filter
+        has_scoped_link = given.lineage_scope is not None and (given.parent or given.root)
+        return bool(given.search or given.failed_call or given.ids is not None or has_scoped_link)
+
+
+def _build_count_query(query: CountQuery, uncertain: tuple[int, int]) -> tuple[str, tuple[SqlValue, ...]]:
+    """Return the SQL and parameters that count the tasks, and list the `end_seq` of those in the uncertain range."""
+    floor = query.floor
+    selection, values = _build_selection(query.task_filter, SeqRange(), floor)
+    sql = f"SELECT count(*), CAST(group_concat(end_seq) FILTER (WHERE end_seq BETWEEN ? AND ?) AS BLOB) {selection}"
+    sql += " AND end_seq <= ? AND (is_failure OR ended_age > ?)"
+    values = (*uncertain, *values, query.last_end_seq, floor.history_age)
+    shares: list[tuple[SqlValue, ...]] = [(*share, end_seq) for share, end_seq in floor.end_seqs.items() if end_seq]
+    if shares:
+        sql += " AND (end_seq > ? OR " + _IS_IN_SHARE.format(",".join(["(?, ?, ?)"] * len(shares))) + ")"
+        values += (max(floor.end_seqs.values()), *[value for share in shares for value in share])
+    return sql, values
+
+
+def _build_selection(
+    task_filter: TaskFilter, window: SeqRange, floor: RetentionFloor
+) -> tuple[str, tuple[SqlValue, ...]]:
+    """Return the `FROM` and `WHERE` clauses for a filter, and their parameters."""
     index, labels = _choose_index(task_filter), task_filter.labels
     source, conditions = f"ended INDEXED BY {index}", list(_conditions(task_filter, window, floor))
     if labels and index == "ended_by_seq":
@@ -55,11 +97,7 @@ def build_list_query(
         labels = labels[1:]
     conditions += [(_HAS_LABEL, label) for label in labels]
     where = " AND ".join([condition for condition, _ in conditions])
-    values = [value for _, part in conditions for value in part]
-    order = "DESC" if window.order == "newest" else "ASC"
-    # Only constants from this module are interpolated.
-    sql = f"SELECT checksum, record FROM {source} WHERE {where} ORDER BY seq {order}"  # noqa: S608
-    return sql, tuple(values)
+    return f"FROM {source} WHERE {where}", tuple([value for _, part in conditions for value in part])
 
 
 def _choose_index(task_filter: TaskFilter) -> str:
@@ -324,6 +362,12 @@ class HistoryReader:
         with self._cursor(*build_list_query(task_filter, window, floor)) as cursor:
             rows = (self._decode(_decode_task, checksum, record) for checksum, record in cursor)
             return take_bytes(islice(filter(task_filter.matches, filter(floor.retains, rows)), limit), LIST_BYTES)
+
+    def count(self, query: CountQuery, excluded: Spans) -> int:
+        """Count the selected tasks, except those whose `end_seq` is excluded. The query must not need records."""
+        uncertain = (excluded.ranges[0][0], excluded.ranges[-1][1]) if excluded.ranges else (0, 0)
+        ((count, listed),) = self._execute(*_build_count_query(query, uncertain))
+        return count - sum(int(end_seq) in excluded for end_seq in (listed.split(b",") if listed else ()))
 
     def list_failures(self, query: FailureQuery) -> dict[str, set[int]]:
         """Return the completion sequence numbers of the open failures, by group."""

@@ -47,7 +47,7 @@ from quorate.node.history.database import (
     translate_errors,
 )
 from quorate.node.history.failures import FailureQuery, FailureSummary, summarize
-from quorate.node.history.reader import LIST_BYTES, MAX_END_SEQ, HistoryReader, Row, take_bytes
+from quorate.node.history.reader import LIST_BYTES, MAX_END_SEQ, CountQuery, HistoryReader, Row, take_bytes
 from quorate.node.history.writer import HistoryBatch, HistoryWriter
 from quorate.scheduling.model.failures import failure_group_of
 from quorate.scheduling.model.history import ArchivedRecord, HistoryRow, RetentionFloor
@@ -311,6 +311,23 @@ class SqliteHistory:
         last = {row.id: row for row in sorted([*durable, *buffered], key=lambda row: row.end_seq)}
         ordered = sorted(last.values(), key=lambda row: row.seq, reverse=window.order == "newest")
         return take_bytes(ordered[:limit], LIST_BYTES)
+
+    def count_ended(self, query: CountQuery) -> int:
+        """Count the finished tasks that `list_ended` would list. Call this in a thread. Raises HistoryError."""
+        task_filter, floor, last_end_seq = query
+        if query.needs_records:
+            count, window = 0, SeqRange()
+            while rows := self.list_ended(task_filter, window, BATCH_ROWS, floor):
+                count += sum(row.end_seq <= last_end_seq for row in rows)
+                window = window.after(rows[-1].seq)
+            return count
+        self._verified.wait(max(0.0, self._opened_at + COUNT_WAIT_S - time.monotonic()))
+        # See `list_ended` for the order of these reads. A buffered row may be in the database as well.
+        excluded = Spans(span for spans in list(self._pending_purges) for span in spans.ranges)
+        buffered = [row.end_seq for row in self._buffer.rows() if row_matches(row, task_filter, SeqRange(), floor)]
+        excluded.add((end_seq, end_seq) for end_seq in buffered)
+        with self._borrow_reader() as reader:
+            return reader.count(query, excluded) + sum(end_seq <= last_end_seq for end_seq in buffered)
 
     def summarize_failures(self, query: FailureQuery) -> FailureSummary:
         """Count and group the open failures. Call this in a thread. Raises HistoryError."""

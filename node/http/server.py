@@ -61,6 +61,7 @@ from quorate.node.http.response import STALE_HEADER, ResponseBuilder
 from quorate.node.http.route import Route, Router
 from quorate.node.http.service import HttpService
 from quorate.node.http.settings import (
+    CountEnded,
     HistoryList,
     HostStatus,
     HttpSettings,
@@ -69,6 +70,7 @@ from quorate.node.http.settings import (
     Wake,
 )
 from quorate.node.http.shards.sharding import Sharding
+from quorate.node.http.tasks.count import list_and_count
 from quorate.node.security.authorization import UNLISTED, AccessDeniedError, Caller, identify
 from quorate.node.system.housekeeping import Housekeeper
 from quorate.node.task_logs.store import TelemetryExchange
@@ -103,6 +105,7 @@ def create_server(  # noqa: PLR0913 - one parameter for each dependency
     identify_certificate: IdentifyCertificate,
     extra_checks: Callable[[], Mapping[str, ReadinessCheck]],
     telemetry: TelemetryExchange | None = None,
+    count_ended: CountEnded | None = None,
     failures: SummarizeFailures | None = None,
     host_status: Callable[[], HostStatus] = HostStatus,
 ) -> "HttpServer":
@@ -117,6 +120,7 @@ def create_server(  # noqa: PLR0913 - one parameter for each dependency
         identify_certificate: Parses a client certificate.
         extra_checks: Returns further readiness checks, such as disk space and event-loop lag.
         telemetry: Fetches task logs and progress. Without it, the server reports that there are none.
+        count_ended: Counts finished tasks. By default they are listed through `history`, which suits a small one.
         failures: Groups recently failed tasks. By default they are listed through `history`, which suits a small one.
         host_status: Reports on the peer's workers and certificates.
     """
@@ -137,6 +141,7 @@ def create_server(  # noqa: PLR0913 - one parameter for each dependency
         peer=peer,
         settings=settings,
         history=history,
+        count_ended=count_ended or partial(list_and_count, history),
         failures=failures or partial(list_and_group_failures, history),
         monitor=Monitor(peer, admission, host_status),
         gateway=gateway,

@@ -24,7 +24,7 @@ from quorate.node.http.request import HttpRequest
 from quorate.node.http.response import ResponseBuilder
 from quorate.node.http.retry_advice import advise_retry
 from quorate.node.http.serialization import OMITTED
-from quorate.node.http.settings import HistoryList, HttpSettings, SummarizeFailures
+from quorate.node.http.settings import CountEnded, HistoryList, HttpSettings, SummarizeFailures
 from quorate.node.http.task_info import render_task
 from quorate.node.task_logs.store import TelemetryExchange
 from quorate.scheduling.model.declaration import Declaration, Signature
@@ -43,6 +43,7 @@ class HttpService:
     peer: Peer
     settings: HttpSettings
     history: HistoryList
+    count_ended: CountEnded
     failures: SummarizeFailures
     monitor: "Monitor"
     gateway: PeerGateway

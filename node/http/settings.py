@@ -19,6 +19,7 @@ from quorate.consensus.protocol.config import KIB, MIB, LimitsConfig
 from quorate.consensus.protocol.revocations import Certificate
 from quorate.node.admin.join_bundle import JoinBundleIssuer
 from quorate.node.history.failures import FailureQuery, FailureSummary
+from quorate.node.history.reader import CountQuery
 from quorate.node.security.authorization import Permissions
 from quorate.node.system.open_files import FileBudget
 from quorate.scheduling.model.declaration import ClusterDefaults, Declaration
@@ -111,6 +112,9 @@ Wake = Callable[[], None]
 HistoryList = Callable[[TaskFilter, SeqRange, int, RetentionFloor], Awaitable[Sequence[Task]]]
 """A function that lists finished tasks, given a filter, a sequence number range, a limit and the expiry cutoff."""
 
+
+CountEnded = Callable[[CountQuery], Awaitable[int]]
+"""A function that counts finished tasks."""
 
 SummarizeFailures = Callable[[FailureQuery], Awaitable[FailureSummary]]
 """A function that groups the recently failed tasks in the history."""

@@ -23,7 +23,7 @@ from quorate.api.tasks import (
     WorkflowInfo,
     WorkflowProgressInfo,
 )
-from quorate.consensus.fsm import StateMachine
+from quorate.consensus.fsm import StateMachine, TaskFilter
 from quorate.consensus.fsm.queries.holds import BlockedSchedule
 from quorate.consensus.fsm.records.resources import PauseRecord
 from quorate.consensus.protocol.events import TaskEvent
@@ -231,3 +231,13 @@ def describe_blocking_run(blocked: BlockedSchedule) -> str:
     if held.id == blocked.run:
         return f"its run {held.id} {describe_hold(held)}"
     return f"its run {blocked.run} waits for task {held.id} ({held.current_handler}), which {describe_hold(held)}"
+
+
+def matches_filter(machine: StateMachine, task_filter: TaskFilter, task: Task) -> bool:
+    """Return whether the task matches the filter.
+
+    For a ready task, the filter's `reason` is also compared with what prevents the task from starting, such as a quota.
+    """
+    if not task_filter.matches(task) or not task_filter.matches_wait(task, machine.workflows.get(task.id)):
+        return False
+    return task_filter.reason is None or task_filter.reason == current_reason(task, machine)

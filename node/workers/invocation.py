@@ -21,11 +21,13 @@ from typing import Any, NoReturn
 from quorate.conversion.converter import split_arguments
 from quorate.errors import find_origin
 from quorate.node.handlers.context import Context, reset_current, set_current
+from quorate.node.handlers.effects import InvalidEffectError
 from quorate.node.handlers.values import NoRoomError
 from quorate.node.workers.arguments import encode_result, prepare_arguments
 from quorate.node.workers.errors import flatten_group, sanitize, skip_own_frames, take_retry_advice, to_task_error
 from quorate.node.workers.event_loops import switch_loop
 from quorate.node.workers.interruption import await_interruptibly, call_interruptibly
+from quorate.node.workers.libraries.scopes import enter_async_scopes, enter_scopes
 from quorate.node.workers.output import finish_printed_lines
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.outcomes import Fail, RetryAfter, Snooze
@@ -65,6 +67,7 @@ def invoke_handler(handler: Handler, context: Context, run: CoroutineRunner | No
             return _fail(problem, context) if isinstance(problem, TaskError) else problem
         value = None
         with contextlib.ExitStack() as stack:
+            enter_scopes(stack, context)
             for middleware in context.hooks.attempt_middleware:
                 if not middleware.is_async:
                     stack.enter_context(middleware(context))
@@ -140,6 +143,7 @@ def _exit_forked_child(exception: BaseException) -> NoReturn:
 async def _call_async(handler: Handler, context: Context) -> Any:
     stack: contextlib.AsyncExitStack[bool] = contextlib.AsyncExitStack()
     async with stack:
+        await enter_async_scopes(stack, context)
         for middleware in context.hooks.attempt_middleware:
             if middleware.is_async:
                 await stack.enter_async_context(middleware(context))
@@ -199,6 +203,8 @@ async def await_until_stopped(awaitable: Awaitable[Any], context: Context) -> An
 
 def _succeed(value: Any, handler: Handler, context: Context) -> AttemptOutcome:
     context.staging_pid = None
+    if context.exceeded_limit is not None:
+        return _outcome_from_exception(context.exceeded_limit, context)
     result = encode_result(value, handler, context)
     if isinstance(result, TaskError):
         # The handler has done all of its work, which a retry would repeat only to fail in the same way.
@@ -234,8 +240,13 @@ def _outcome_from_exception(exception: BaseException, context: Context) -> Attem
     if isinstance(instruction, RetryAfter):
         return Failed(error, context.elapsed_ms, "retry", round(instruction.seconds * 1000))
     advice = take_retry_advice(exception)
-    is_final = instruction is not None or advice.is_permanent
+    is_final = instruction is not None or advice.is_permanent or _is_over_limit(context)
     return Failed(error, context.elapsed_ms, "fail" if is_final else "", advice.min_delay_ms)
+
+
+def _is_over_limit(context: Context) -> bool:
+    """Return whether the attempt has exceeded a limit that a retry would exceed again."""
+    return isinstance(context.exceeded_limit, InvalidEffectError)
 
 
 def _find_instruction(exception: BaseException) -> Fail | RetryAfter | Snooze | None:

@@ -697,11 +697,13 @@ class TaskListInfo(MergedListInfo):
     Attributes:
         cursor: Cursor of the next page. Null on the last page.
         counts: The counts that the parameter `counts` requests. They are omitted unless all shards have contributed.
+        total: The number of matching tasks, if the parameter `total` requests it. Request it with the first page.
     """
 
     tasks: list[TaskInfo]
     cursor: str | None = None
     counts: TaskCountsInfo | None = None
+    total: int | None = None
 
 
 class AcceptedLineInfo(msgspec.Struct):
@@ -910,7 +912,8 @@ class TaskListQuery(FilteredPageQuery, kw_only=True):
         open_failures: Match only the failed tasks that `GET /v1/statistics/failures` counts.
         failure_group: Match only the open failures in the group of this name.
         retried: Match only tasks that a manual retry has resumed or run again, and the new runs.
-        counts: Also count the matching tasks by state.
+        counts: Also count the matching tasks by state, examining only a limited number of them.
+        total: Also count exactly how many tasks match all filters, on all pages together.
     """
 
     queue: Identifier | None = None
@@ -933,6 +936,7 @@ class TaskListQuery(FilteredPageQuery, kw_only=True):
     failure_group: FailureGroupName | None = None
     retried: bool = False
     counts: bool = False
+    total: bool = False
 
 
 TASK: Final = Resource("/v1/tasks/{id}", namespaced=True)

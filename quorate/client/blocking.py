@@ -242,6 +242,7 @@ class Resources(BlockingWrapper[AsyncResources]):
         """Cron and interval schedules."""
 
     tasks = iterating(AsyncResources.tasks)
+    count = blocking(AsyncResources.count)
     logs = iterating(AsyncResources.logs)
     why = blocking(AsyncResources.why)
     signal = blocking(AsyncResources.signal)

@@ -190,13 +190,16 @@ def list_parts(value: Any) -> Mapping[Any, Any] | None:
     if isinstance(value, list | tuple):
         return dict(enumerate(value))
     if hasattr(cls, "__pydantic_private__"):
+        related = getattr(cls, "__sqlmodel_relationships__", ())  # They are not fields, but appear once they are read.
         # A model also lists the values of the cached properties that have been read.
         attributes = {
             name: part
             for name, part in vars(value).items()
-            if not name.startswith("_") and not isinstance(getattr(cls, name, None), cached_property)
+            if not (name.startswith("_") or name in related or isinstance(getattr(cls, name, None), cached_property))
         }
-        return attributes | (value.__pydantic_extra__ or {}) | (value.__pydantic_private__ or {})
+        # SQLAlchemy does not set these attributes in a table model that it loads.
+        extra, private = getattr(value, "__pydantic_extra__", None), getattr(value, "__pydantic_private__", None)
+        return attributes | (extra or {}) | (private or {})
     if dataclasses.is_dataclass(cls):
         names = [field.name for field in dataclasses.fields(cls)]
     else:

@@ -17,6 +17,7 @@ from quorate.conversion.containers import CollectionCodec, Field, MappingCodec, 
 from quorate.conversion.extensions import REGISTERED, ConstrainedCodec, PathCodec, PydanticCodec, uses_pydantic
 from quorate.conversion.formats import FORMATS
 from quorate.conversion.plain import SCALARS, NoneType
+from quorate.conversion.pydantic_schemas import is_table
 from quorate.conversion.records import RecordReader, find_reader
 from quorate.conversion.scalars import (
     ChoiceCodec,
@@ -123,6 +124,11 @@ class Compiler:
             return REGISTERED[origin]
         if uses_pydantic(origin):
             return self._compile_pydantic(annotation)
+        if is_table(origin):
+            raise UnsupportedTypeError(
+                f"{origin.__qualname__} is mapped by SQLAlchemy, and its instances belong to a session; pass the "
+                "primary key and load the row in the handler, or call quorate.register_type before declaring it"
+            )
         return self._compile_class(origin, annotation, scope, bindings)
 
     def _compile_annotated(self, annotation: Any, scope: Scope, bindings: Bindings) -> Codec:

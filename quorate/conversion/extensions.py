@@ -23,7 +23,14 @@ from quorate.conversion.plain import (
     get_tag,
     round_numbers,
 )
-from quorate.conversion.pydantic_schemas import make_lenient, outline_schema, read_traits
+from quorate.conversion.pydantic_schemas import (
+    has_tables,
+    is_table,
+    make_lenient,
+    outline_schema,
+    read_traits,
+    validate_tables,
+)
 from quorate.conversion.restoration import (
     UNSET_KEY,
     RecordTraits,
@@ -190,6 +197,27 @@ def _sort_sets(value: Any, data: Any) -> None:
         data.sort(key=encode_json)
 
 
+def _load_columns(value: Any) -> None:
+    """Load the columns that a commit has expired in the SQLModel tables of a value. Pydantic would omit them."""
+    if not is_table(type(value)):
+        for part in (list_parts(value) or {}).values():
+            if type(part) not in SCALARS:
+                _load_columns(part)
+        return
+    for name in getattr(value, "__sqlmodel_relationships__", ()):
+        if vars(value).get(name) and not sys.modules["sqlalchemy"].inspect(value).has_identity:
+            problem = f"the relationship {name!r} of this unsaved {type(value).__name__} would be lost"
+            raise ConversionError(f"{problem}; save the rows first, or use a model without `table=True`")
+    for name in type(value).model_fields:
+        try:
+            getattr(value, name)
+        except sys.modules["sqlalchemy.exc"].SQLAlchemyError:
+            raise ConversionError(
+                f"the column {name!r} of this {type(value).__name__} has expired and cannot be loaded; call "
+                "`session.refresh` on it before the session ends, or use its ID instead"
+            ) from None
+
+
 class PydanticCodec(Codec):
     """Converts a type with Pydantic 2, so that its validators, aliases and serializers apply."""
 
@@ -202,6 +230,8 @@ class PydanticCodec(Codec):
         self._options = {"by_name": True} if "by_name" in parameters else {}
 
     def _encode(self, value: Any, references: bool) -> Any:
+        if self._has_tables:
+            _load_columns(value)
         data = self._serialize(value, functools.partial(self._check_round_trip, value))
         # Only arguments allow references. A result gets no extra key, because other programs read its JSON form.
         if references and type(data) is dict and (unset := _find_unset(value)):
@@ -249,9 +279,9 @@ class PydanticCodec(Codec):
     def _validate(self, data: Any) -> Any:
         restoration = find_restoration()
         if restoration is None:
-            return self._run(self._adapter, data)
+            return self._run(self._validator, data)
         try:
-            return self._check_restored(self._run(self._adapter, data), data, restoration)
+            return self._check_restored(self._run(self._validator, data), data, restoration)
         except ConversionError:
             if self._traits.has_validators:
                 with contextlib.suppress(ConversionError):
@@ -271,6 +301,17 @@ class PydanticCodec(Codec):
             identity = repr(self._annotation).encode(errors="replace") + encode_json(data)
             restoration.validated.add(blake2b(identity, digest_size=16).digest())
         return value
+
+    @functools.cached_property
+    def _has_tables(self) -> bool:
+        return has_tables(self._adapter.core_schema)
+
+    @functools.cached_property
+    def _validator(self) -> Any:
+        if not self._has_tables:
+            return self._adapter
+        schema = validate_tables(dict(self._adapter.core_schema))
+        return call_user_code(self.name, sys.modules["pydantic_core"].SchemaValidator, schema)
 
     @functools.cached_property
     def _traits(self) -> RecordTraits:

@@ -1,6 +1,7 @@
 """Read the core schema of a Pydantic type, and derive one whose validators can neither reject nor change a value.
 
-The derived schema still calls the validators, because they also convert types and set private attributes.
+The derived schema still calls the validators, because they also convert types and set private attributes. Another
+derived schema validates SQLModel tables, whose own constructor accepts any value.
 """
 
 import contextlib
@@ -77,44 +78,72 @@ def _read_node(node: Node) -> RecordTraits:
     )
 
 
+def is_table(cls: object) -> bool:
+    """Return whether SQLAlchemy maps a class to a table."""
+    return isinstance(cls, type) and any("_sa_class_manager" in vars(base) for base in cls.__mro__)
+
+
+def has_tables(schema: Mapping[str, Any]) -> bool:
+    return any(is_table(node.get("cls")) for node in _walk(dict(schema)))
+
+
+def validate_tables(value: Any) -> Any:
+    """Return a copy of a schema that validates the fields of SQLModel tables before it constructs them."""
+    return _rewrite(value, lambda node: _replace_class(node, is_lenient=False))
+
+
 def make_lenient(value: Any) -> Any:
     """Return a copy of a schema that accepts every value of the right type and within the declared constraints."""
+    return _rewrite(value, _make_node_lenient)
+
+
+def _rewrite(value: Any, change: Callable[[Node], Node]) -> Any:
     if isinstance(value, list | tuple):
-        return type(value)(map(make_lenient, value))
+        return type(value)(_rewrite(item, change) for item in value)
     if not isinstance(value, dict):
         return value
     if not _is_node(value):
-        return {key: make_lenient(item) for key, item in value.items()}
-    node = {key: make_lenient(item) if key in _CHILDREN else item for key, item in value.items() if key != "now_op"}
+        return {key: _rewrite(item, change) for key, item in value.items()}
+    return change({key: _rewrite(item, change) if key in _CHILDREN else item for key, item in value.items()})
+
+
+def _make_node_lenient(node: Node) -> Node:
+    node.pop("now_op", None)
     if node["type"] in _VALIDATORS:
         guarded = functools.partial(_VALIDATORS[node["type"]], node["function"]["function"])
         function = node["function"] | {"function": guarded}
         return node | {"type": node["type"].replace("before", "wrap"), "function": function}
-    if node["type"] in ("model", "dataclass"):
-        return _replace_class(node)
-    return node
+    return _replace_class(node, is_lenient=True)
 
 
-def _replace_class(node: Node) -> Node:
+def _replace_class(node: Node, *, is_lenient: bool) -> Node:
+    if node["type"] not in ("model", "dataclass"):
+        return node
     build = _build_model if node["type"] == "model" else _build_dataclass
-    function = {"type": "no-info", "function": functools.partial(build, node["cls"], node.get("post_init"))}
+    function = {"type": "no-info", "function": functools.partial(build, node["cls"], node.get("post_init"), is_lenient)}
     omitted = ("ref", "post_init", "custom_init", "slots", "generic_origin")
     inner = {key: item for key, item in node.items() if key not in omitted} | {"cls": _Fields}
     reference = {"ref": node["ref"]} if "ref" in node else {}
     return {"type": "function-after", "function": function, "schema": inner, **reference}
 
 
-def _build_model(cls: Any, post_init: str | None, fields: _Fields) -> Any:
+def _build_model(cls: Any, post_init: str | None, is_lenient: bool, fields: Any) -> Any:
+    if is_table(cls):  # Only the constructor creates the state that SQLAlchemy needs.
+        instance = cls(**vars(fields))
+        object.__setattr__(instance, "__pydantic_fields_set__", fields.__pydantic_fields_set__)
+        return instance
     instance = cls.__new__(cls)
     for name in _MODEL_STATE:
         if hasattr(fields, name):
             object.__setattr__(instance, name, getattr(fields, name))
-    if post_init:
+    if post_init and is_lenient:
         _run_after(lambda model: getattr(model, post_init)(None) or model, instance)
+    elif post_init:
+        getattr(instance, post_init)(None)
     return instance
 
 
-def _build_dataclass(cls: Any, post_init: bool | None, fields: _Fields) -> Any:
+def _build_dataclass(cls: Any, post_init: bool | None, is_lenient: bool, fields: _Fields) -> Any:
     instance = cls.__new__(cls)
 
     def assign() -> None:
@@ -122,10 +151,12 @@ def _build_dataclass(cls: Any, post_init: bool | None, fields: _Fields) -> Any:
             object.__setattr__(instance, name, value)
 
     assign()
-    if post_init:
+    if post_init and is_lenient:
         with contextlib.suppress(Exception):
             instance.__post_init__()
         assign()
+    elif post_init:
+        instance.__post_init__()
     return instance
 
 

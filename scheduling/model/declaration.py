@@ -19,7 +19,7 @@ from quorate.conversion.converter import POSITIONAL_KEY, split_arguments
 from quorate.conversion.plain import ConversionError
 from quorate.conversion.schema import ANY, Budget, Index, Indexes, Schema, check_value
 from quorate.scheduling.model.breaker import BreakerRule
-from quorate.scheduling.model.handler import Handler
+from quorate.scheduling.model.handler import Handler, suggest_parameter
 from quorate.scheduling.model.islands import EMPTY_PARTITION_RULE, PartitionRule
 from quorate.scheduling.model.options import Constraint, TaskOptions, non_default_fields
 from quorate.scheduling.model.schedules import ScheduleDeclaration
@@ -244,12 +244,14 @@ def _find_binding_mismatch(signature: Signature, given: int, keywords: Mapping[s
     named = [name for name in signature.named if name in keywords]
     if repeated := [name for name in filled if name in named]:
         return ConversionError(f"got {repeated[0]!r} both by position and by keyword", repeated[0])
+    unknown = [name for name in keywords if name not in signature.named]
+    if unknown and not signature.var_keyword:
+        unfilled = [name for name in signature.named if name not in named and name not in filled]
+        problem = f"no parameter {unknown[0]!r}{suggest_parameter(unknown[0], unfilled)}"
+        return ConversionError(f"{problem}; expected {_describe_parameters(signature)}", unknown[0])
     if missing := [name for name in signature.required if name not in named and name not in filled]:
         listed = ", ".join(map(repr, missing[:8]))
         return ConversionError(f"missing {listed}; expected {_describe_parameters(signature)}", missing[0])
-    unknown = [name for name in keywords if name not in signature.named]
-    if unknown and not signature.var_keyword:
-        return ConversionError(f"no parameter {unknown[0]!r}; expected {_describe_parameters(signature)}", unknown[0])
     return None
 
 

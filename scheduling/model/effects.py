@@ -23,6 +23,12 @@ from quorate.scheduling.model.limits import (
 from quorate.scheduling.model.types import Count, FencingToken, KvVersion, Ms
 
 CHECKSUM_BYTES = 16
+ATOMIC_MAX = 10_000
+"""The number of tasks, and of other side effects, that can commit in one command with the result of an attempt."""
+ATOMIC_MAX_BYTES = 4 * 1024 * 1024
+"""The encoded size of the side effects that can commit in one command with the result of an attempt."""
+EXCEEDED_LIMITS = frozenset({"too_large", "value_too_large", "quota_burst"})
+"""The rejections of side effects that exceed a limit by themselves, so that a retry would be rejected too."""
 
 KEY_PATTERN = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:-]{0,199}", re.ASCII)
 KEY_DESCRIPTION = "1 to 200 letters, digits, `_`, `.`, `:` and `-`, beginning with a letter, digit or `_`"

@@ -4,6 +4,7 @@ Invariant: a `Handler` is validated on construction. There is no global registry
 different handlers.
 """
 
+import difflib
 import inspect
 import re
 import sys
@@ -33,6 +34,8 @@ NAME_PATTERN = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:/-]{0,127}")
 NAME_DESCRIPTION = "1 to 128 letters, digits or `_.:/-`, starting with a letter, a digit or `_`"
 QUEUE_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 PRIORITY_LIMIT = 100
+ABBREVIATION_SIMILARITY = 0.5
+"""It is lower than the default of `difflib`, so that `qty` resembles `quantity`."""
 _DECLARED = "__quorate_declared__"
 
 Isolation = Literal["thread", "process"]
@@ -160,7 +163,23 @@ class Handler:
         try:
             self.signature.bind(*positions, **keywords)
         except TypeError as error:
-            raise BadArguments(f"{self.name}{self.signature}: {error}") from None
+            problem = self.describe_unknown(len(positions), keywords) or error
+            raise BadArguments(f"{self.name}{self.signature}: {problem}") from None
+
+    def describe_unknown(self, given: int, keywords: Mapping[str, Any]) -> str:
+        """Describe a keyword that the function does not accept after `given` positional arguments, or return ""."""
+        unknown = [name for name in keywords if name not in self._allowed]
+        if not unknown or self.list_parameters(Parameter.VAR_KEYWORD):
+            return ""
+        filled = self.list_parameters(Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)[:given]
+        unfilled = [name for name in self.named if name not in keywords and name not in filled]
+        return f"got an unexpected keyword argument {unknown[0]!r}{suggest_parameter(unknown[0], unfilled)}"
+
+
+def suggest_parameter(keyword: str, unfilled: Sequence[str]) -> str:
+    """Return the question to append to the error for an unknown keyword, or "" if no parameter resembles it."""
+    similar = difflib.get_close_matches(keyword[:100], unfilled, n=1, cutoff=ABBREVIATION_SIMILARITY)
+    return f" (did you mean {similar[0]!r}?)" if similar else ""
 
 
 def signature_of(function: Callable[..., object]) -> inspect.Signature:
@@ -191,23 +210,54 @@ class HandlerDefinition:
 
 
 def record_in_module(definition: object) -> None:
-    """Record a handler, hook or signal in the module that is being imported, even if a class or factory creates it."""
+    """Record a handler, hook or signal in the module that is being imported, even if a class or factory creates it.
+
+    The modules that are importing that module record its name, because their source may not show the import.
+    """
+    scopes = _list_importing_scopes()
+    if scopes:
+        _open_record(scopes[0]).definitions.append(definition)
+    for importer in scopes[1:]:
+        _open_record(importer).imports.add(scopes[0]["__name__"])
+
+
+@dataclass
+class _ModuleRecord:
+    spec: object
+    definitions: list[object] = field(default_factory=list)
+    imports: set[str] = field(default_factory=set)
+
+
+def _list_importing_scopes() -> list[dict[str, Any]]:
+    """Return the globals of the modules that the calling thread is importing, innermost first."""
+    scopes = []
     frame: FrameType | None = sys._getframe()
     while frame is not None:
         scope = frame.f_globals
         if frame.f_code.co_name == "<module>" and scope.get("__spec__") is not None:
-            if scope["__name__"] != "__main__":  # The main script runs forever, so its list would only grow.
-                # Reloading a module keeps its globals, but replaces its spec.
-                if scope.get(_DECLARED, (None,))[0] is not scope["__spec__"]:
-                    scope[_DECLARED] = (scope["__spec__"], [])
-                scope[_DECLARED][1].append(definition)
-            return
+            if scope["__name__"] == "__main__":  # The main script runs forever, so its record would only grow.
+                break
+            scopes.append(scope)
         frame = frame.f_back
+    return scopes
+
+
+def _open_record(scope: dict[str, Any]) -> _ModuleRecord:
+    record: _ModuleRecord | None = scope.get(_DECLARED)
+    # Reloading a module keeps its globals, but replaces its spec.
+    if record is None or record.spec is not scope["__spec__"]:
+        record = scope[_DECLARED] = _ModuleRecord(scope["__spec__"])
+    return record
 
 
 def list_recorded(scope: Mapping[str, Any]) -> list[Any]:
     """Return what `record_in_module` has recorded in the module with these globals."""
-    return list(scope.get(_DECLARED, (None, ()))[1])
+    return list(scope[_DECLARED].definitions) if _DECLARED in scope else []
+
+
+def list_declaring_imports(scope: Mapping[str, Any]) -> list[str]:
+    """Return the modules that have declared something while the module with these globals was importing them."""
+    return list(scope[_DECLARED].imports) if _DECLARED in scope else []
 
 
 def module_members(module: ModuleType) -> list[Any]:

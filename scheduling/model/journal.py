@@ -95,6 +95,8 @@ class Ended(_Event, frozen=True, tag="ended"):
     """The child's namespace, if it differs from the workflow's."""
     failed_calls: FailedCalls = ()
     """For a failed child, the calls that made it fail, and then the child itself."""
+    rejection: Literal["", "invalid", "limit"] = ""
+    """Why the child was not created, or "" if it was."""
 
 
 class CallCancelled(_Event, frozen=True, tag="call_cancelled"):

@@ -502,7 +502,7 @@ class Succeeded(msgspec.Struct, frozen=True, array_like=True, tag=True):
     """The attempt returned a JSON result.
 
     The tasks that it submitted (`staged`) and its other side effects (`effects`, in order) are committed atomically
-    with the result.
+    with the result. If the tasks are too many for one command, all but the last batch of them commit before it.
     """
 
     result: bytes

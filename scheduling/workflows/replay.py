@@ -655,6 +655,15 @@ class Replay:
         children = [call.id for call in self.calls.values() if call.record.kind == "task" and not call.is_cancelled]
         return [child for child in children if child not in handled and child not in self._succeeded]
 
+    def find_missing_child(self) -> Ended | None:
+        """Return the rejection of a child that exceeded a limit, or of whose rejection the code has not learned."""
+        outcomes = {entry.event.call: entry.event for entry in self.entries if isinstance(entry.event, Ended)}
+        for ended in outcomes.values():
+            call = self.calls.get(ended.call) if ended.rejection else None
+            if call is not None and not call.is_cancelled and (ended.rejection == "limit" or not call.is_read):
+                return ended
+        return None
+
     def list_failed_calls(self, calls: Iterable[TaskId]) -> FailedCalls:
         """Describe those of the given calls that have failed, each after the calls that made it fail."""
         found: list[FailedCall] = []

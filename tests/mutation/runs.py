@@ -304,6 +304,9 @@ THROTTLED = Scenario(
     conditions=Conditions(run_s=(0.3, 0.8)),
     load=Load(rate=40.0, reads=0.1, option_share=1.0),
 )
+STAGED_BATCHES = replace(
+    TASK_OPTIONS, name="staged tasks commit in batches", conditions=replace(TASK_OPTIONS.conditions, atomic_tasks=1)
+)
 LONG_TASK_OPTIONS = replace(TASK_OPTIONS, conditions=replace(TASK_OPTIONS.conditions, run_s=(0.3, 0.8)))
 FLOODED = Scenario(
     name="one namespace is flooded and others are not",

@@ -180,6 +180,12 @@ class TaskFilter(msgspec.Struct, frozen=True, dict=True):
         return self.open_failures or self.failure_group is not None
 
     @property
+    def selects_ended(self) -> bool:
+        """Whether only finished tasks can match."""
+        has_end_time = self.ended_before_ms is not None or self.ended_after_ms is not None
+        return self.state in TERMINAL_STATES or has_end_time or self.selects_failures
+
+    @property
     def selects_wait(self) -> bool:
         """Whether the filter has criteria that no finished task meets, and that `matches_wait` must check."""
         return self.waiting or self.awaiting is not None

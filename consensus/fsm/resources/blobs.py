@@ -47,6 +47,7 @@ _PARTS: dict[type, Callable[[Any], Iterable[object]]] = {
     commands.SendSignal: lambda signal: [signal.value],
     commands.SetResult: lambda outcome: [outcome.result, outcome.final_write],
     commands.SetSchedule: lambda schedule: [schedule.spec.task],
+    commands.StageBatch: lambda batch: [batch.tasks],
     commands.StageTasks: lambda stage: [*stage.tasks, *stage.found],
     commands.Submit: lambda submit: [*submit.tasks, *submit.found],
 }

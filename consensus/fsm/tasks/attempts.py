@@ -24,6 +24,7 @@ from quorate.consensus.protocol.commands import (
     SnoozeAttempt,
 )
 from quorate.scheduling.messages import coded
+from quorate.scheduling.model.effects import EXCEEDED_LIMITS
 from quorate.scheduling.model.journal import Released, Restart, Suspend, WorkflowOutcome
 from quorate.scheduling.model.lifecycle import is_held
 from quorate.scheduling.model.task import Task, TaskError
@@ -45,7 +46,7 @@ def finish(store: Store, command: Finish) -> Done | None:
     elif store.lock_index.by_lease:
         release_attempt_locks(store, attempt_lease(task))
     if failure is not None:
-        failures.fail_by_policy(store, task, failure)
+        failures.fail_by_policy(store, task, failure, is_final=failure.code in EXCEEDED_LIMITS)
         return Done(["staged_refused", failure.code])
     if isinstance(outcome, SetResult):
         if outcome.final_write is not None:

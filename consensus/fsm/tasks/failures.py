@@ -70,14 +70,16 @@ def fail_attempt(
     _apply_decision(store, task, error, planned)
 
 
-def fail_by_policy(store: Store, task: Task, error: TaskError, failure: FailureType = "handler_error") -> None:
-    """Fail an attempt for an error that the state machine detected, applying the task's retry policy."""
+def fail_by_policy(
+    store: Store, task: Task, error: TaskError, failure: FailureType = "handler_error", *, is_final: bool = False
+) -> None:
+    """Fail an attempt for an error that the state machine detected. Apply the retry policy unless `is_final`."""
     failures = task.failures + 1
     if is_in_failure_handler(task):
         delay_ms = next_failure_handler_retry_ms(task.id, failures, error)
     else:
         delay_ms = next_retry_ms(task.retry, task.id, failures, error)
-    fail_attempt(store, task, error, None, _built_in_plan(task, failure, delay_ms))
+    fail_attempt(store, task, error, None, _built_in_plan(task, failure, None if is_final else delay_ms))
 
 
 def _built_in_plan(task: Task, failure: FailureType, delay_ms: int | None) -> PlannedRecovery:

@@ -108,6 +108,7 @@ from quorate.consensus.protocol.commands.tasks import (
     SetError,
     SetResult,
     SnoozeAttempt,
+    StageBatch,
     StageTasks,
     Submit,
     WithdrawClaim,
@@ -116,7 +117,7 @@ from quorate.consensus.protocol.commands.workflows import AppendJournal, SendSig
 
 Command = (
     OpenSession | UpdateSession | CloseSession | Submit | Claim | WithdrawClaim | Finish | MakeReady | Cancel
-    | RetryTask | ReportStop | SetLimits | RaiseLevel
+    | RetryTask | StageBatch | ReportStop | SetLimits | RaiseLevel
     | SetSchedule | DeleteSchedule | PauseSchedule | ResumeSchedule | FireSchedule | TriggerSchedule
     | ExpireDeclarations | AppendJournal | SendSignal | AddBlobs | ReportBlobs
     | PurgeTasks | ChangeValue | SaveCheckpoint | RejectCheckpoint | RestoreCheckpoint

@@ -151,6 +151,15 @@ class StageTasks(Submission, frozen=True, tag="stage"):
     """
 
 
+class StageBatch(AttemptCommand, frozen=True, tag="stage_batch"):
+    """Create a part of the tasks that a handler submitted, if they are too many to commit with its result.
+
+    The handler has returned, and its `Finish` follows with the last part. Result: as for `Submit`.
+    """
+
+    tasks: StageTasks
+
+
 OutcomeOp = SetResult | SetError | SnoozeAttempt | Requeue | WorkflowOutcome
 FinishOp = OutcomeOp | StageTasks | Effect
 

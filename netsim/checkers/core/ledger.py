@@ -48,6 +48,7 @@ from quorate.consensus.protocol.commands import (
     SetNamespace,
     SetRollout,
     SetSchedule,
+    StageBatch,
     TriggerSchedule,
 )
 from quorate.consensus.protocol.commands.entry import NO_ADJUSTMENTS, ClockAdjustments, Expiry
@@ -85,6 +86,7 @@ DECODED_COMMANDS = (
     SetNamespace,
     SetRollout,
     SetSchedule,
+    StageBatch,
     TriggerSchedule,
 )
 """The command types that are decoded for the checkers. Decoding every type would double the simulation time."""

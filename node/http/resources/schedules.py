@@ -138,7 +138,7 @@ async def put_schedule(service: HttpService, request: HttpRequest, query: Namesp
         await refresh_configs(service, (body.task,), request.timeout_s())
         require_config(body.task, service.peer.machine.configs, "task.config")
     template = _build_template(service, request, body, namespace)
-    await check_handlers(service, (body.task,), "task.", request.timeout_s())
+    await check_handlers(service, request.caller, (body.task,), "task.", request.timeout_s())
     await admit_task_blobs(service, request, (template,), "task.")
     first_ms = next_ms(rule, zone, service.peer.scheduling_ms())
     if first_ms is None:

@@ -119,6 +119,8 @@ class _PageMerger:
         self._outdated: dict[str, ShardState] = {}
         self._ages_s: list[float] = []
         self._counts: list[TaskCountsInfo] = []
+        self._totals: list[int] = []
+        self._needs_total = getattr(query, "total", False) and query.cursor is None
 
     async def respond(self) -> web.Response:
         cursor, service = self._cursor, self._service
@@ -145,6 +147,11 @@ class _PageMerger:
             totals = sum((Counter(counts.tasks) for counts in self._counts), Counter[str]())
             truncated = sorted({name for counts in self._counts for name in counts.truncated})
             page["counts"] = TaskCountsInfo(totals, truncated)
+        if len(self._totals) == len(self._names):
+            page["total"] = sum(self._totals)
+        elif self._needs_total:
+            detail = f"cannot count the tasks, because these shards are unavailable: {', '.join(dict(unavailable))}"
+            raise ProblemError(503, "no_quorum", detail, retry_after_s=1)
         headers = {STALE_HEADER: f"{max(self._ages_s, default=0):.3f}"} if self._is_stale else None
         return service.responses.build(encode(page), index=service.peer.raft.applied_index, headers=headers or {})
 
@@ -204,6 +211,8 @@ class _PageMerger:
         page = msgspec.json.decode(body, type=dict[str, msgspec.Raw])
         if "counts" in page:
             self._counts.append(decode_response(page["counts"], TaskCountsInfo))
+        if "total" in page:
+            self._totals.append(msgspec.json.decode(page["total"], type=int))
         items = msgspec.json.decode(page[self._listing.field], type=list[msgspec.Raw])
         if not items:
             del self._cursor.positions[tag]

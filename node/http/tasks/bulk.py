@@ -47,9 +47,10 @@ from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import prepare_read, route
 from quorate.node.http.serialization import copy_fields, encode
 from quorate.node.http.service import HttpService
+from quorate.node.http.task_info import matches_filter
 from quorate.node.http.tasks.actions import check_accepted_name
 from quorate.node.http.tasks.purge import Purge
-from quorate.node.http.tasks.search import build_filter, find_ended_tasks, find_live_tasks, matches_filter
+from quorate.node.http.tasks.search import build_filter, find_ended_tasks, find_live_tasks
 from quorate.scheduling.model.lifecycle import DIVERGED, WAITING, is_held
 from quorate.scheduling.model.task import TERMINAL_STATES, State, Task, TaskId, UniqueKey, unique_key_of
 
@@ -293,7 +294,7 @@ class _BulkAction:
         if task_filter.ids is not None:
             found = filter(None, map(service.peer.find, task_filter.ids))
             matching = [task for task in found if window.above < task.seq < window.below and task.state in states]
-            matching = [task for task in matching if matches_filter(service, task_filter, task)]
+            matching = [task for task in matching if matches_filter(service.peer.machine, task_filter, task)]
             return sorted(matching, key=lambda task: task.seq, reverse=window.order == "newest")[:limit]
         if len(states) == 1:
             task_filter = msgspec.structs.replace(task_filter, state=min(states))
@@ -357,7 +358,7 @@ class _BulkAction:
             is_rerun = run.runtime is not None and run.runtime.rerun_of
             is_ahead = run.state is State.FAILED and self.window.above < run.seq < self.window.below
             is_selected = (ids is None or run.id in ids) and not self._is_skipped(run)
-            if is_rerun and is_ahead and is_selected and matches_filter(self.service, self.filter, run):
+            if is_rerun and is_ahead and is_selected and matches_filter(self.service.peer.machine, self.filter, run):
                 found[run.id] = run
         return list(found.values())
 
@@ -428,7 +429,7 @@ class _BulkAction:
             elif task.id not in seen and task.seq < self.window.below:
                 seen.add(task.id)
                 is_selected = (ids is None or task.id in ids) and not self._is_skipped(task)
-                if is_selected and matches_filter(self.service, self.filter, task):
+                if is_selected and matches_filter(self.service.peer.machine, self.filter, task):
                     stack += [(task, True), *[(dependent, False) for dependent in machine.dependents_of(task.id)]]
                 stack += [(parent, False) for parent in self._find_waiting_workflow(task)]
         return found

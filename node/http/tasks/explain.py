@@ -112,7 +112,9 @@ class _Explainer:
             yield "roll the code back or make the change compatible, or cancel the task"
         else:
             yield f"the workflow has diverged from its journal, so it starts and compensates nothing: {cause}"
-            yield "roll the code back, or correct it and check it with `quorate task replay`"
+            yield "if the code has not changed, its body reads a changing value, such as the time or a random number"
+            yield "take such a value from `quorate.current()`, or read it in a step"
+            yield "after a deploy, roll the code back, or correct it and check it with `quorate task replay`"
             yield "a changed call needs `quorate.patched`, and a changed type must still accept the recorded values"
             yield f"to allow other arguments for the step or task NAME instead, run `{ready} --accept NAME`"
         if task.state is State.SCHEDULED:

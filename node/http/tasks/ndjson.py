@@ -278,11 +278,11 @@ class _SubmitStream:
 
     async def _reject_invalid_tasks(self, lines: Sequence[_InputLine]) -> None:
         bodies = [line.body for line in lines]
-        if not (suspects := find_invalid_tasks(self.service, bodies)):
+        if not (suspects := find_invalid_tasks(self.service, self.request.caller, bodies)):
             return
         try:
             await wait_for_registrations(self.service, self.timeout_s)
-            problems = find_invalid_tasks(self.service, bodies)
+            problems = find_invalid_tasks(self.service, self.request.caller, bodies)
         except ProblemError:
             problems = dict.fromkeys(range(len(lines)), no_quorum())
         for position, problem in problems.items():

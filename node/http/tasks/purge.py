@@ -16,7 +16,8 @@ from quorate.consensus.protocol.commands import Done, PurgeTasks, Refused, Unkno
 from quorate.consensus.replica.keys import build_record_purges
 from quorate.node.admission.errors import ProblemError, problem_from_outcome
 from quorate.node.http.service import HttpService
-from quorate.node.http.tasks.search import find_tasks, matches_filter
+from quorate.node.http.task_info import matches_filter
+from quorate.node.http.tasks.search import find_tasks
 from quorate.node.security.authorization import Caller
 from quorate.scheduling.model.task import TERMINAL_STATES, Task, TaskId
 
@@ -63,7 +64,7 @@ class Purge:
                 return _build_problem("descendant_not_ended", descendant.id)
             if self._service.peer.machine.is_needed(descendant.id):
                 return _build_problem("needed", descendant.id)
-            if not matches_filter(self._service, self._filter, descendant):
+            if not matches_filter(self._service.peer.machine, self._filter, descendant):
                 unselected.append(descendant.seq)
         count = sum([seq not in self._counted for seq in unselected])
         if task.lineage is not None:

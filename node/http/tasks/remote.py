@@ -75,7 +75,9 @@ async def _store(
         submission = Submission(body, is_batch(body), remote.key, submission_context(service, request))
         requests = [change(task, config=None, allow_unknown_handler=True) for task in submission.decode(service)]
         tasks = await submission.build(requests, derive_ids(remote.seed, shard_map.tag_of_shard(shard)))
-        require_valid_tasks(service, [change(task, strategy=None) for task in requests], submission.prefix)
+        require_valid_tasks(
+            service, request.caller, [change(task, strategy=None) for task in requests], submission.prefix
+        )
         if (rejection := check_dependency_shards(shard_map, shard, tasks)) is not None:
             raise problem_from_outcome(rejection)
         tasks = [change(task, args=b"") for task in tasks]

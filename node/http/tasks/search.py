@@ -33,7 +33,8 @@ from quorate.node.http.route import route
 from quorate.node.http.serialization import OMITTED
 from quorate.node.http.service import HttpService
 from quorate.node.http.shards.listing import list_positions, merge_shards
-from quorate.node.http.task_info import current_reason
+from quorate.node.http.task_info import matches_filter
+from quorate.node.http.tasks.count import count_matching
 from quorate.node.security.authorization import Caller
 from quorate.scheduling.model.lifecycle import RETRYING, WAITING, is_skipped
 from quorate.scheduling.model.task import TERMINAL_STATES, State, Task, TaskId
@@ -79,19 +80,19 @@ async def list_tasks(service: HttpService, request: HttpRequest, query: TaskList
     task_filter = build_filter(query, request.caller)
     limit, before_seq = query.limit, decode_number_cursor(query.cursor) or LAST_SEQ
     counts = await count_tasks(service, task_filter) if query.counts else OMITTED
+    total = await count_matching(service, task_filter) if query.total else OMITTED
     found = await find_tasks(service, task_filter, before_seq, limit + 1)
     if task_filter.state in (None, *TERMINAL_STATES) and not task_filter.selects_wait:
         service.require_history()
     page = fit_page(found[:limit], payload_bytes, service.settings.limits.page_bytes)
     tasks = [service.render_task(request, task) for task in page]
     cursor = str(page[-1].seq) if len(found) > len(page) else None
-    return TaskListInfo(tasks, cursor, counts, positions=list_positions(service, request, page) or OMITTED)
+    return TaskListInfo(tasks, cursor, counts, total, positions=list_positions(service, request, page) or OMITTED)
 
 
 async def find_tasks(service: HttpService, task_filter: TaskFilter, before_seq: int, limit: int) -> list[Task]:
     """Return matching live and finished tasks with a sequence number below `before_seq`, newest first."""
-    has_end_time = task_filter.ended_before_ms is not None or task_filter.ended_after_ms is not None
-    if task_filter.state in TERMINAL_STATES or has_end_time or task_filter.selects_failures:
+    if task_filter.selects_ended:
         return await find_ended_tasks(service, task_filter, SeqRange(below=before_seq), limit)
     if task_filter.state is not None:
         return await find_live_tasks(service, task_filter, before_seq, limit)
@@ -100,7 +101,7 @@ async def find_tasks(service: HttpService, task_filter: TaskFilter, before_seq: 
         ended = await find_ended_tasks(service, task_filter, SeqRange(below=before_seq), limit)
     found.update((task.id, task) for task in ended)
     for task in filter(None, map(service.peer.find, retried)):
-        if task.seq < before_seq and matches_filter(service, task_filter, task):
+        if task.seq < before_seq and matches_filter(service.peer.machine, task_filter, task):
             found[task.id] = task
     return sorted(found.values(), key=lambda task: task.seq, reverse=True)[:limit]
 
@@ -119,16 +120,6 @@ def _track_retries(service: HttpService) -> Iterator[Set[TaskId]]:
         yield retried
     finally:
         subscription.close()
-
-
-def matches_filter(service: HttpService, task_filter: TaskFilter, task: Task) -> bool:
-    """Return whether the task matches the filter.
-
-    For a ready task, the filter's `reason` is also compared with what prevents the task from starting, such as a quota.
-    """
-    if not task_filter.matches_wait(task, service.peer.machine.workflows.get(task.id)):
-        return False
-    return task_filter.matches(task) and task_filter.reason in (None, current_reason(task, service.peer.machine))
 
 
 async def find_ended_tasks(service: HttpService, task_filter: TaskFilter, window: SeqRange, limit: int) -> list[Task]:

@@ -129,7 +129,7 @@ async def _commit(
         tasks = await _build_tasks(service, request, submission, requests)
         if request.is_workflow_call():
             tasks = [_mark_workflow_call(task, has_call_key=bool(submission.key)) for task in tasks]
-        elif await check_handlers(service, requests, prefix, timeout_s):
+        elif await check_handlers(service, request.caller, requests, prefix, timeout_s):
             tasks = await _build_tasks(service, request, submission, requests)
         await admit_task_blobs(service, request, tasks, prefix)
         if submission.is_batch or tasks[0].signal is not None:
@@ -209,7 +209,7 @@ async def _store_in_outbox(service: HttpService, request: HttpRequest, submissio
         requests = submission.decode(service)
         request.audited_starts = find_audited_starts(requests)
         tasks = await submission.build(requests, service.peer.new_id)
-        require_valid_tasks(service, requests, submission.prefix)
+        require_valid_tasks(service, request.caller, requests, submission.prefix)
         await admit_task_blobs(service, request, tasks, submission.prefix)
         return await outbox.submit_to_outbox(service, request, tasks)
 

@@ -15,6 +15,7 @@ from quorate.node.admission.documents import check_signatures
 from quorate.node.admission.errors import ProblemError, invalid_field, unknown_handler_message
 from quorate.node.admission.ready_made import check_ready_made
 from quorate.node.http.service import HttpService
+from quorate.node.security.authorization import Caller
 
 BUILTIN_HANDLERS: Final = frozenset({"builtin.echo", "builtin.sleep", "builtin.fail", "builtin.noop", "builtin.http"})
 """Handlers that every peer provides. `builtin.shell` is excluded because it is disabled by default."""
@@ -24,15 +25,17 @@ REGISTRATION_WAIT_S: Final = 2.0
 REGISTRATION_POLL_S: Final = 0.02
 
 
-async def check_handlers(service: HttpService, tasks: Sequence[TaskRequest], prefix: str, timeout_s: float) -> bool:
+async def check_handlers(
+    service: HttpService, caller: Caller, tasks: Sequence[TaskRequest], prefix: str, timeout_s: float
+) -> bool:
     """Check the handler name and arguments of each task, and raise `ProblemError` for the first invalid one.
 
     Return whether a handler was registered meanwhile. Tasks that were built earlier lack its declared options.
     """
-    if not find_invalid_tasks(service, tasks):
+    if not find_invalid_tasks(service, caller, tasks):
         return False
     await wait_for_registrations(service, timeout_s)
-    require_valid_tasks(service, tasks, prefix)
+    require_valid_tasks(service, caller, tasks, prefix)
     return True
 
 
@@ -58,24 +61,28 @@ def _is_starting(service: HttpService, peer: str) -> bool:
     return now < starting[peer][1]
 
 
-def require_valid_tasks(service: HttpService, tasks: Sequence[TaskRequest], prefix: str) -> None:
+def require_valid_tasks(service: HttpService, caller: Caller, tasks: Sequence[TaskRequest], prefix: str) -> None:
     """Check tasks against the local replica. `prefix` is their field path, with `{}` for the position."""
-    for position, problem in find_invalid_tasks(service, tasks).items():
+    for position, problem in find_invalid_tasks(service, caller, tasks).items():
         raise invalid_field(prefix.format(position) + problem.field, problem.detail)
 
 
-def find_invalid_tasks(service: HttpService, tasks: Sequence[TaskRequest]) -> dict[int, ProblemError]:
+def find_invalid_tasks(service: HttpService, caller: Caller, tasks: Sequence[TaskRequest]) -> dict[int, ProblemError]:
     """Return the problem of each invalid task by its position."""
-    budget, problems = Budget(TYPE_CHECK_STEPS), {}
+    budget = Budget(TYPE_CHECK_STEPS)
+    problems: dict[int, ProblemError] = {}
+    # Handlers belong to no namespace, so only a caller who may read the whole cluster may learn their names.
+    may_list_handlers = not caller.is_namespace_scoped and "read" in caller.permissions.granted
     for position, task in enumerate(tasks):
         try:
-            _check_task(service, task, budget)
+            # Comparing names is slow, so only the first problem of a request gets a suggestion.
+            _check_task(service, task, budget, suggests=may_list_handlers and not problems)
         except ProblemError as problem:
             problems[position] = problem.with_traceback(None)
     return problems
 
 
-def _check_task(service: HttpService, task: TaskRequest, budget: Budget) -> None:
+def _check_task(service: HttpService, task: TaskRequest, budget: Budget, *, suggests: bool) -> None:
     if task.strategy is not None:
         check_strategy(service, task.strategy)
     # This check comes first, because the items of a ready-made workflow could use up the budget.
@@ -87,23 +94,24 @@ def _check_task(service: HttpService, task: TaskRequest, budget: Budget) -> None
     if undo is not None:
         calls.append(("partition.compensate.", undo.handler, task.args if undo.args is None else undo.args))
     for prefix, handler, args in calls:
-        _check_handler(service, task, f"{prefix}handler", handler)
+        _check_handler(service, task, f"{prefix}handler", handler, suggests)
         if (mismatch := check_signatures(handler, service.find_signatures(handler), args, budget)) is not None:
             raise invalid_field(f"{prefix}args{mismatch[0]}", mismatch[1])
     for field, member in members:
-        _check_handler(service, task, field, member)
+        _check_handler(service, task, field, member, suggests)
     if merge is not None:
-        _check_handler(service, task, "partition.merge", merge)
+        _check_handler(service, task, "partition.merge", merge, suggests)
 
 
-def _check_handler(service: HttpService, task: TaskRequest, field: str, name: str) -> None:
+def _check_handler(service: HttpService, task: TaskRequest, field: str, name: str, suggests: bool) -> None:
     if not (
         task.allow_unknown_handler
         or name in service.peer.machine.handlers
         or name in service.settings.handlers
         or name in BUILTIN_HANDLERS
     ):
-        raise invalid_field(field, unknown_handler_message(name[:200]))
+        visible = {*service.peer.machine.handlers, *service.settings.handlers, *BUILTIN_HANDLERS} if suggests else ()
+        raise invalid_field(field, unknown_handler_message(name[:200], visible))
 
 
 def check_strategy(service: HttpService, strategy: str) -> None:

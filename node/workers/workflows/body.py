@@ -43,6 +43,7 @@ from quorate.node.workers.workflows.closures import find_variables
 from quorate.node.workers.workflows.execution import Execution
 from quorate.node.workers.workflows.external import ExternalPayload, restore_rejection
 from quorate.node.workers.workflows.loop import SAGAS, WorkflowLoop, find_source_line, reject_step
+from quorate.node.workers.workflows.nondeterminism import describe_changing_call
 from quorate.node.workers.workflows.races import Race, listening
 from quorate.node.workers.workflows.steps import StepPayload
 from quorate.node.workers.workflows.values import RandomStream, RecordedValues
@@ -375,7 +376,7 @@ class Body:
             self.is_in_body = was_in_body
 
     def diverge(self, error: DivergenceError) -> NoReturn:
-        self.execution.unwind(stall("diverged", str(error)))
+        self.execution.unwind(stall("diverged", f"{error}{describe_changing_call(self.handler.function)}"))
 
     def restore_error(self, call: Call, error: TaskError) -> QuorateError:
         """Return the exception of a failed call. Hold the workflow if an `except` clause could now miss it."""

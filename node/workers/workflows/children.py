@@ -18,7 +18,9 @@ from quorate.node.workers.workflows.journal import (
     JournalClient,
     to_staging_error,
 )
+from quorate.scheduling.model.effects import EXCEEDED_LIMITS
 from quorate.scheduling.model.journal import MAX_UNFINISHED_CHILDREN, Ended, Record
+from quorate.scheduling.model.task import TaskError
 from quorate.scheduling.workflows.replay import Call, Replay
 
 CAPACITY_DELAY_MAX_MS = 30_000
@@ -71,7 +73,8 @@ class ChildSubmitter:
             self.delayed_until_ms, self.delay_reason = find_retry_time(replay, self._journal), rejection.detail
         else:
             call = replay.children[0]
-            self.on_staged(ChildrenStaged(1, [call.record, Ended(call.id, error=to_staging_error(rejection))], ()))
+            ended = _reject(call, to_staging_error(rejection), is_limit=rejection.reason in EXCEEDED_LIMITS)
+            self.on_staged(ChildrenStaged(1, [call.record, ended], ()))
 
 
 def find_retry_time(replay: Replay, journal: JournalClient) -> int:
@@ -96,9 +99,14 @@ def _stage(call: Call, buffer: EffectBuffer) -> list[Ended]:
     """Add a child to the buffer, or return its outcome if it will not be submitted."""
     if call.is_cancelled:
         return [Ended(call.id)]
+    buffer.exceeded = None
     try:
         call.payload.variables.copy().run(buffer.add_request, call.payload.request, call.id)
     # The checks depend on the cluster's state and on middleware, so a replay must find their result in the journal.
     except Exception as error:  # noqa: BLE001
-        return [Ended(call.id, error=to_task_error(error))]
+        return [_reject(call, to_task_error(error), is_limit=error is buffer.exceeded)]
     return []
+
+
+def _reject(call: Call, error: TaskError, *, is_limit: bool) -> Ended:
+    return Ended(call.id, error=error, rejection="limit" if is_limit else "invalid")

@@ -103,6 +103,8 @@ class Driver:
         """The signal for whose backlog the function waits in the middle of its code, if any."""
         self.final_write: FinalWrite | None = None
         """What the function has left to be written together with its result."""
+        self.missing_child: Ended | None = None
+        """The rejected child because of which the function must fail, although it has returned or restarted."""
         self._replay = replay
         self._context = context
         self._report = report
@@ -178,7 +180,13 @@ class Driver:
             return Wait(LEASE_POLL_S)
         if self._final_records is not None:
             replay.finish("")
-            return self._start_work() if replay.children else self._write_final_records(self._final_records)
+            if replay.children:
+                return self._start_work()
+            if not self._final_records and not self._has_sent_final_records:
+                self.missing_child = replay.find_missing_child()
+                if self.missing_child is not None:
+                    return Proceed()
+            return self._write_final_records(self._final_records)
         # After a rejected step, a body that catches the error must not see the change.
         if self._has_rejected_step or (self.forces_replay and self.steps.has_recorded and not self.steps.running):
             return EndAttempt(Suspend(self.status, 0, HANDOVER))

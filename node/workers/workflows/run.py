@@ -31,7 +31,7 @@ from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.journal import TEXT_MAX, AcceptCancel, Restart, Suspend
 from quorate.scheduling.model.outcomes import Cancelled
 from quorate.scheduling.model.task import NO_ROOM, AttemptOutcome, Failed, Returned, Succeeded, TaskError
-from quorate.scheduling.workflows.replay import Trigger
+from quorate.scheduling.workflows.replay import Trigger, describe_call
 
 
 def create_execution(handler: Handler, context: Context, host: Host, variables: contextvars.Context) -> Execution:
@@ -212,13 +212,26 @@ def _conclude(body: Body, context: Context, value: Any, exception: BaseException
             problem = f"the arguments of the restart have {size:,} bytes; the limit is {limit:,}"
             return (yield from _fail(body, context, TaskError("BadArguments", problem)))
         yield from execution.end_function()
+        if missing := _describe_missing_child(body):
+            return (yield from _fail(body, context, missing))
         return Restart(execution.driver.status, args)
     if error is not None:
         return (yield from _fail(body, context, error, exception))
     if isinstance(result := encode_result(value, body.handler, context), TaskError):
         return (yield from _fail(body, context, result))
     yield from execution.end_function(has_result=True)
+    if missing := _describe_missing_child(body):
+        return (yield from _fail(body, context, missing))
     return Succeeded(result, ran_ms=context.elapsed_ms, final_write=execution.driver.final_write)
+
+
+def _describe_missing_child(body: Body) -> TaskError | None:
+    """Return the error of a workflow that would otherwise succeed although one of its tasks does not exist."""
+    ended = body.execution.driver.missing_child
+    if ended is None or ended.error is None:
+        return None
+    call = describe_call(body.replay.calls[ended.call].record)
+    return TaskError("StagedRefused", f"{call} was not created: {ended.error.text}", ended.error.code)
 
 
 def _fail(body: Body, context: Context, error: TaskError, exception: BaseException | None = None) -> Main:

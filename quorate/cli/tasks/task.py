@@ -208,6 +208,15 @@ def list_tasks(connection: CliConnection, limit: int, state_reason: str | None, 
         _print_list(connection, list(map(to_dict, tasks)))
 
 
+@task.command(epilog=examples("task count --queue mail --state ready", "task count --state failed --ended-after 1h"))
+@with_options(FILTERS)
+@CONSISTENCY
+def count(connection: CliConnection, state_reason: str | None, **filters: Any) -> None:
+    """Count the unfinished and finished tasks that match the filters."""
+    filters["reason"] = state_reason
+    click.echo(connection.client().count(**filters))
+
+
 def _print_list(connection: CliConnection, found: list[dict[str, Any]]) -> None:
     terminal_width = shutil.get_terminal_size().columns if sys.stdout.isatty() else None
     connection.output.rows(choose_columns(list(map(to_task_row, found)), terminal_width), found, _to_list_row)

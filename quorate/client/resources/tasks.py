@@ -193,6 +193,22 @@ class AsyncTaskMethods(AsyncResource):
         """
         return self._transport.paginate(tasks_api.LIST, lambda page: page.tasks, build_query(filters))
 
+    async def count(self, **filters: Unpack[TaskFilters]) -> int:
+        """Count the tasks that `tasks` would list, without fetching them.
+
+        Args:
+            **filters: See `TaskFilters`.
+
+        Returns:
+            The exact number of unfinished tasks, and of finished ones in the history, that match.
+
+        Raises:
+            NoQuorumError: The count covers all shards, and one of them is unavailable.
+        """
+        page = await self._transport.call(tasks_api.LIST, query={**build_query(filters), "limit": 1, "total": "true"})
+        assert page.total is not None
+        return page.total
+
     async def logs(
         self, task: str, *, attempt: int | None = None, follow: bool = False, consistency: Consistency = "linearizable"
     ) -> AsyncGenerator[AttemptLogInfo, None]:

@@ -4,17 +4,17 @@ Invariant: a name from a request or from the cluster is only ever looked up here
 """
 
 import importlib
-import sys
-from collections.abc import Iterator
 from typing import Any
 
 import msgspec
 from django.apps import apps
+from django.conf import settings
 from django.utils.module_loading import module_has_submodule
 
 from quorate.api.types import Identifier
 from quorate.contrib.django.api import Task
-from quorate.scheduling.model.handler import NAME_DESCRIPTION, NAME_PATTERN, module_members
+from quorate.node.handlers.discovery import find_members
+from quorate.scheduling.model.handler import NAME_DESCRIPTION, NAME_PATTERN
 
 _tasks: dict[str, Task] = {}
 
@@ -43,15 +43,14 @@ def load() -> dict[str, Task]:
     return dict(_tasks)
 
 
-def module_attributes() -> Iterator[Any]:
-    """Yield the attributes of each installed app's `tasks` module, and of the submodules that it imports."""
-    packages = [f"{app.name}.tasks" for app in apps.get_app_configs() if module_has_submodule(app.module, "tasks")]
-    for package in packages:
-        importlib.import_module(package)
-    for package in packages:
-        for name, module in sorted(sys.modules.copy().items()):
-            if f"{name}.".startswith(f"{package}."):
-                yield from module_members(module)
+def module_attributes() -> list[Any]:
+    """Import the `tasks` module of each installed app. Return what the apps declare, and the modules they import."""
+    configs = list(apps.get_app_configs())
+    for app in configs:
+        if module_has_submodule(app.module, "tasks"):
+            importlib.import_module(f"{app.name}.tasks")
+    roots = [app.name for app in configs if not app.name.startswith(("django.", "quorate."))]
+    return find_members([*roots, *filter(None, [getattr(settings, "ROOT_URLCONF", "")])])
 
 
 def task_problem(task: Task) -> str:

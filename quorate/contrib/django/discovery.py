@@ -1,5 +1,6 @@
 """Set up Django in a worker, and turn the project's tasks into handlers."""
 
+import importlib
 import inspect
 import logging
 import os
@@ -30,7 +31,7 @@ def discover() -> list[HandlerDefinition | Hook]:
 
     Returns:
         The middleware that manages database connections, a handler for every Django task, and the `@quorate.task`
-        functions and hooks in the `tasks` module of each installed app.
+        functions and hooks that the installed apps, their `tasks` modules or the URL configuration import.
 
     Raises:
         ImproperlyConfigured: `DJANGO_SETTINGS_MODULE` is not set.
@@ -42,6 +43,8 @@ def discover() -> list[HandlerDefinition | Hook]:
     if not apps.ready:
         django.setup()
         _silence_default_console_handler()
+    if urls := getattr(settings, "ROOT_URLCONF", ""):
+        importlib.import_module(urls)  # The views import every task that a request can submit.
     return [
         database.manage_connections,
         database.manage_async_connections,

@@ -3,11 +3,23 @@
 import pytest
 
 from quorate.consensus.protocol.commands import SaveCheckpoint
+from quorate.netsim.scenario.scenario import Conditions
+from quorate.netsim.world.workers import HandlerBehavior
 from quorate.netsim.world.world import World
 from quorate.scheduling.model.effects import Checkpoint, CustomEvent, PutValue, checksum_of
-from quorate.scheduling.model.task import NewTask, Succeeded, TaskId
+from quorate.scheduling.model.task import NewTask, State, Succeeded, TaskId
 from quorate.scheduling.model.ulid import derive
-from tests.netsim.cluster import cluster, ended_everywhere, leader_id, others, running, submit, workers_of
+from tests.netsim.cluster import (
+    cluster,
+    ended_everywhere,
+    leader_id,
+    others,
+    running,
+    start_peers,
+    submit,
+    wait_for_reply,
+    workers_of,
+)
 
 RESULT = b'"with all of it"'
 
@@ -66,6 +78,26 @@ def test_handler_side_effects_commit_atomically_despite_peer_crash(victim: str) 
         outcomes.add(found.result == RESULT)
     assert True in outcomes
     assert victim == "leader" or False in outcomes, "invalid test setup: the worker never crashed before the commit"
+
+
+@pytest.mark.parametrize("victim", ["worker", "leader"])
+def test_crash_between_batches_neither_loses_nor_repeats_a_task(victim: str) -> None:
+    world = start_peers(World(1, 3, conditions=Conditions(atomic_tasks=2)))
+    leader = leader_id(world)
+    worker = others(world, leader)[0]
+    reply = submit(world, worker, args=HandlerBehavior(1.0, 0, stages=9).encode())
+    assert wait_for_reply(world, reply)
+    children = [derive(reply.task, number) for number in range(9)]
+    observer = running(world, others(world, leader)[1])
+    assert world.run_until(lambda: observer.find(children[2]) is not None, 10.0)
+    assert observer.find(children[-1]) is None
+    world.kill(worker if victim == "worker" else leader)
+    assert world.run_until(ended_everywhere(world, reply.task), 60.0)
+    parent = observer.find(reply.task)
+    assert parent is not None
+    assert (parent.state, parent.attempt) == (State.SUCCEEDED, 2 if victim == "worker" else 1)
+    assert all(map(observer.find, children))
+    assert observer.machine.last_seq == 1 + len(children)
 
 
 def test_checkpoint_reaches_next_attempt_after_peer_crash() -> None:

@@ -12,9 +12,11 @@ import pytest
 
 from quorate.conversion.blobs import VALUE_MAX_BYTES
 from quorate.node.handlers import context as handlers_context
+from quorate.node.handlers import effects
 from quorate.node.handlers.context import Context, NoContextError, current
-from quorate.node.handlers.effects import STAGED_MAX_BYTES, InvalidEffectError, StagingSettings
+from quorate.node.handlers.effects import InvalidEffectError, StagingSettings
 from quorate.node.system.clock import BootClock
+from quorate.scheduling.model.effects import ATOMIC_MAX_BYTES
 from quorate.scheduling.model.hooks import Hooks, submit_middleware
 from tests.node.workers.handlers import add
 from tests.node.workers.harness import make_attempt
@@ -164,20 +166,22 @@ def test_submit_rejects_invalid_arguments(context: Context) -> None:
     assert context.staged == ()
 
 
-def test_total_size_of_tasks_submitted_by_handler_is_limited(context: Context) -> None:
+def test_total_size_of_tasks_submitted_by_handler_is_limited(context: Context, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(effects, "STAGED_TASKS_MAX_BYTES", 100_000)
+
     def submit_many() -> None:
-        for _ in range(STAGED_MAX_BYTES // 900):
+        for _ in range(100_000 // 900):
             context.submit("t.show", value="x" * 900)
 
     with pytest.raises(InvalidEffectError, match="in total"):
         submit_many()
-    assert len(context.staged) > STAGED_MAX_BYTES // 1_100
+    assert len(context.staged) > 100_000 // 1_100
 
 
 def test_arguments_just_below_the_threshold_move_to_blobs_as_the_buffer_fills(context: Context) -> None:
     for _ in range(200):
         context.submit("t.show", value="x" * 60_000)
-    assert sum(len(task.args) for task in context.staged) < STAGED_MAX_BYTES
+    assert sum(len(task.args) for task in context.staged) < ATOMIC_MAX_BYTES
 
 
 def test_context_logger_adds_details_of_the_attempt_to_log_records(context: Context) -> None:

@@ -66,8 +66,57 @@ def test_handlers_that_are_not_module_attributes_are_registered(write: Write) ->
     importlib.reload(importlib.import_module(write("classx", NOT_ATTRIBUTES)))
     registry = HandlerRegistry()
     registry.load("classx")
-    assert registry.names() == ("x.first", "x.second", "x.static")
+    assert registry.names() == ("x.first", "x.second", "x.static", "x.unlisted")
     assert [hook.name for hook in registry.hooks.on_worker_start] == ["Invoices.connect"]
+
+
+@pytest.mark.parametrize("is_imported", [False, True], ids=["worker", "embedded"])
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "import appx.services",
+        "from appx import services",
+        "from .services import LIMIT",
+        "try:\n    from . import services\nexcept KeyError:\n    pass",
+        "import importlib\nimportlib.import_module('appx.services')",
+    ],
+)
+def test_handler_in_an_indirectly_imported_module_is_registered(
+    write: Write, statement: str, is_imported: bool
+) -> None:
+    write("appx/__init__", "")
+    write("appx/jobs", "import quorate\nquorate.task('x.unbound', cron='0 9 * * *')(lambda: None)\n")
+    write("appx/services", "import appx.jobs\nLIMIT = 5\n")
+    write("appx/tasks", statement)
+    importlib.import_module(write("appx/unrelated", ONE.format(name="x.unrelated")))
+    if is_imported:
+        importlib.import_module("appx.tasks")
+    registry = HandlerRegistry()
+    registry.load("appx.tasks")
+    assert [(each.name, len(each.schedules)) for each in registry.declarations()] == [("x.unbound", 1)]
+
+
+def test_module_that_another_has_imported_first_is_found_through_the_source(write: Write) -> None:
+    importlib.import_module(write("earlyx", ONE.format(name="x.early")))
+    importlib.import_module(write("lazyx", ONE.format(name="x.lazy")))
+    write("middlex", "import earlyx\ndef later():\n    import lazyx\n")
+    registry = HandlerRegistry()
+    registry.load(write("entryx", "import middlex\n"))
+    assert registry.names() == ("x.early",)
+
+
+def test_hooks_of_imported_modules_are_in_the_order_of_their_definition(write: Write) -> None:
+    hook = "import quorate\n@quorate.on_worker_start\ndef {}() -> None: ...\n"
+    write("zx", hook.format("first"))
+    registry = HandlerRegistry()
+    registry.load(write("ax", "import zx\n" + hook.format("second")))
+    assert [each.name for each in registry.hooks.on_worker_start] == ["first", "second"]
+
+
+def test_duplicate_name_in_an_imported_module_is_rejected(write: Write) -> None:
+    write("hiddenx", ONE.format(name="x.same"))
+    with pytest.raises(DuplicateHandlerError, match=r"hiddenx\.py:2 and at .*listedx\.py:3"):
+        HandlerRegistry().load(write("listedx", "import hiddenx\n" + ONE.format(name="x.same")))
 
 
 def test_reexported_handler_is_registered_once(write: Write) -> None:

@@ -12,11 +12,13 @@ from hypothesis import strategies as st
 
 from quorate.consensus.fsm import SeqRange, TaskFilter
 from quorate.consensus.fsm.queries.tasks import SEARCHED_BYTES
+from quorate.node.history.buffer import Spans
 from quorate.node.history.database import FILE_NAME, open_for_writing
-from quorate.node.history.reader import HistoryReader, build_list_query
+from quorate.node.history.reader import CountQuery, HistoryReader, build_list_query
 from quorate.node.history.store import row_matches
 from quorate.node.history.writer import HistoryBatch, HistoryWriter
 from quorate.scheduling.messages import coded
+from quorate.scheduling.model.history import RetentionFloor
 from quorate.scheduling.model.options import TaskRuntime
 from quorate.scheduling.model.task import Lineage, State, Task, TaskError, TaskId, TaskOptions
 from tests.node.history.harness import NO_FLOOR
@@ -109,6 +111,21 @@ def reference_matches(task_filter: TaskFilter, task: Task) -> bool:
         if name.endswith("_after_ms") and not times[name.split("_")[0]] > value:
             return False
     return True
+
+
+@given(rows(), FILTERS, st.integers(0, 8), st.integers(0, 4), st.integers(0, 4))
+def test_sql_count_agrees_with_reference_implementation(
+    tasks: list[Task], task_filter: TaskFilter, last_end_seq: int, expired_end_seq: int, age: int
+) -> None:
+    floor = RetentionFloor(age, 0, {(False, "default"): expired_end_seq, (True, "a"): 9})
+    retained = [task for task in tasks if floor.retains(task) and task.end_seq <= last_end_seq and task.end_seq != 2]
+    with tempfile.TemporaryDirectory() as directory:
+        file = Path(directory) / FILE_NAME
+        with closing(HistoryWriter(open_for_writing(file))) as writer, closing(HistoryReader(file)) as reader:
+            writer.execute(HistoryBatch(list(tasks), [], 0))
+            for each in (task_filter, TaskFilter(), TaskFilter(labels=task_filter.labels)):
+                expected = sum(reference_matches(each, task) for task in retained)
+                assert reader.count(CountQuery(each, floor, last_end_seq), Spans([(2, 2)])) == expected
 
 
 @given(rows(), FILTERS, WINDOWS, st.integers(1, 5))

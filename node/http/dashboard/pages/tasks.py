@@ -28,7 +28,7 @@ MAX_BULK_TASKS: Final = 100_000
 FILTERS: Final = tuple(
     name
     for name in tasks.TaskListQuery.__struct_fields__
-    if name not in (*FilteredPageQuery.__struct_fields__, "counts")
+    if name not in (*FilteredPageQuery.__struct_fields__, "counts", "total")
 )
 _FLAGS: Final[tuple[str, ...]] = ("workflows", "open_failures", "retried")
 _TASK_ID: Final = re.compile(r"[0-7][0-9A-HJKMNP-TV-Z]{25}")

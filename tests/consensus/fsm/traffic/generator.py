@@ -30,6 +30,7 @@ from quorate.consensus.protocol.commands import (
     SetError,
     SetLimits,
     SetResult,
+    StageBatch,
     StageTasks,
     Submit,
     UpdateSession,
@@ -238,7 +239,7 @@ class Traffic:
         )
         return tuple([(task.id, task.started_attempts + (self.rng.random() < 0.1)) for task in ready])
 
-    def finish(self) -> Finish:
+    def finish(self) -> Finish | StageBatch:
         rng = self.rng
         running = self.running()
         if not running:
@@ -258,6 +259,8 @@ class Traffic:
             )
         )
         fence = task.fence - (rng.random() < 0.1)
+        if isinstance(outcome[0], StageTasks) and task.seq % 2:
+            return StageBatch(task.id, fence, outcome[0])
         return Finish(task.id, fence, outcome)
 
     def running(self) -> list[Task]:

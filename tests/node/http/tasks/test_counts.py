@@ -34,3 +34,27 @@ async def test_counts_are_marked_as_lower_bounds_beyond_the_limit(site: Site, mo
     assert await count(site) == {"tasks": {"ready": 7, "succeeded": 4}, "truncated": ["succeeded"]}
     filtered = await count(site, "handler=shop.charge")
     assert (filtered["tasks"]["ready"], "ready" in filtered["truncated"]) == (4, True)
+
+
+@pytest.mark.parametrize(
+    ("query", "total"),
+    [
+        ("", 13),
+        ("state=ready", 7),
+        ("state=succeeded", 5),
+        ("handler=shop.charge", 12),
+        ("handler=shop.charge&state=ready", 7),
+        ("queue=mail", 1),
+        ("error=Missing", 0),
+    ],
+)
+async def test_total_is_exact_and_follows_all_filters(
+    site: Site, monkeypatch: pytest.MonkeyPatch, query: str, total: int
+) -> None:
+    monkeypatch.setattr(search, "MAX_COUNTED", 4)
+    monkeypatch.setattr("quorate.node.http.tasks.count.TASKS_PER_STEP", 2)
+    for task in [site.peer.put() for _ in range(12)][:5]:
+        site.peer.succeed(task)
+    site.peer.put(handler="shop.ship", queue="mail", held=True)
+    assert (await site.get(f"/v1/tasks?total=true&limit=1&{query}"))[1]["total"] == total
+    assert "total" not in (await site.get(f"/v1/tasks?{query}"))[1]

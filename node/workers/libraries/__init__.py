@@ -1,0 +1,1 @@
+"""Give each attempt its own copy of the state that popular libraries keep for a thread or a request."""

@@ -1,0 +1,46 @@
+"""Name the calls in a workflow's own code whose values change in every replay, to explain why it has diverged."""
+
+import dis
+import inspect
+from collections.abc import Callable, Iterator
+from types import CodeType, ModuleType
+from typing import Any
+
+_NOW, _RANDOM, _UUID = "quorate.current().now()", "quorate.current().random", "quorate.current().uuid()"
+_REPLACEMENTS = {
+    **dict.fromkeys(("time.time", "time.time_ns", "time.monotonic", "time.perf_counter"), _NOW),
+    **dict.fromkeys(("datetime.now", "datetime.utcnow", "datetime.today", "date.today"), _NOW),
+    "django.utils.timezone.now": _NOW,
+    **dict.fromkeys(("uuid.uuid1", "uuid.uuid4", "uuid.uuid7"), _UUID),
+}
+
+
+def describe_changing_call(function: Callable[..., Any]) -> str:
+    """Return advice to append to a divergence if the function reads the clock or a random value, and otherwise ""."""
+    function = inspect.unwrap(function)
+    if not inspect.isfunction(function):
+        return ""
+    for name in _list_used_names(function.__code__, function.__globals__):
+        replacement = _RANDOM if name.startswith(("random.", "Random.")) else _REPLACEMENTS.get(name)
+        if replacement is not None:
+            call = name.replace("Random.", "random.")
+            return f"; the workflow calls `{call}()`, whose value differs in every replay, so use `{replacement}`"
+    return ""
+
+
+def _list_used_names(code: CodeType, scope: dict[str, Any]) -> Iterator[str]:
+    """Yield the qualified names of the functions that code reaches through its globals."""
+    value: Any = None
+    for instruction in dis.get_instructions(code):
+        if instruction.opname == "LOAD_GLOBAL":
+            value = scope.get(instruction.argval)
+        elif instruction.opname in ("LOAD_ATTR", "LOAD_METHOD") and issubclass(type(value), ModuleType | type):
+            value = getattr(value, instruction.argval, None)
+        else:
+            value = None
+        if inspect.isroutine(value):
+            name = getattr(value, "__qualname__", "")
+            yield name if "." in name else f"{value.__module__}.{name}"
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield from _list_used_names(constant, scope)
