@@ -119,6 +119,7 @@ nav:
       - operations/monitoring.md
       - operations/capacity.md
       - operations/sharding.md
+      - operations/growing.md
       - operations/joining.md
       - operations/replacement.md
       - operations/drain.md

@@ -166,7 +166,7 @@ def _check_modules(config: ClusterConfig) -> Iterator[Diagnostic]:
     if not config.modules:
         return
     directory = Path(config.source.file).absolute().parent
-    errors, exit_code = probe_imports(config.modules, directory)
+    errors, exit_code, unloaded = probe_imports(config.modules, directory)
     for position, name in enumerate(config.modules):
         subject = f"module {name}"
         if position > len(errors):
@@ -180,6 +180,9 @@ def _check_modules(config: ClusterConfig) -> Iterator[Diagnostic]:
             yield Diagnostic("failed", subject, errors[position], fix)
         else:
             yield Diagnostic("ok", subject, "imported")
+    for name in unloaded:
+        detail = "declares tasks that no peer serves, because no listed module imports it"
+        yield Diagnostic("warning", f"module {name}", detail, "import it from a listed module, or add it to `modules`")
 
 
 def _check_plugins(config: ClusterConfig) -> list[Diagnostic]:
@@ -251,9 +254,10 @@ def _check_other_peers(config: ClusterConfig, peer_id: str | None, local: list[P
         follow_ups = {
             "clock": lambda: _check_clock(responses[0], config.timeouts.max_skew_s * 1000),
             "retention": lambda: _check_retention(responses[0]),
+            "voters": lambda: _check_voters(responses[0]),
         }
         if config.is_lone:
-            del follow_ups["clock"]  # There is no other clock to agree with.
+            del follow_ups["clock"], follow_ups["voters"]  # There is no other peer to agree with.
         if shard:
             readiness[shard].append(ready.level)
             follow_ups["shard map"] = partial(_compare_map, prober, peer)
@@ -328,10 +332,17 @@ def _check_readiness(prober: Prober, peer: PeerConfig, on_response: Callable[[Ht
 
 
 def _check_retention(response: HttpProbe) -> str:
-    if response.warnings:
+    if titles := [title for kind, title in response.warnings if kind != "voters_missing"]:
         fix = "run `quorate status` to see the namespaces and limits; see docs/operations/monitoring.md"
-        raise ProbeError("; ".join(response.warnings).lower(), fix, "warning")
+        raise ProbeError("; ".join(titles).lower(), fix, "warning")
     return "the history has room, and has lost nothing recently"
+
+
+def _check_voters(response: HttpProbe) -> str:
+    if "voters_missing" in dict(response.warnings):
+        detail = "the cluster tolerates no failure, because peers in the cluster file are not voters"
+        raise ProbeError(detail, "add them with `quorate member add`; see docs/operations/growing.md", "warning")
+    return "the peer reports no missing voter"
 
 
 def _check_clock(response: HttpProbe, max_skew_ms: float) -> str:

@@ -62,8 +62,8 @@ class HttpProbe(msgspec.Struct, frozen=True):
     ahead_ms: float | None
     """The remote wall clock minus the local one, or None if the response has no timestamp."""
     uncertainty_ms: float
-    warnings: tuple[str, ...] = ()
-    """The titles of the peer's problems with retention."""
+    warnings: tuple[tuple[str, str], ...] = ()
+    """The kind and the title of each of the peer's problems with retention or voters."""
 
     @property
     def is_superseded(self) -> bool:
@@ -133,7 +133,7 @@ class Prober:
             ahead_ms = remote_ms - sent_at_ms - half_rtt_ms
         lines = response.body.decode(errors="replace").splitlines()
         failed = tuple(line.removeprefix("[-]") for line in lines if line.startswith("[-]"))
-        warnings = tuple(line.partition(": ")[2] for line in lines if line.startswith("[!]"))
+        warnings = tuple(line.removeprefix("[!]").partition(": ")[::2] for line in lines if line.startswith("[!]"))
         server = response.headers.get("Quorate-Peer", "")
         return HttpProbe(response.status, server, failed, ahead_ms, half_rtt_ms + 500, warnings)
 

@@ -133,6 +133,7 @@ def http_settings(
         tokens={} if config.tokens is None else ReloadableTokens(config.tokens.file),
         principals=principal_permissions(config),
         is_lone=config.is_lone,
+        listed_peers=peer.voters,
         join_issuer=JoinBundleIssuer(config, peer.me),
         shards=shards,
         limits=HttpLimits(**asdict(config.limits), files=file_budget(config, peer.me)),

@@ -11,6 +11,7 @@ Invariants:
 import ast
 import functools
 import importlib.util
+import re
 import sys
 from collections.abc import Collection, Iterable, Iterator
 from pathlib import Path
@@ -18,6 +19,10 @@ from types import ModuleType
 from typing import Any
 
 from quorate.scheduling.model.handler import list_declaring_imports, list_recorded, module_members
+
+_DECLARATION = re.compile(
+    rb"^\s*@quorate\.(task|workflow)\b|^from (quorate|django[._]tasks) import [^#\n]*\b(task|workflow)\b", re.MULTILINE
+)
 
 
 def find_members(roots: Collection[str], new: Iterable[str] = ()) -> list[Any]:
@@ -79,6 +84,30 @@ def _list_import_statements(node: ast.AST) -> Iterator[ast.Import | ast.ImportFr
             yield child
         elif not isinstance(child, ast.FunctionDef | ast.AsyncFunctionDef | ast.expr):
             yield from _list_import_statements(child)
+
+
+def list_unloaded(directory: Path, known: Iterable[str]) -> list[str]:
+    """List the modules, other than tests, whose source declares a task but which have not been imported.
+
+    The search covers the imported packages in the project's directory, and those that contain a known module.
+    """
+    own_packages = set(map(_package_of, known))
+    found: list[str] = []
+    for name, module in sys.modules.copy().items():
+        is_package = "." not in name and name != "quorate" and issubclass(type(module), ModuleType)
+        for root in map(Path, _scope_of(module).get("__path__", ()) if is_package else ()):
+            if name in own_packages or root.parent == directory:
+                found += _list_unloaded_in(root)
+    return sorted(found)
+
+
+def _list_unloaded_in(package: Path) -> Iterator[str]:
+    for file in package.rglob("*.py"):
+        parts = file.relative_to(package.parent).with_suffix("").parts
+        name = ".".join(parts).removesuffix(".__init__")
+        is_test = any(part in ("test", "tests", "conftest") or part.startswith("test_") for part in parts)
+        if name not in sys.modules and not is_test and file.is_file() and _DECLARATION.search(file.read_bytes()):
+            yield name
 
 
 def _scope_of(module: ModuleType) -> dict[str, Any]:

@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+from quorate.node.handlers.discovery import list_unloaded
 from quorate.node.handlers.registry import DuplicateHandlerError, HandlerModuleError, HandlerRegistry
 
 TIMEOUT_S = 60.0
@@ -23,6 +24,8 @@ class ImportResults(NamedTuple):
     """For each module whose import finished, in order, the error message or ""."""
     exit_code: int | None
     """The exit code of the child process, or None if it timed out."""
+    unloaded: list[str]
+    """The modules of the project that declare tasks, but were not imported."""
 
 
 def probe_imports(modules: Sequence[str], directory: Path) -> ImportResults:
@@ -35,19 +38,24 @@ def probe_imports(modules: Sequence[str], directory: Path) -> ImportResults:
             code = subprocess.call(command, stdin=quiet, stdout=quiet, stderr=quiet, timeout=TIMEOUT_S)
         except subprocess.TimeoutExpired:
             code = None
-        return ImportResults([json.loads(line) for line in report], code)
+        lines = [json.loads(line) for line in report]
+        return ImportResults(lines[: len(modules)], code, lines[len(modules) :])
 
 
 def main() -> None:
-    """Run in the child process, and write one line to the report file for each module."""
+    """Run in the child process, and write one line to the report file for each module and each unloaded one."""
     _, _, path, *modules = sys.argv
-    registry = HandlerRegistry(())
+    registry, is_complete = HandlerRegistry(()), True
     with Path(path).open("w", buffering=1, encoding="ascii") as report:
         for module in modules:
             try:
                 registry.load(module)
             except (HandlerModuleError, DuplicateHandlerError) as error:
                 report.write(json.dumps(str(error)) + "\n")
+                is_complete = False
             else:
                 report.write('""\n')
+        packages = {*modules, *(getattr(handler.function, "__module__", None) or "" for handler in registry)}
+        for name in list_unloaded(Path(sys.path[0]), packages) if is_complete else ():
+            report.write(json.dumps(name) + "\n")
     os._exit(0)  # Do not wait for threads that the modules started.

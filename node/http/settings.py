@@ -99,6 +99,8 @@ class HttpSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The HTTP address of each peer in the cluster file."""
     placement: PlacementPolicy = PlacementPolicy()
     """Policy for ranking peers for a task."""
+    listed_peers: tuple[str, ...] = ()
+    """The peers that the cluster file lists for this Raft group."""
     is_lone: bool = False
     """Whether the cluster is deliberately this one peer, which has no Raft port."""
     join_issuer: JoinBundleIssuer | None = None

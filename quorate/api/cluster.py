@@ -164,6 +164,7 @@ class ClusterInfo(msgspec.Struct, omit_defaults=True):
             copy. `/v1/health` names the affected tasks.
         retention_problems: Sentences about the history of the caller's namespaces in this shard, if it is almost
             full or has recently lost tasks before the end of their retention.
+        missing_voters: A warning if the cluster tolerates no failure although its file lists further peers, or "".
     """
 
     cluster: str
@@ -195,6 +196,7 @@ class ClusterInfo(msgspec.Struct, omit_defaults=True):
     shards: Sequence[ShardStatusInfo] = ()
     lost_values: int = 0
     retention_problems: Sequence[str] = ()
+    missing_voters: str = ""
 
 
 class ClusterEventInfo(msgspec.Struct):

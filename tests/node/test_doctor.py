@@ -182,6 +182,24 @@ def test_handler_modules_are_imported_in_another_process(tmp_path: Path) -> None
     assert "no_such_library" in found(findings, "module shop_broken").detail
 
 
+def test_module_with_tasks_that_nothing_imports_is_a_warning(tmp_path: Path) -> None:
+    handler = "import quorate\n@quorate.task\ndef charge() -> None: ...\n"
+    sources = {"__init__": "", "tasks": "import shopx.jobs", "jobs": handler, "reports": handler, "test_jobs": handler}
+    (tmp_path / "shopx").mkdir()
+    for name, source in sources.items():
+        (tmp_path / "shopx" / f"{name}.py").write_text(source)
+    config = structs.replace(plaintext_config(tmp_path), modules=("shopx.tasks",))
+    config = structs.replace(config, source=structs.replace(config.source, file=str(tmp_path / "cluster.yaml")))
+    levels = {each.subject: each.level for each in doctor.check(config, "a") if each.subject.startswith("module")}
+    assert levels == {"module shopx.tasks": "ok", "module shopx.reports": "warning"}
+
+
+def test_listed_peers_that_do_not_vote_are_a_warning(tmp_path: Path) -> None:
+    with stub_http_server(body=b"[!]voters_missing: Listed peers are not voters\nok") as address:
+        findings = doctor.check(with_address(plaintext_config(tmp_path), 1, http=address), "a")
+    assert (found(findings, "peer b, voters").level, found(findings, "peer b, retention").level) == ("warning", "ok")
+
+
 def test_files_of_peer_on_another_host_are_skipped(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reachability, "TIMEOUT_S", 0.05)
     findings = doctor.check(with_address(plaintext_config(tmp_path), 1, raft=Address("192.0.2.1", 1)))

@@ -14,6 +14,7 @@ from tests.operations.supervised_cluster import SupervisedCluster
 PAGES = sorted(
     page.stem for page in (ROOT / "docs" / "operations").glob("*.md") if BLOCK.search(page.read_text("utf-8"))
 )
+PAGES.remove("growing")  # It begins with a lone peer, and has its own test.
 
 
 STOPPED_PEERS = {"recovery": ("b", "c")}

@@ -18,6 +18,7 @@ from quorate.api.shards import GROUP_HEADER
 from quorate.consensus.status import MemberStatus, ReadinessCheck
 from quorate.conversion.blobs import namespace_of
 from quorate.node.admission.errors import invalid_field
+from quorate.node.http.monitoring.problems import check_voters
 from quorate.node.http.monitoring.retention import check_retention, describe_retention
 from quorate.node.http.monitoring.runbooks import RUNBOOKS
 from quorate.node.http.request import HttpRequest
@@ -77,7 +78,8 @@ async def get_readyz(service: HttpService, request: HttpRequest, query: HealthCh
             check = ReadinessCheck(check.ok, "namespace ownership is pending or in conflict; see `quorate status`")
         checks["shard"] = check
     # `quorate doctor` reads the warnings without credentials, so they give no namespace and no number.
-    warnings = {kind: RUNBOOKS[kind].title for kind, _ in check_retention(service.peer.replica, None)}
+    findings = [*check_retention(service.peer.replica, None), *check_voters(service, status)]
+    warnings = {kind: RUNBOOKS[kind].title for kind, _ in findings}
     return _health_response(service, checks, query, [f"[!]{kind}: {title}" for kind, title in warnings.items()])
 
 
@@ -133,6 +135,7 @@ async def get_cluster(service: HttpService, request: HttpRequest, query: Cluster
         accepted=machine.last_seq,
         ended=machine.end_seq,
         tasks=by_state,
+        missing_voters=" ".join(sentence for _, sentence in check_voters(service, status)),
         regions=summarize_regions(status.members),
         shard=service.shards.local or OMITTED,
         shards=shards,

@@ -22,6 +22,7 @@ from quorate.node.http.task_info import describe_blocking_run
 from quorate.node.security.authorization import Caller
 from quorate.scheduling.model.lifecycle import DIVERGED
 
+FAULT_TOLERANT_VOTERS: Final = 3
 MAX_SKEW_MS: Final = 1_000
 MAX_LAG_ENTRIES: Final = LAG_READY // 10
 CERTIFICATE_WARNING_DAYS: Final = 30
@@ -52,6 +53,7 @@ def find_problems(service: HttpService, caller: Caller, namespace: str | None) -
     findings = [
         *(() if status.checks["quorum"].ok else [no_quorum]),
         *(() if caller.is_namespace_scoped else _check_cluster(status, machine)),
+        *(() if caller.is_namespace_scoped else check_voters(service, status)),
         *(() if caller.is_namespace_scoped else _check_host(service, status)),
         *_check_lost_values(service, namespace),
         *check_retention(service.peer.replica, None if namespace is None else [namespace]),
@@ -84,6 +86,15 @@ def _check_cluster(status: PeerStatus, machine: StateMachine) -> Iterator[Findin
     breakers = [breaker for breaker in machine.breakers.values() if breaker.kind != "peers"]
     if tripped := [f"{breaker.kind} {breaker.name}" for breaker in breakers if breaker.state != "closed"]:
         yield "breaker_open", f"Attempts are suspended for {_join(tripped)}."
+
+
+def check_voters(service: HttpService, status: PeerStatus) -> Iterator[Finding]:
+    """Report a cluster that tolerates no failure, although its cluster file lists more peers than it has voters."""
+    listed = service.settings.listed_peers
+    voters = {member.id for member in status.members if member.role == "voter"}
+    if 0 < len(voters) < min(len(listed), FAULT_TOLERANT_VOTERS):
+        sizes = f"The cluster file lists {len(listed)} peers, but the cluster has {_count(len(voters), 'voter')}"
+        yield "voters_missing", f"{sizes} and tolerates no failure. These do not vote: {_join(set(listed) - voters)}."
 
 
 def _check_host(service: HttpService, status: PeerStatus) -> Iterator[Finding]:

@@ -146,6 +146,14 @@ RUNBOOKS: Final = {
         Step("Check the disk and network of the peer's host.", "quorate doctor CLUSTER_FILE --peer PEER"),
         Step("If the process is frozen, restart it.", "systemctl restart quorate@PEER"),
     ),
+    "voters_missing": _warning(
+        "Listed peers are not voters",
+        "growing.md",
+        _LIST_MEMBERS,
+        Step("Start each peer that is not a member, and add it.", "quorate member add PEER"),
+        Step("Promote a member that is a non-voter.", "quorate member set-role PEER voter"),
+        Step("If you have removed a peer for good, delete it from the cluster file."),
+    ),
     "peer_lagging": _warning(
         "Peers are lagging",
         "restarts.md",

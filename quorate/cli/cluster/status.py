@@ -9,7 +9,7 @@ from quorate.cli.common.output import format_value, to_dict
 
 STATUS_FIELDS = (
     "cluster", "peer", "role", "leader", "term", "commit_index", "ready", "level", "next_level", "live_tasks",
-    "stale_s", "island", "unreachable", "quarantined", "lost_values", "retention_problems",
+    "stale_s", "island", "unreachable", "quarantined", "lost_values", "retention_problems", "missing_voters",
 )  # fmt: skip
 SHARD_COLUMNS = ("shard", "state", "leader", "peers", "online", "live_tasks", "namespaces")
 
@@ -23,6 +23,7 @@ def status(connection: CliConnection) -> None:
     In the output, `level` is the feature level, a version number that determines which features the peers may use.
     `unreachable` lists the members that this peer cannot reach. `lost_values` counts the large values of which no peer
     has an intact copy. `retention_problems` appears if the history is almost full or has lost tasks early.
+    `missing_voters` appears if the cluster tolerates no failure because peers in the cluster file do not vote.
 
     In a sharded cluster, these fields describe the peer's own shard, and a table of all shards follows. A shard that is
     unreachable or has no quorum is marked there and does not make the command fail.
@@ -35,6 +36,8 @@ def status(connection: CliConnection) -> None:
         lost = cluster.get("lost_values")
         cluster["lost_values"] = f"{lost:,} (the dashboard and /v1/health name the affected tasks)" if lost else None
         cluster["retention_problems"] = " ".join(cluster.get("retention_problems") or ()) or None
+        if missing := cluster.get("missing_voters"):
+            cluster["missing_voters"] = f"{missing} Add them with `quorate member add`."
     sharded_fields = () if not shards else ("shard", "shards") if output.is_json else ("shard",)
     output.record({name: cluster.get(name) for name in (*STATUS_FIELDS, *sharded_fields)})
     if shards and not output.is_json:

@@ -136,3 +136,19 @@ async def test_each_ndjson_line_is_authorized(site: Site) -> None:
     assert ['"status":201' in line for line in lines] == [True, False]
     assert '"status":403' in lines[1]
     assert '"field":"namespace"' in lines[1]
+
+
+@pytest.mark.parametrize(
+    ("permissions", "may_see"),
+    [
+        (Permissions(), True),
+        (Permissions(frozenset(["default"])), False),
+        (Permissions(None, frozenset(["submit"])), False),
+    ],
+)
+async def test_handler_is_suggested_only_to_a_reader_of_the_whole_cluster(
+    open_site: OpenSite, permissions: Permissions, may_see: bool
+) -> None:
+    site = await open_site(msgspec.structs.replace(SETTINGS, principals={"ann": permissions}))
+    status, problem = await request_as(site, "ann", "POST", "/v1/tasks", {"handler": "shop.chrage"})
+    assert (status, "shop.charge" in problem["detail"]) == (400, may_see)

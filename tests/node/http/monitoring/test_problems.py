@@ -25,7 +25,9 @@ from tests.test_docs import ROOT, invalid_commands
 async def site(open_site: OpenSite) -> Site:
     principals = {CALLER: Permissions(), OTHER: Permissions(frozenset([OWN]))}
     tokens = {hash_token(name): name for name in principals}
-    return await open_site(HttpSettings(requires_auth=True, tokens=tokens, principals=principals))
+    return await open_site(
+        HttpSettings(requires_auth=True, tokens=tokens, principals=principals, listed_peers=("a", "b"))
+    )
 
 
 async def problems(site: Site, *, as_tenant: bool = False) -> dict[str, str]:
@@ -170,3 +172,15 @@ def test_runbook_refers_to_an_existing_page_and_commands(kind: str) -> None:
     runbook = RUNBOOKS[kind]
     assert (ROOT / DIRECTORY / runbook.document).is_file()
     assert not list(invalid_commands("\n".join(step.command for step in runbook.steps)))
+
+
+async def test_listed_peer_that_does_not_vote_is_reported(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    me, other = site.peer.status().members
+    patch_status(site, monkeypatch, members=(me, msgspec.structs.replace(other, role="learner")))
+    detail = (
+        "The cluster file lists 2 peers, but the cluster has 1 voter and tolerates no failure. These do not vote: b."
+    )
+    assert await problems(site) == {"voters_missing": detail}
+    assert (await Scene(site, OWN).send("GET", "/v1/cluster", principal=CALLER))["missing_voters"] == detail
+    async with site.http.get("/readyz") as response:
+        assert (response.status, "[!]voters_missing" in await response.text()) == (200, True)
