@@ -84,6 +84,7 @@ def count_requests(cluster: SecureCluster, peer: str) -> float:
 
 def test_counts_cover_all_shards(cluster: SecureCluster) -> None:
     assert get(cluster, "b", "/v1/tasks?queue=fixture&counts=true&limit=1")["counts"]["tasks"] == {"held": 3}
+    assert get(cluster, "b", "/v1/tasks?queue=fixture&total=true&limit=1")["total"] == 3
 
 
 def test_status_describes_every_shard(cluster: SecureCluster) -> None:
