@@ -77,6 +77,7 @@ nav:
           - guide/fastapi.md
           - guide/flask.md
           - guide/sqlalchemy.md
+          - guide/transactions.md
           - guide/agents.md
           - guide/hooks.md
           - guide/logging.md

@@ -29,6 +29,7 @@ from bench.cases.shards import forwarding, shard_cpu, shard_traffic
 from bench.cases.start_latency import start_latency
 from bench.cases.takeover import takeover
 from bench.cases.testing_modes import testing_modes
+from bench.cases.transactions import transactions
 from bench.cases.workflows import restart_backlog, sleeping_workflows, timer_storm, workflow_length
 from bench.measurement import HEADER, Measurement, format_row, to_json
 
@@ -57,6 +58,7 @@ CASES: dict[str, Case] = {
     "dashboard-load": dashboard_load,
     "idle-time": idle_time,
     "testing-modes": testing_modes,
+    "transactions": transactions,
 }
 
 

@@ -111,7 +111,8 @@ class ConfiguredTask(Generic[P, R_co]):
 
         Outside a handler, this uses the default client (see `quorate.configure`) and returns once the cluster has
         stored the task. Inside a handler, the task is created atomically with that handler's result. In the body of a
-        workflow, it becomes a child.
+        workflow, it becomes a child. In a Django project, it is a transactional submission: a row in the caller's
+        transaction, which a relay delivers after the commit.
 
         Args:
             *args: Positional arguments for the handler. A handle stands for the result of its task.
@@ -351,7 +352,7 @@ class TaskFunction(ConfiguredTask[P, R_co], HandlerDefinition):
         with LAZY_IMPORT_LOCK:
             from quorate.client import default
 
-        return default.CheckedHandle(default.find_blocking_client()[0]._runner, task, "", self.handler.converter)
+        return default.open_handle(default.find_blocking_client()[0], task, self.handler.converter)
 
     @overload
     def ahandle(self: "TaskFunction[P, Coroutine[Any, Any, R]]", task: str) -> "AsyncHandle[R]": ...
@@ -364,8 +365,7 @@ class TaskFunction(ConfiguredTask[P, R_co], HandlerDefinition):
         with LAZY_IMPORT_LOCK:
             from quorate.client import default
 
-        runner = default.find_client()[0]._runner
-        return default.ThreadedHandle(default.CheckedHandle(runner, task, "", self.handler.converter))
+        return default.to_async(default.open_handle(default.find_client()[0], task, self.handler.converter))
 
     @overload
     def find(self: "TaskFunction[P, Coroutine[Any, Any, R]]", **keys: Unpack[FindOptions]) -> "Handle[R]": ...

@@ -29,12 +29,14 @@ from quorate.client.resources.reconciliation import ConflictFilters
 from quorate.client.resources.rollouts import AutoRollback, RolloutFields
 from quorate.client.resources.schedules import ScheduleOptions
 from quorate.client.sync import Submitter
+from quorate.client.transactional.backlog import Backlog, SubmissionInfo
 from quorate.node.handlers.locks import AttemptLock, HeldLock, LockOptions, SemaphoreOptions
 from quorate.tasks import ConfiguredTask, HandlerOptions
 
 __all__ = [
     "AttemptLock",
     "AutoRollback",
+    "Backlog",
     "Barrier",
     "Bulk",
     "BulkFilters",
@@ -68,6 +70,7 @@ __all__ = [
     "SemaphoreOptions",
     "SharedOptions",
     "StreamFilters",
+    "SubmissionInfo",
     "Submitter",
     "TaskFilters",
     "TaskOptions",

@@ -63,6 +63,7 @@ NEEDS_PACKAGE = {
     TESTS / "browser": "playwright",
     TESTS / "live/test_django.py": "psycopg",
     TESTS / "live/test_django_modes.py": "psycopg",
+    TESTS / "live/test_transactions.py": "psycopg",
     TESTS / "live/test_tooz.py": "testtools",
 }
 """Slow tests that cannot be imported without a package that `make test` does not install."""

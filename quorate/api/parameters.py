@@ -20,7 +20,7 @@ from quorate.api.types import (
 )
 from quorate.conversion.blobs import BLOB_PATTERN
 from quorate.scheduling.model import ulid
-from quorate.scheduling.model.addresses import ADDRESS_DESCRIPTION, ADDRESS_PATTERN
+from quorate.scheduling.model.addresses import ADDRESS_DESCRIPTION, ADDRESS_PATTERN, SUBMISSION_ID_PATTERN
 from quorate.scheduling.model.effects import KEY_DESCRIPTION, KEY_PATTERN
 from quorate.scheduling.model.journal import SIGNAL_NAME_DESCRIPTION, SIGNAL_NAME_PATTERN
 
@@ -33,7 +33,8 @@ RecordNumber = Annotated[int, Meta(ge=0, le=10**15)]
 KeyName = Annotated[str, matching(KEY_PATTERN.pattern, KEY_DESCRIPTION)]
 SignalName = Annotated[str, matching(SIGNAL_NAME_PATTERN, SIGNAL_NAME_DESCRIPTION)]
 
-TaskSelector = Annotated[str, matching(f"(?:{ulid.PATTERN.pattern}|{ADDRESS_PATTERN.pattern})", "a task ID or address")]
+_SELECTOR_PATTERN = f"(?:{ulid.PATTERN.pattern}|{SUBMISSION_ID_PATTERN.pattern}|{ADDRESS_PATTERN.pattern})"
+TaskSelector = Annotated[str, matching(_SELECTOR_PATTERN, "a task ID or address")]
 BlobId = Annotated[str, matching(BLOB_PATTERN, "the ID of a blob")]
 
 PATH_PARAMETERS: Final[dict[str, tuple[Any, str]]] = {

@@ -5,7 +5,7 @@ import os
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
 from typing import Any, TypeVar, cast, overload
 
-from quorate.api.tasks import TaskInfo
+from quorate.api.tasks import GET, TaskInfo
 from quorate.client.base import HandleBase
 from quorate.client.blobs import has_blobs, load_result
 from quorate.client.core import ClientCore, FutureListener
@@ -16,6 +16,7 @@ from quorate.client.published import TypedPublished, read_value
 from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.errors import TaskCancelledError, TaskFailedError
+from quorate.scheduling.model.addresses import is_submission_id
 from quorate.scheduling.model.published import PublishedValue
 from quorate.scheduling.model.task import State
 
@@ -133,6 +134,8 @@ class AsyncHandle(HandleBase[R]):
     async def _await_id(self) -> str:
         if (pending := self._pending) is not None and not pending.submission.is_settled:
             await pending.run(pending.wait)
+        if is_submission_id(self._id):  # A shared poll accepts only task IDs.
+            self._id = (await self._core.transport.call(GET, self._id)).id
         return self.id
 
     async def _wait(self, timeout: float | None) -> TaskInfo:  # noqa: ASYNC109

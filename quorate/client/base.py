@@ -180,7 +180,7 @@ class HandleBase(HasOutput[R]):
     async def _confirm_failure(self, core: ClientCore, timeout_s: float | None) -> None:
         with suppress(NotFoundError):  # A task that has left the history cannot be retried.
             async with core.backend.timeout(None if timeout_s is None else max(timeout_s, MIN_DIRECT_WAIT_S)):
-                self._update(await core.transport.call(GET, self.id))
+                self._update(await core.transport.call(GET, self._id or self.id))
 
     def _needs_watch(self) -> bool:
         """Return whether to start polling for the result: no poll has started in this process, or the last failed."""

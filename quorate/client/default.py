@@ -11,30 +11,27 @@ import functools
 import importlib
 import os
 import sys
-from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, TypedDict, TypeVar, Unpack, cast
 
-from quorate.api.tasks import TaskInfo
 from quorate.client.aio_handle import AsyncHandle
-from quorate.client.core import ClientCore
+from quorate.client.default_handles import CheckedHandle, ThreadedHandle
 from quorate.client.handle import Handle
 from quorate.client.pipelining import find_pipeline, flush_pipeline_async
-from quorate.client.protocol.filters import Consistency
 from quorate.client.protocol.messages import namespace_of
 from quorate.client.protocol.tasks import FindOptions
 from quorate.client.runner import Run
 from quorate.client.sync import Client
-from quorate.client.threads import call_cancellably, call_in_thread, follow
+from quorate.client.threads import call_cancellably, call_in_thread
+from quorate.client.transactional.handles import AsyncTransactionalHandle, ImplicitTransactions, TransactionalHandle
 from quorate.connections.callers import EMBEDDED_PEERS
 from quorate.connections.unix import locate_peer
 from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration
-from quorate.errors import NotFoundError
 from quorate.platforms import LAZY_IMPORT_LOCK
-from quorate.scheduling.model.addresses import build_address
+from quorate.scheduling.model.addresses import build_address, is_submission_id
 from quorate.scheduling.model.hooks import Hook
 
-R = TypeVar("R")
 T = TypeVar("T")
 ClientFinder = Callable[[], tuple[Client, Mapping[str, str]] | None]
 
@@ -58,6 +55,8 @@ test_modes: list[Callable[[], Client | None]] = []
 """For each enclosing test mode, a function that returns its simulated cluster, or None if the mode is "off"."""
 _configured: Client | None = None
 _django_finder: ClientFinder | None = None
+transaction_finders: list[Callable[[], ImplicitTransactions | None]] = []
+"""Django adds a function that tells whether the submissions of the default client are transactional."""
 
 
 def configure(endpoints: str | Sequence[str] | None = None, **options: Unpack[ClientOptions]) -> Client:
@@ -150,14 +149,28 @@ def find_blocking_client() -> tuple[Client, Mapping[str, str]]:
     return client, fields
 
 
+def find_implicit_transactions() -> ImplicitTransactions | None:
+    return next(filter(None, (find() for find in transaction_finders)), None)
+
+
+def _choose_transactions(request: Mapping[str, Any]) -> ImplicitTransactions | None:
+    # The caller of an update waits for its reply, so it cannot wait for a commit as well.
+    return None if "update" in request else find_implicit_transactions()
+
+
 def submit(request: Mapping[str, Any]) -> Handle[Any]:
     client, fields = find_blocking_client()
+    if (implicit := _choose_transactions(request)) is not None:
+        return TransactionalHandle.submit(*implicit.locate(), {**fields, **request}, implicit)
     return client.submit({**fields, **request})
 
 
 async def submit_async(request: Mapping[str, Any]) -> AsyncHandle[Any]:
     client, fields = find_client()
     runner, request = client._runner, {**fields, **request}
+    if (implicit := _choose_transactions(request)) is not None:
+        handle = await implicit.call_async(lambda: TransactionalHandle.submit(*implicit.locate(), request, implicit))
+        return AsyncTransactionalHandle(handle)
     if (pipeline := find_pipeline(is_async=True)) is None:
         return ThreadedHandle(await _submit_in_thread(client, request))
     await asyncio.sleep(0)  # If the sender's thread keeps up, nothing else in the block lets the event loop run.
@@ -183,7 +196,7 @@ async def _submit_in_thread(client: Client, request: Mapping[str, Any]) -> Handl
 def find(handler: Any, keys: FindOptions) -> Handle[Any]:
     client, fields = find_blocking_client()
     keys.setdefault("namespace", namespace_of(fields))
-    return client.find(handler, **keys)
+    return _add_transactions(client.find(handler, **keys))
 
 
 async def find_async(converter: Converter, keys: FindOptions) -> AsyncHandle[Any]:
@@ -192,70 +205,22 @@ async def find_async(converter: Converter, keys: FindOptions) -> AsyncHandle[Any
     address = build_address(converter.name, **keys)
     await flush_pipeline_async()
     found = await call_cancellably(client._runner, lambda run: run(lambda core: core.find(address, converter.name)))
-    return ThreadedHandle(Handle._for_address(client._runner, found, converter))
+    return to_async(_add_transactions(Handle._for_address(client._runner, found, converter)))
 
 
-class CheckedHandle(Handle[T]):
-    """The handle that `f.handle` returns. Its ID may come from a visitor, so it ignores the tasks of other handlers."""
-
-    __slots__ = ()
-
-    def _read(self, consistency: Consistency, run: Run) -> TaskInfo:
-        return _check_handler(super()._read(consistency, run), self._converter)
-
-    def _call(self, operation: Callable[[ClientCore, str], Coroutine[Any, Any, R]], run: Run | None = None) -> R:
-        self._read("linearizable", run or self._runner.run)
-        return super()._call(operation, run)
-
-    def _wait(self, timeout: float | None) -> TaskInfo:
-        return _check_handler(super()._wait(timeout), self._converter)
+def _add_transactions(found: Handle[T]) -> Handle[T]:
+    """Make the signals of a handle from `find` transactional, if those of other handles are."""
+    implicit = find_implicit_transactions()
+    return found if implicit is None else TransactionalHandle.from_found(found, implicit)
 
 
-def _check_handler(info: TaskInfo, converter: Converter | None) -> TaskInfo:
-    if converter is not None and info.handler != converter.name:
-        detail = f"task {info.id!r} is not a task of the handler {converter.name!r}; use `client.task` for any task"
-        raise NotFoundError(404, {"type": "urn:quorate:problem:not_found", "field": "id", "detail": detail})
-    return info
+def open_handle(client: Client, task: str, converter: Converter) -> Handle[Any]:
+    """Return the handle of `f.handle`."""
+    implicit = find_implicit_transactions()
+    if implicit is None and not is_submission_id(task):
+        return CheckedHandle(client._runner, task, "", converter)
+    return TransactionalHandle(client._runner, task, converter, implicit)
 
 
-class ThreadedHandle(AsyncHandle[T]):
-    """The async form of a blocking handle. It works on any event loop."""
-
-    __slots__ = ("_handle", "_source")
-
-    def __init__(self, handle: Handle[T]) -> None:
-        super().__init__(handle._runner.core, handle._id, handle.key, handle._converter)
-        self._handle, self._pending = handle, handle._pending
-
-    async def info(self, consistency: Consistency = "linearizable") -> TaskInfo:
-        return await call_cancellably(self._handle._runner, lambda run: self._handle._read(consistency, run))
-
-    async def _call(self, operation: Callable[[ClientCore, str], Coroutine[Any, Any, R]]) -> R:
-        return await call_cancellably(self._handle._runner, lambda run: self._handle._call(operation, run))
-
-    async def _wait(self, timeout: float | None) -> TaskInfo:  # noqa: ASYNC109
-        if self._handle._runner.is_simulated:
-            return self._handle._wait(timeout)
-        return _check_handler(await super()._wait(timeout), self._converter)
-
-    def _find_ended(self) -> TaskInfo | None:
-        return self._handle._find_ended()
-
-    def _forget(self) -> None:
-        self._handle._forget()
-
-    async def _confirm_failure(self, core: ClientCore, timeout_s: float | None) -> None:
-        await self._handle._confirm_failure(core, timeout_s)
-
-    def _can_wait_directly(self, _timeout_s: float | None) -> bool:
-        return False  # A poll of its own would need a thread.
-
-    def _needs_watch(self) -> bool:
-        is_outdated = super()._needs_watch() or self._source is not self._handle._future or self._handle._needs_watch()
-        return is_outdated or self._future.get_loop() is not asyncio.get_running_loop()
-
-    def _watch(self) -> None:
-        source = self._source = self._handle.future()
-        self._future, self._pid = follow(source), os.getpid()
-        if self._handle._runner.is_simulated:  # Virtual time advances only while a caller blocks.
-            asyncio.get_running_loop().call_soon(source.exception)
+def to_async(handle: Handle[T]) -> AsyncHandle[T]:
+    return AsyncTransactionalHandle(handle) if isinstance(handle, TransactionalHandle) else ThreadedHandle(handle)

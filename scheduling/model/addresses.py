@@ -1,5 +1,7 @@
 """Addresses, which name a task by its idempotency key or unique key wherever its ID is accepted.
 
+The ID of a transactional submission is an address too. It is its own idempotency key, and ends with its namespace.
+
 Invariant: the key comes last and no other part can contain a comma, so no character of a key needs escaping.
 """
 
@@ -14,6 +16,7 @@ ADDRESS_PATTERN: Final = re.compile(
     r"(?:namespace=([A-Za-z0-9][A-Za-z0-9._-]{0,62}),)?"
     rf"(?:handler=({NAME_PATTERN.pattern}),unique_key|key)=([^\x00-\x1f\x7f]{{1,200}})"
 )
+SUBMISSION_ID_PATTERN: Final = re.compile(r"tx-[0-9a-f]{32}(?:\.([A-Za-z0-9][A-Za-z0-9._-]{0,62}))?")
 ADDRESS_DESCRIPTION: Final = "`[namespace=NAME,]key=KEY` or `[namespace=NAME,]handler=NAME,unique_key=KEY`"
 
 
@@ -38,8 +41,19 @@ class Address(NamedTuple):
         return f"no task {subject} {self.key!r} in namespace {self.namespace!r}, or it has been removed from history"
 
 
+def format_submission_id(token: str, namespace: str) -> str:
+    """Return the ID of a transactional submission. `token` has 32 random hexadecimal digits."""
+    return f"tx-{token}" if namespace == "default" else f"tx-{token}.{namespace}"
+
+
+def is_submission_id(text: object) -> bool:
+    return isinstance(text, str) and SUBMISSION_ID_PATTERN.fullmatch(text) is not None
+
+
 def parse_address(text: str, default_namespace: str = "default") -> Address | None:
     """Return the parts of an address, or None for any other text, such as a task ID."""
+    if match := SUBMISSION_ID_PATTERN.fullmatch(text):
+        return Address(match[1] or "default", text)
     match = ADDRESS_PATTERN.fullmatch(text)
     if match is None:
         return None

@@ -1,5 +1,5 @@
 # Unit tests for `promtool test rules`. Each alert stays silent, fires and clears.
-rule_files: [../../deploy/prometheus/alerts.rules.yaml]
+rule_files: [../../deploy/prometheus/alerts.rules.yaml, ../../deploy/prometheus/application.rules.yaml]
 evaluation_interval: 1m
 tests:
   - name: 10% of the tasks fail for 20 minutes
@@ -268,3 +268,28 @@ tests:
               summary: No peer has up to 12 rows of the history
               runbook: monitoring.md#part-of-the-history-is-lost
       - {eval_time: 25m, alertname: QuorateHistoryLost}
+
+  - name: an application cannot deliver for 20 minutes, and two of its rows are then rejected
+    interval: 1m
+    input_series:
+      - {series: 'quorate_oldest_transactional_submission_seconds{job="web", instance="1"}', values: 0+60x20 0x20}
+      - {series: 'quorate_transactional_submissions{job="web", instance="1", state="rejected"}', values: 0x20 2x9 0x10}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: QuorateSubmissionsNotDelivered}
+      - eval_time: 10m
+        alertname: QuorateSubmissionsNotDelivered
+        exp_alerts:
+          - exp_labels: {job: web, severity: page}
+            exp_annotations:
+              summary: A transactional submission of web has waited for more than 5 minutes
+              runbook: monitoring.md#submissions-are-not-delivered
+      - {eval_time: 10m, alertname: QuorateSubmissionsRejected}
+      - {eval_time: 25m, alertname: QuorateSubmissionsNotDelivered}
+      - eval_time: 25m
+        alertname: QuorateSubmissionsRejected
+        exp_alerts:
+          - exp_labels: {job: web, severity: ticket}
+            exp_annotations:
+              summary: The cluster has rejected 2 transactional submissions of web
+              runbook: monitoring.md#submissions-are-not-delivered
+      - {eval_time: 35m, alertname: QuorateSubmissionsRejected}

@@ -102,21 +102,21 @@ from django.db import transaction
 
 backend = {"BACKEND": "quorate.contrib.django.QuorateBackend", "OPTIONS": {"ENDPOINTS": [sys.argv[1]]}}
 database = {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}
-settings.configure(DATABASES={"default": database}, TASKS={"default": backend})
+apps = ["quorate.contrib.django"]
+settings.configure(DATABASES={"default": database}, TASKS={"default": backend}, INSTALLED_APPS=apps)
 django.setup()
 
-from quorate.contrib.django import submit_on_commit
 from tests.examples.celery_handlers import add
 
 for outcome in ("rollback", "commit"):
     with transaction.atomic():
-        submit_on_commit(add.options(held=True, labels={"transaction": outcome}), 1, 2)
+        add.options(held=True, labels={"transaction": outcome}).submit(1, 2)
         transaction.set_rollback(outcome == "rollback")
 """
 
 
 @row("`delay_on_commit`")
-def test_submit_on_commit(client: quorate.Client, peers: LiveCluster) -> None:
+def test_submission_commits_with_the_transaction(client: quorate.Client, peers: LiveCluster) -> None:
     subprocess.run([sys.executable, "-c", ON_COMMIT, peers.url("a")], cwd=ROOT, check=True, timeout=WAIT_S)
     outcomes = [task.labels.get("transaction") for task in client.tasks(state="held")]
     assert list(filter(None, outcomes)) == ["commit"]

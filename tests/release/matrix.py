@@ -67,7 +67,7 @@ TEST_REQUIREMENTS = (
 )
 """The `test` extra without the linters, which need newer versions of some dependencies than Quorate does."""
 
-LOWEST_EXTRAS = ("django", "otel", "tooz", "test")
+LOWEST_EXTRAS = ("django", "otel", "sqlalchemy", "tooz", "test")
 OLD_PYTESTS = (
     ("pytest==6.2.5", "pluggy==1.0.0", "anyio==3.7.1"),  # The plugin of newer anyio releases needs pytest 7.
     ("pytest==7.4.4", "pluggy==1.0.0"),

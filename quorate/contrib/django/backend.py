@@ -1,30 +1,26 @@
-"""The backend for Django's Tasks API, and submission after a transaction commits.
-
-Invariant: a task that is enqueued inside a transaction is submitted only after that transaction has committed.
-"""
+"""The backend for Django's Tasks API, and the clients and relays that its settings describe."""
 
 import atexit
-import copy
-import re
 import sys
-import uuid
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime
-from functools import partial
 from pathlib import PurePath
-from typing import TYPE_CHECKING, Any, ParamSpec
+from typing import TYPE_CHECKING, Any
 
 import msgspec
+from django.apps import apps
+from django.conf import settings
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
-from django.db import connections
+from django.db import DEFAULT_DB_ALIAS, connections, router
 from django.utils import timezone
 
 from quorate.api.types import Identifier
 from quorate.client import default
 from quorate.client.blobs import load_value
-from quorate.client.protocol.tasks import RequestFactory, build_task_request
 from quorate.client.sync import Client
+from quorate.client.transactional.backlog import Backlog
+from quorate.client.transactional.relay import RELAY_SOURCES, Relay, create_id
 from quorate.contrib.django import catalog, payload
 from quorate.contrib.django.api import (
     BaseTaskBackend,
@@ -37,11 +33,13 @@ from quorate.contrib.django.api import (
     signals,
     task_backends,
 )
+from quorate.contrib.django.transactions import DjangoTransactions, list_open_transactions
 from quorate.conversion.converter import join_arguments
 from quorate.conversion.durations import convert_durations
 from quorate.conversion.requests import encode_untyped_arguments
 from quorate.conversion.untyped import decode_untyped
 from quorate.errors import NotFoundError
+from quorate.scheduling.model.addresses import is_submission_id
 from quorate.scheduling.model.task import State
 from quorate.scheduling.model.ulid import is_task_id
 from quorate.scheduling.policy.graph import map_references
@@ -49,9 +47,11 @@ from quorate.scheduling.policy.graph import map_references
 if TYPE_CHECKING:
     from quorate.api.tasks import TaskInfo
 
-P = ParamSpec("P")
-
-_DEFERRED_ID = re.compile(r"[0-9a-f]{32}")
+APP_NAME = "quorate.contrib.django"
+MISSING_APP = (
+    f"tasks cannot commit with a transaction, because {APP_NAME!r} is not in INSTALLED_APPS; add it and run `migrate`, "
+    "or set the backend's option DATABASES to [] to submit tasks at once"
+)
 _STATUSES = {
     State.RUNNING: TaskResultStatus.RUNNING,
     State.SUCCEEDED: TaskResultStatus.SUCCESSFUL,
@@ -62,7 +62,7 @@ _STATUSES = {
 
 
 class BackendOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True, rename="upper"):
-    """The `OPTIONS` of a backend. None selects the default of `Client`."""
+    """The `OPTIONS` of a backend. None selects the default of `Client` or of the database routers."""
 
     endpoints: str | tuple[str, ...] | None = None
     token: str | None = None
@@ -72,7 +72,7 @@ class BackendOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True, re
     timeout: float | None = None
     connect_timeout: float | None = None
     namespace: Identifier = "default"
-    enqueue_on_commit: bool = True
+    databases: tuple[str, ...] | None = None
 
     def __repr__(self) -> str:
         return "<BackendOptions>"  # Django's error pages show local variables, and the token is a secret.
@@ -85,7 +85,7 @@ _clients: dict[BackendOptions, Client] = {}
 class QuorateBackend(BaseTaskBackend):
     """A backend for Django's Tasks API that runs tasks on a Quorate cluster.
 
-    `enqueue` and `get_result` can raise the same connection and rejection errors as `quorate.Client`.
+    `get_result` can raise the same connection and rejection errors as `quorate.Client`.
     """
 
     supports_defer = True
@@ -101,7 +101,7 @@ class QuorateBackend(BaseTaskBackend):
         catalog.add(task)
 
     def enqueue(self, task: Task, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskResult:
-        """Submit a task now, or when the current transaction commits.
+        """Write a task in the current transaction, without waiting for the cluster.
 
         Raises:
             TypeError: The arguments do not match the function's signature, or are not JSON-serializable.
@@ -110,36 +110,35 @@ class QuorateBackend(BaseTaskBackend):
         self.validate_task(task)
         _check_arguments(task, args, kwargs)
         result = payload.new_result(task, "", payload.copy_as_json(args), payload.copy_as_json(kwargs))
-        if self._parse_options().enqueue_on_commit and _open_transactions():
-            # The cluster assigns task IDs, but the caller needs an ID before the task is submitted.
-            payload.update_result(result, id=uuid.uuid4().hex)
-            _call_on_commit(partial(self._submit, result))
+        options = self._parse_options()
+        payload.update_result(result, enqueued_at=timezone.now())
+        if (transactions := find_transactions(self.alias)) is None:
+            payload.update_result(result, id=_shared_client(options).submit(self._build_request(result, options)).id)
         else:
-            self._submit(result)
+            relay, transaction = transactions.locate()
+            payload.update_result(result, id=create_id(relay.find_runner(), options.namespace))
+            relay.write_task(transaction, self._build_request(result, options), result.id)
+        signals.task_enqueued.send(type(self), task_result=result)
         return result
 
-    def _submit(self, result: TaskResult) -> None:
-        options, task, now = self._parse_options(), result.task, timezone.now()
+    def _build_request(self, result: TaskResult, options: BackendOptions) -> dict[str, Any]:
+        task = result.task
         request = {
             "handler": task.module_path,
-            "args": encode_untyped_arguments(join_arguments((), payload.encode_arguments(result, now))),
+            "args": encode_untyped_arguments(join_arguments((), payload.encode_arguments(result))),
             "namespace": options.namespace,
             "queue": task.queue_name,
             "priority": int(task.priority),
         }
         if task.run_after is not None:
             request["not_before"] = payload.to_aware(task.run_after)
-        if result.id:
-            request["labels"] = {payload.ID_LABEL: result.id}
-        handle = _shared_client(options).submit(request)
-        payload.update_result(result, id=result.id or handle.id, enqueued_at=now)
-        signals.task_enqueued.send(type(self), task_result=result)
+        return request
 
     def get_result(self, result_id: str) -> TaskResult:
-        """Read the current state of a task from the cluster.
+        """Read the current state of a task from the cluster or, before its delivery, from its row.
 
         Raises:
-            TaskResultDoesNotExist: The task has not been submitted, has expired from history or is not a Django task.
+            TaskResultDoesNotExist: The task was rolled back, has expired from history or is not a Django task.
         """
         options = self._parse_options()
         client = _shared_client(options)
@@ -177,6 +176,17 @@ class QuorateBackend(BaseTaskBackend):
             yield checks.Error(f"TASKS[{self.alias!r}] has invalid connection settings: {error}", id="quorate.E002")
         for problem in filter(None, map(catalog.queue_problem, sorted(self.queues))):
             yield checks.Error(f"TASKS[{self.alias!r}]['QUEUES']: {problem}", id="quorate.E003")
+        yield from self._check_databases()
+
+    def _check_databases(self) -> Iterator[checks.CheckMessage]:
+        databases = self.options.get("DATABASES")
+        has_database = connections[DEFAULT_DB_ALIAS].vendor != "unknown"
+        if (has_database if databases is None else databases) and not apps.is_installed(APP_NAME):
+            yield checks.Error(f"TASKS[{self.alias!r}]: {MISSING_APP}", id="quorate.E004")
+        for name in databases if isinstance(databases, list | tuple) else ():
+            if name not in connections.settings or not router.allow_migrate(name, "quorate", model_name="submission"):
+                problem = f"{name!r} is not in DATABASES, or a router keeps the app 'quorate' out of it"
+                yield checks.Error(f"TASKS[{self.alias!r}]['OPTIONS']['DATABASES']: {problem}", id="quorate.E005")
 
     def _parse_options(self) -> BackendOptions:
         options = {name: str(value) if isinstance(value, PurePath) else value for name, value in self.options.items()}
@@ -214,27 +224,56 @@ def find_default_client() -> tuple[Client, dict[str, str]] | None:
 default.register_django_finder(find_default_client)
 
 
-def submit_on_commit(handler: RequestFactory[P], /, *args: P.args, **kwargs: P.kwargs) -> None:
-    """Submit a `@quorate.task` function when the current transaction commits, or now if there is no transaction.
-
-    Nothing is submitted if the transaction or the enclosing savepoint is rolled back. The task goes to the default
-    client, as with `handler.submit`.
-
-    Args:
-        handler: A function decorated with `@quorate.task`, or the result of its `options` method.
-        *args: Positional arguments for the handler.
-        **kwargs: Keyword arguments for the handler.
+def find_transactions(alias: str | None = None) -> DjangoTransactions | None:
+    """Return where a backend, by default the first, writes its submissions. Return None if it submits directly.
 
     Raises:
-        TypeError: The arguments do not match the handler's signature. This is raised before the commit.
+        ImproperlyConfigured: The caller is in a transaction, but the app that has the table is not installed.
     """
-    request = build_task_request(handler, args, kwargs, {})
-    request["args"] = copy.deepcopy(request["args"])  # The caller may modify its objects before the commit.
-    _call_on_commit(partial(default.submit, request))
+    if not (settings.configured and apps.models_ready):
+        return None
+    first = next(_list_aliases(), None)
+    options = _options_of(alias or first)
+    databases = None if options is None else options.databases
+    if not apps.is_installed(APP_NAME):
+        if options is not None and databases != () and list_open_transactions():
+            raise ImproperlyConfigured(MISSING_APP)
+        return None
+    if databases is None:
+        databases = (router.db_for_write(apps.get_model("quorate", "Submission")),)
+    if not databases:
+        return None
+    # The first backend shares its rows and its client with `f.submit`.
+    if alias is None or alias == first:
+        return DjangoTransactions(databases, "", lambda: default.find_client()[0]._runner)
+    return DjangoTransactions(databases, alias, lambda: get_client(alias)._runner)
+
+
+def list_relays() -> list[Relay]:
+    """Return the relay of each backend and database."""
+    if not (settings.configured and apps.models_ready and apps.is_installed(APP_NAME)):
+        return []
+    found = filter(None, map(find_transactions, [None, *list(_list_aliases())[1:]]))
+    return [relay for transactions in found for relay in transactions.list_relays()]
+
+
+default.transaction_finders.append(find_transactions)
+RELAY_SOURCES.append(list_relays)
+
+backlog = Backlog(list_relays)
+"""The project's undelivered transactional submissions."""
+
+
+def _list_aliases() -> Iterator[str]:
+    backends = task_backends.settings
+    is_tasks_api = isinstance(backends, Mapping) and all(isinstance(each, Mapping) for each in backends.values())
+    # An older project may use the name `TASKS` for something else.
+    names = [name for name in backends if "BACKEND" in backends[name]] if is_tasks_api else []
+    return (name for name in names if isinstance(task_backends[name], QuorateBackend))
 
 
 def _options_of(alias: str | None) -> BackendOptions | None:
-    for name in task_backends if alias is None else [alias]:
+    for name in _list_aliases() if alias is None else [alias]:
         if isinstance(backend := task_backends[name], QuorateBackend):
             return backend._parse_options()
     if alias is not None:
@@ -249,36 +288,11 @@ def _shared_client(options: BackendOptions) -> Client:
 def _connect(options: BackendOptions) -> Client:
     if options not in _clients:
         arguments = msgspec.structs.asdict(options)
-        del arguments["namespace"], arguments["enqueue_on_commit"]
+        del arguments["namespace"], arguments["databases"]
         client = Client(**{name: value for name, value in arguments.items() if value is not None})
         atexit.register(client.close)
         _clients.setdefault(options, client)
     return _clients[options]
-
-
-def _open_transactions() -> list[Any]:
-    """Return this thread's connections that are in a transaction. Unlike `get_autocommit`, this never connects."""
-    return [
-        connection
-        for connection in connections.all(initialized_only=True)
-        if connection.in_atomic_block or (connection.connection is not None and not connection.autocommit)
-    ]
-
-
-def _call_on_commit(function: Callable[[], object]) -> None:
-    """Call a function when the transactions that are open on any database have all committed."""
-    transactions = _open_transactions()
-    pending = {connection.alias for connection in transactions}
-
-    def on_commit(alias: str) -> None:
-        pending.discard(alias)
-        if not pending:
-            function()
-
-    if not transactions:
-        function()
-    for connection in transactions:
-        connection.on_commit(partial(on_commit, connection.alias))
 
 
 def _check_arguments(task: Task, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
@@ -292,9 +306,7 @@ def _check_arguments(task: Task, args: Sequence[Any], kwargs: Mapping[str, Any])
 
 
 def _find_task(client: Client, namespace: str, result_id: str) -> "TaskInfo | None":
-    if _DEFERRED_ID.fullmatch(result_id):
-        return next(iter(client.tasks(namespace=namespace, labels={payload.ID_LABEL: result_id})), None)
-    if not is_task_id(result_id):
+    if not (is_task_id(result_id) or is_submission_id(result_id)):
         return None
     try:
         info = client.task(result_id).info()

@@ -18,8 +18,9 @@ from quorate import tasks
 from quorate.context import current
 from quorate.contrib.django import catalog, database, payload
 from quorate.contrib.django.api import Task, TaskContext, TaskError, TaskResult, TaskResultStatus, signals
+from quorate.contrib.django.backend import list_relays
 from quorate.scheduling.model.handler import HandlerDefinition
-from quorate.scheduling.model.hooks import Hook
+from quorate.scheduling.model.hooks import Hook, on_worker_start, on_worker_stop
 from quorate.scheduling.model.outcomes import Snooze
 
 
@@ -48,9 +49,24 @@ def discover() -> list[HandlerDefinition | Hook]:
     return [
         database.manage_connections,
         database.manage_async_connections,
+        start_relays,
+        stop_relays,
         *map(_create_handler, catalog.load().values()),
         *(value for value in catalog.module_attributes() if issubclass(type(value), HandlerDefinition | Hook)),
     ]
+
+
+@on_worker_start
+def start_relays() -> None:
+    """Deliver the transactional submissions that web processes leave behind when they are killed."""
+    for relay in list_relays():
+        relay.start()
+
+
+@on_worker_stop
+def stop_relays() -> None:
+    for relay in list_relays():
+        relay.stop()
 
 
 def _silence_default_console_handler() -> None:

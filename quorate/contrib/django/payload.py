@@ -18,8 +18,6 @@ from quorate.contrib.django.api import Task, TaskResult, TaskResultStatus, norma
 from quorate.conversion.formats import to_base_datetime
 
 RESERVED_ARGUMENT = "_django"
-ID_LABEL = "django.id"
-"""The label by which a task is found if its result ID was chosen before the task was submitted."""
 
 
 class Metadata(msgspec.Struct, omit_defaults=True):
@@ -43,8 +41,8 @@ def function_signature(task: Task) -> inspect.Signature:
     return inspect.signature(task.func, follow_wrapped=False)
 
 
-def encode_arguments(result: TaskResult, enqueued_at: datetime) -> dict[str, Any]:
-    task = result.task
+def encode_arguments(result: TaskResult) -> dict[str, Any]:
+    task, enqueued_at = result.task, result.enqueued_at
     metadata = Metadata(
         result.args, result.id, result.backend, int(task.priority), to_aware(task.run_after), to_aware(enqueued_at)
     )

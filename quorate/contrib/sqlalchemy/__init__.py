@@ -1,1 +1,5 @@
-"""Integration with SQLAlchemy 2. It needs the ``sqlalchemy`` extra."""
+"""Integration with SQLAlchemy 2. It needs the `sqlalchemy` extra. See docs/guide/transactions.md."""
+
+from quorate.contrib.sqlalchemy.submissions import TransactionalSubmissions
+
+__all__ = ["TransactionalSubmissions"]

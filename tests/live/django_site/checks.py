@@ -1,8 +1,10 @@
 """Tests that need Django to be set up in the test process. `tests/live/test_django.py` runs them."""
 
 import contextlib
+import io
 import os
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from pathlib import Path
 
@@ -10,12 +12,14 @@ import django
 import pytest
 from asgiref.sync import async_to_sync
 from django.core import checks
+from django.core.exceptions import ImproperlyConfigured
+from django.core.management import CommandError, call_command
 from django.db import connection, connections, transaction
 from django.test import override_settings
 from django.utils import timezone
 
 import quorate
-from quorate.contrib.django import get_client, submit_on_commit
+from quorate.contrib.django import backlog, get_client
 from quorate.contrib.django.api import InvalidTask, TaskResultDoesNotExist, signals, task_backends
 from quorate.contrib.django.database import DATABASE_THREADS
 from tests.live.postgres import PostgresServer
@@ -45,6 +49,7 @@ def tasks(postgres, tmp_path_factory):
         environment = cluster.environment({"PYTHONPATH": f"{ROOT}{os.pathsep}{Path(__file__).parent}"})
         cluster.processes.start("a", cluster.command("a"), env=environment)
         django.setup()
+        call_command("migrate", "quorate", verbosity=0)
         from shop import tasks
 
         cluster.wait_until_ready()
@@ -72,6 +77,15 @@ def finished(result):
 def value_of(result):
     assert finished(result).status == "SUCCESSFUL", result.errors
     return result.return_value
+
+
+def wait_for_delivery():
+    eventually(lambda: all(each.state != "pending" for each in backlog.list()), 60, "the relay has sent every row")
+
+
+def manage(*arguments):
+    call_command("quorate_submissions", *arguments, stdout=(output := io.StringIO()))
+    return output.getvalue()
 
 
 def exists(result):
@@ -132,6 +146,7 @@ def test_async_api(tasks):
 
 def test_priority_and_queue_reach_the_cluster(tasks):
     results = [tasks.add.enqueue(1), tasks.add.using(priority=-3, queue_name="default").enqueue(1)]
+    wait_for_delivery()
     stored = [get_client().task(result.id).info() for result in results]
     loaded = [tasks.add.get_result(result.id).task for result in results]
     assert [(task.priority, task.queue) for task in stored] == [(7, "mail"), (-3, "default")]
@@ -146,6 +161,7 @@ def test_run_after_delays_the_task_and_cancellation_fails_it(tasks, use_tz):
         result = tasks.add.using(run_after=run_after).enqueue(1)
         loaded = tasks.add.get_result(result.id)
     assert (loaded.status, loaded.task.run_after) == ("READY", run_after)
+    wait_for_delivery()
     stored = get_client().task(result.id).info()
     assert stored.state == "scheduled"
     assert abs(stored.not_before - expected) < timedelta(minutes=10)
@@ -162,7 +178,8 @@ def test_context_and_signals(tasks, postgres):
     signals.task_enqueued.connect(on_enqueued)
     with transaction.atomic():
         deferred = tasks.describe.using(priority=2).enqueue("x")
-        assert (enqueued, deferred.enqueued_at) == ([], None)
+        assert enqueued == [deferred.id]
+        assert deferred.enqueued_at is not None
     direct = tasks.describe.using(backend="eager").enqueue(word="y")
     assert enqueued == [deferred.id, direct.id]
     assert value_of(deferred) == [deferred.id, 1, "RUNNING", ["x"], 2, "default", "x"]
@@ -223,7 +240,7 @@ def test_undeclared_functions_do_not_run(tasks, name):
 
 def test_unknown_results_do_not_exist(tasks):
     native = get_client().submit("builtin.echo").id
-    for result_id in ("", "../cluster", uuid.uuid4().hex, "01JD2X5Q8ZK4M7N9P3R6T1V0WB", native):
+    for result_id in ("", "../cluster", f"tx-{uuid.uuid4().hex}", "01JD2X5Q8ZK4M7N9P3R6T1V0WB", native):
         with pytest.raises(TaskResultDoesNotExist):
             tasks.add.get_result(result_id)
 
@@ -234,9 +251,10 @@ def test_system_checks(tasks):
         "default": {"BACKEND": BACKEND, "OPTIONS": {"ENDPOINT": "a:1"}},
         "address": {"BACKEND": BACKEND, "OPTIONS": {"ENDPOINTS": "a:port"}},
         "queue": {"BACKEND": BACKEND, "QUEUES": ["two words"]},
+        "database": {"BACKEND": BACKEND, "OPTIONS": {"DATABASES": ["missing"]}},
     }
     with override_settings(TASKS=invalid):
-        assert [message.id for message in checks.run_checks()] == ["quorate.E001", "quorate.E002", "quorate.E003"]
+        assert [message.id for message in checks.run_checks()] == [f"quorate.E00{number}" for number in (1, 2, 3, 5)]
         with pytest.raises(InvalidTask, match="invalid queue name"):
             tasks.add.using(backend="queue", queue_name="two words")
 
@@ -255,47 +273,97 @@ def test_only_committed_tasks_are_submitted(tasks):
             items = [1]
             kept = tasks.echo.enqueue(items)
         items.append(2)
-        assert not exists(kept)
+        assert tasks.echo.get_result(kept.id) == kept
     assert value_of(kept) == [[[1]], {}]
     assert [exists(result) for result in (discarded, in_savepoint, eager)] == [False, False, True]
 
 
-def test_task_waits_for_the_transactions_of_all_databases(tasks):
-    with transaction.atomic(), rolled_back("other"):
-        discarded = tasks.add.enqueue(1)
+def test_task_commits_with_the_transaction_of_any_listed_database(tasks):
+    add = tasks.add.using(backend="both", queue_name="default")
+    with rolled_back("other"):
+        discarded = add.enqueue(1)
     with transaction.atomic("other"):
-        with transaction.atomic():
-            kept = tasks.add.enqueue(2)
-        assert not exists(kept)
+        kept = add.enqueue(2)
+        with pytest.raises(ImproperlyConfigured, match="add it to the backend's option DATABASES"):
+            tasks.add.enqueue(3)
     assert value_of(kept) == 2
     assert not exists(discarded)
 
 
-def test_enqueue_outside_a_transaction_does_not_connect(tasks):
-    tasks.add.enqueue(1)
-    assert connection.connection is None
-
-
-def test_submit_on_commit(tasks):
+def test_submit_commits_with_the_transaction(tasks):
     from billing.tasks.invoices import invoice
 
     with rolled_back():
-        submit_on_commit(invoice, ["rolled back"])
+        discarded = [invoice.submit(["rolled back"])]
     with transaction.atomic():
         with rolled_back():
-            submit_on_commit(invoice, ["savepoint"])
+            discarded.append(async_to_sync(invoice.asubmit)(["savepoint"]))
         names = ["committed"]
-        submit_on_commit(invoice.options(priority=3), names)
+        kept = invoice.options(priority=3).submit(names)
         names.clear()
         tasks.Order.objects.create(name="committed")
         with pytest.raises(TypeError):
-            submit_on_commit(invoice)
-    submit_on_commit(invoice, names=["no transaction"])
+            invoice.submit()
+        for handle in (kept, invoice.handle(kept.id)):
+            assert handle.state == "scheduled"
+            with pytest.raises(RuntimeError, match="until its transaction commits"):
+                handle.result()
+    assert kept.result(60) == invoice.handle(kept.id).result(60) == 1
+    assert [(task.args, task.priority) for task in get_client().tasks(handler=invoice.name)] == [
+        ({"names": ["committed"]}, 3)
+    ]
+    for handle in discarded:
+        with pytest.raises(quorate.NotFoundError):
+            invoice.handle(handle.id).result()
 
+
+def test_signal_follows_its_workflow_in_one_transaction(tasks):
+    async def resume(task):
+        handle = tasks.connect.ahandle(task)
+        await handle.signal(tasks.resume, True)
+        return handle
+
+    with transaction.atomic():
+        submitted = tasks.connect.submit()
+        with rolled_back():
+            submitted.signal(tasks.resume, False)
+        handle = async_to_sync(resume)(submitted.id)
+    async_to_sync(handle.result)(60)
+    assert [entry.value for entry in get_client().journal(handle.id) if entry.event == "signalled"] == [True]
+
+
+def test_row_of_a_slow_transaction_is_delivered_after_later_rows(tasks):
+    add = tasks.add.using(backend="both", queue_name="default")
+    with transaction.atomic("other"):
+        slow = add.enqueue(1)
+        with ThreadPoolExecutor(1) as pool:
+            assert pool.submit(lambda: (value_of(add.enqueue(2)), connections.close_all())).result()[0] == 2
+    assert value_of(slow) == 1
+
+
+def test_command_lists_retries_and_discards_a_rejected_row(tasks):
     client = get_client()
-    last, first = client.tasks(handler=invoice.name)
-    assert (first.args, first.priority, last.args) == ({"names": ["committed"]}, 3, {"names": ["no transaction"]})
-    assert client.task(first.id).result(60) == 1
+    client.namespaces.set("default", closed=True)
+    try:
+        retried, discarded = finished(tasks.add.enqueue(1)), finished(tasks.add.enqueue(2))
+    finally:
+        client.namespaces.reset("default")
+    assert retried.errors[0].exception_class is quorate.RequestRejectedError
+    assert [line.split("\t")[:2] for line in manage("list").splitlines()] == [
+        [retried.id, "rejected"],
+        [discarded.id, "rejected"],
+    ]
+    assert 'quorate_transactional_submissions{state="rejected"} 2.0' in manage("metrics")
+    manage("discard", discarded.id)
+    manage("retry", "--rejected")
+    assert value_of(retried) == 1
+    assert not exists(discarded)
+    with pytest.raises(CommandError, match="is not a rejected submission"):
+        manage("retry", retried.id)
+
+
+def test_migration_matches_the_model(tasks):
+    call_command("makemigrations", "quorate", check=True, dry_run=True, verbosity=0)
 
 
 # --- Connections ---
@@ -304,10 +372,11 @@ def test_submit_on_commit(tasks):
 def create_orders(tasks):
     results = [task.enqueue(str(number)) for number in range(20) for task in (tasks.create, tasks.create_async)]
     assert [value_of(result) for result in results] == [result.args[0] for result in results]
+    connections.close_all()
 
 
 def count_connections(postgres, condition="true"):
-    others = "backend_type = 'client backend' AND pid <> pg_backend_pid()"
+    others = "backend_type = 'client backend' AND pid <> pg_backend_pid() AND query NOT LIKE '%quorate_submission%'"
     return postgres.query(f"SELECT count(*) FROM pg_stat_activity WHERE {others} AND {condition}")[0]
 
 
@@ -351,7 +420,7 @@ def test_database_restart_during_tasks_is_retried(tasks, postgres):
     handles = [get_client().submit(task) for task in (tasks.interrupted, tasks.interrupted_async)]
     eventually(lambda: count_connections(postgres, "wait_event = 'PgSleep'") == 2, 60, "both tasks are in a query")
     postgres.stop()
-    failed = finished(tasks.create.enqueue("while down"))
+    failed = finished(tasks.create.using(backend="eager").enqueue("while down"))
     postgres.start()
     assert failed.errors[0].exception_class is django.db.OperationalError
     assert all(handle.result(60) > 1 for handle in handles)

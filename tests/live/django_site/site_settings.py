@@ -1,7 +1,7 @@
 import os
 
 SECRET_KEY = "test"
-INSTALLED_APPS = ["shop", "billing"]
+INSTALLED_APPS = ["shop", "billing", "quorate.contrib.django"]
 TIME_ZONE = "Asia/Tokyo"
 DATABASES = {
     alias: {
@@ -18,7 +18,8 @@ BACKEND = "quorate.contrib.django.QuorateBackend"
 ENDPOINTS = [os.environ["SITE_ENDPOINT"]]
 TASKS = {
     "default": {"BACKEND": BACKEND, "QUEUES": ["default", "mail"], "OPTIONS": {"ENDPOINTS": ENDPOINTS}},
-    "eager": {"BACKEND": BACKEND, "OPTIONS": {"ENDPOINTS": ENDPOINTS, "ENQUEUE_ON_COMMIT": False}},
+    "eager": {"BACKEND": BACKEND, "OPTIONS": {"ENDPOINTS": ENDPOINTS, "DATABASES": []}},
+    "both": {"BACKEND": BACKEND, "OPTIONS": {"ENDPOINTS": ENDPOINTS, "DATABASES": ["default", "other"]}},
 }
 try:
     import django.tasks  # noqa: F401

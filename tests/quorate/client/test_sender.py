@@ -14,6 +14,7 @@ import quorate
 from quorate import AsyncClient, Client
 from quorate.client import aio, default, threads
 from quorate.client.aio import AsyncHandle
+from quorate.client.default_handles import CheckedHandle, ThreadedHandle
 from quorate.client.handle import Handle
 from tests.polling import eventually, eventually_async
 from tests.quorate.fake_cluster import NO_QUORUM, FakeCluster, fake_cluster
@@ -298,7 +299,7 @@ def test_interrupted_submit_does_not_fail_the_tasks_of_another_pipeline(
     assert ["other"] in [task["args"] for task in cluster.tasks.values()]
 
 
-@pytest.mark.parametrize("handle_type", [Handle, default.CheckedHandle])
+@pytest.mark.parametrize("handle_type", [Handle, CheckedHandle])
 @pytest.mark.parametrize(("method", "args"), [("signal", ["go"]), ("cancel", []), ("info", []), ("done", [])])
 async def test_cancelled_call_of_a_threaded_handle_is_not_retried(
     cluster: FakeCluster, client: Client, handle_type: type[Handle[Any]], method: str, args: list[str]
@@ -315,7 +316,7 @@ async def test_cancelled_call_of_a_threaded_handle_is_not_retried(
     task = client.submit({"handler": "builtin.noop", "held": True}).id
     for peer in cluster.peers:
         peer.script.append("freeze")
-    handle = default.ThreadedHandle(handle_type(client._runner, task, ""))
+    handle = ThreadedHandle(handle_type(client._runner, task, ""))
     call = asyncio.create_task(getattr(handle, method)(*args))
     await eventually_async(is_frozen, 10.0, "the request is frozen")
     slots = threads._thread_slots[asyncio.get_running_loop()]

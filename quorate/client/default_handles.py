@@ -1,0 +1,85 @@
+"""The handles that the default client returns for `f.handle`, `f.asubmit` and `f.ahandle`."""
+
+import asyncio
+import os
+from collections.abc import Callable, Coroutine
+from typing import Any, TypeVar
+
+from quorate.api.tasks import TaskInfo
+from quorate.client.aio_handle import AsyncHandle
+from quorate.client.core import ClientCore
+from quorate.client.handle import Handle
+from quorate.client.protocol.filters import Consistency
+from quorate.client.runner import Run
+from quorate.client.threads import call_cancellably, follow
+from quorate.conversion.converter import Converter
+from quorate.errors import NotFoundError
+
+R = TypeVar("R")
+T = TypeVar("T")
+
+
+class CheckedHandle(Handle[T]):
+    """The handle that `f.handle` returns. Its ID may come from a visitor, so it ignores the tasks of other handlers."""
+
+    __slots__ = ()
+
+    def _read(self, consistency: Consistency, run: Run) -> TaskInfo:
+        return check_handler(super()._read(consistency, run), self._converter)
+
+    def _call(self, operation: Callable[[ClientCore, str], Coroutine[Any, Any, R]], run: Run | None = None) -> R:
+        self._read("linearizable", run or self._runner.run)
+        return super()._call(operation, run)
+
+    def _wait(self, timeout: float | None) -> TaskInfo:
+        return check_handler(super()._wait(timeout), self._converter)
+
+
+def check_handler(info: TaskInfo, converter: Converter | None) -> TaskInfo:
+    if converter is not None and info.handler != converter.name:
+        detail = f"task {info.id!r} is not a task of the handler {converter.name!r}; use `client.task` for any task"
+        raise NotFoundError(404, {"type": "urn:quorate:problem:not_found", "field": "id", "detail": detail})
+    return info
+
+
+class ThreadedHandle(AsyncHandle[T]):
+    """The async form of a blocking handle. It works on any event loop."""
+
+    __slots__ = ("_handle", "_source")
+
+    def __init__(self, handle: Handle[T]) -> None:
+        super().__init__(handle._runner.core, handle._id, handle.key, handle._converter)
+        self._handle, self._pending = handle, handle._pending
+
+    async def info(self, consistency: Consistency = "linearizable") -> TaskInfo:
+        return await call_cancellably(self._handle._runner, lambda run: self._handle._read(consistency, run))
+
+    async def _call(self, operation: Callable[[ClientCore, str], Coroutine[Any, Any, R]]) -> R:
+        return await call_cancellably(self._handle._runner, lambda run: self._handle._call(operation, run))
+
+    async def _wait(self, timeout: float | None) -> TaskInfo:  # noqa: ASYNC109
+        if self._handle._runner.is_simulated:
+            return self._handle._wait(timeout)
+        return check_handler(await super()._wait(timeout), self._converter)
+
+    def _find_ended(self) -> TaskInfo | None:
+        return self._handle._find_ended()
+
+    def _forget(self) -> None:
+        self._handle._forget()
+
+    async def _confirm_failure(self, core: ClientCore, timeout_s: float | None) -> None:
+        await self._handle._confirm_failure(core, timeout_s)
+
+    def _can_wait_directly(self, _timeout_s: float | None) -> bool:
+        return False  # A poll of its own would need a thread.
+
+    def _needs_watch(self) -> bool:
+        is_outdated = super()._needs_watch() or self._source is not self._handle._future or self._handle._needs_watch()
+        return is_outdated or self._future.get_loop() is not asyncio.get_running_loop()
+
+    def _watch(self) -> None:
+        source = self._source = self._handle.future()
+        self._future, self._pid = follow(source), os.getpid()
+        if self._handle._runner.is_simulated:  # Virtual time advances only while a caller blocks.
+            asyncio.get_running_loop().call_soon(source.exception)

@@ -1,0 +1,115 @@
+"""What an operator sees of the undelivered submissions, and can do with them. None of it needs the cluster."""
+
+from collections.abc import Callable, Iterable, Iterator
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from quorate.client.transactional.relay import Relay, read_clock_ms
+from quorate.client.transactional.table import SubmissionTable
+
+if TYPE_CHECKING:
+    from prometheus_client.core import Metric
+
+
+class SubmissionInfo(msgspec.Struct, frozen=True):
+    """A transactional submission that has not been delivered.
+
+    Attributes:
+        id: Submission ID.
+        state: `pending` while a relay keeps trying, or `rejected`.
+        handler: Handler name. For a signal, it may be empty.
+        target: The ID of the workflow that receives a signal, or an empty string for a task.
+        created_at: When the application made the call.
+        attempts: Number of failed deliveries.
+        error: Why the latest delivery failed, or an empty string.
+    """
+
+    id: str
+    state: str
+    handler: str
+    target: str
+    created_at: datetime
+    attempts: int
+    error: str
+
+
+class Backlog:
+    """The undelivered transactional submissions of an application. It is also a collector for `prometheus_client`.
+
+    Every method blocks while it queries the database.
+    """
+
+    def __init__(self, list_relays: Callable[[], Iterable[Relay]]) -> None:
+        self._list_relays = list_relays
+
+    def list(self) -> Iterator[SubmissionInfo]:
+        """List the pending and the rejected submissions.
+
+        Yields:
+            The submissions of each database, oldest first.
+        """
+        for _, table in self._list_tables():
+            for row in table.list_undelivered():
+                created_at = datetime.fromtimestamp(row.created_ms / 1000, UTC)
+                error = str(row.to_error()) if row.error else ""
+                yield SubmissionInfo(row.id, row.state, row.handler, row.target, created_at, row.attempts, error)
+
+    def retry(self, submission_id: str) -> bool:
+        """Make a rejected submission pending again.
+
+        Args:
+            submission_id: Submission ID.
+
+        Returns:
+            False if no rejected submission has this ID.
+        """
+        for relay, table in self._list_tables():
+            if table.retry(submission_id):
+                relay.hurry(relay.find_runner())
+                return True
+        return False
+
+    def discard(self, submission_id: str) -> bool:
+        """Delete a pending or rejected submission.
+
+        Args:
+            submission_id: Submission ID.
+
+        Returns:
+            False if no such submission has this ID, or if a relay is sending it.
+        """
+        return any(table.discard(submission_id) for _, table in self._list_tables())
+
+    def render_metrics(self) -> bytes:
+        """Return the metrics in the text format of Prometheus."""
+        from prometheus_client import CollectorRegistry, generate_latest
+
+        registry = CollectorRegistry()
+        registry.register(self)
+        return generate_latest(registry)
+
+    def describe(self) -> Iterable["Metric"]:
+        """Return no metrics, so that registering the collector does not query the database."""
+        return ()
+
+    def collect(self) -> Iterable["Metric"]:
+        """Return the current metrics. `prometheus_client` calls this for each scrape."""
+        from prometheus_client.core import GaugeMetricFamily
+
+        counts, age_ms = {"pending": 0, "rejected": 0}, 0
+        for relay, table in self._list_tables():
+            for state, (count, oldest_ms) in table.summarize().items():
+                counts[state] += count
+                if state == "pending":
+                    age_ms = max(age_ms, read_clock_ms(relay.find_runner()) - oldest_ms)
+        name = "quorate_transactional_submissions"
+        by_state = GaugeMetricFamily(name, "Transactional submissions that have not been delivered.", labels=["state"])
+        for state, count in counts.items():
+            by_state.add_metric([state], count)
+        name = "quorate_oldest_transactional_submission_seconds"
+        return by_state, GaugeMetricFamily(name, "Age of the oldest pending submission, or 0.", age_ms / 1000)
+
+    def _list_tables(self) -> Iterator[tuple[Relay, SubmissionTable]]:
+        return ((relay, relay.find_table(relay.find_runner())) for relay in tuple(self._list_relays()))

@@ -1,0 +1,246 @@
+"""One round of a relay: it sends the rows that it has claimed, and records their outcomes.
+
+Invariants:
+- A row leaves the state `pending` only after the cluster has answered, and every attempt has the same idempotency key.
+- A row is not sent again if the cluster may have accepted it and then forgotten its key.
+- A row is sent only after the earlier rows of its stream, and the rows that it depends on, have been answered.
+"""
+
+import logging
+from collections import defaultdict
+from collections.abc import Callable, Mapping
+from http import HTTPStatus
+from typing import Any, NamedTuple
+
+from quorate.api.selectors import AddressText, trust_selector
+from quorate.api.tasks import TaskInfo
+from quorate.client.protocol.messages import namespace_of
+from quorate.client.runner import Run
+from quorate.client.transactional import requests
+from quorate.client.transactional.problems import (
+    REQUEST_ERRORS,
+    encode_problem,
+    is_outage,
+    is_transient,
+    make_problem,
+    plan_retry_ms,
+)
+from quorate.client.transactional.rows import Row
+from quorate.client.transactional.table import Claim, SubmissionTable
+from quorate.conversion.blobs import INLINE_BYTES
+from quorate.conversion.plain import decode_exact
+from quorate.errors import NotFoundError, OutcomeUnknownError, QuorateError, RequestRejectedError
+from quorate.scheduling.model.addresses import Address, is_submission_id
+from quorate.scheduling.policy.graph import rewrite_results
+
+DOUBT_LIMIT_MS = 24 * 3600 * 1000
+"""How long the relay relies on the cluster to remember an idempotency key."""
+RELATIVE_TIMES = ("delay", "deadline", "expires")
+"""The options whose seconds count from the call."""
+
+logger = logging.getLogger("quorate")
+
+
+class _Outgoing(NamedTuple):
+    row: Row
+    request: dict[str, Any]
+
+
+class _Failure(NamedTuple):
+    error: str
+    retry_at_ms: int | None
+    is_in_doubt: bool
+
+
+class Round:
+    """Delivers claimed rows.
+
+    Attributes:
+        tasks: The ID of the task that each delivered row has created or reached, or "" if it is not known.
+        errors: Why the other rows that were tried have failed.
+        outage: The error that has ended the round early, if any.
+    """
+
+    def __init__(self, table: SubmissionTable, run: Run, claim: Claim, now_ms: Callable[[], int]) -> None:
+        self._table = table
+        self._run = run
+        self._claim = claim
+        self._now_ms = now_ms
+        self.tasks: dict[str, str] = {}
+        self.errors: dict[str, QuorateError] = {}
+        self.outage: QuorateError | None = None
+        self._batch: list[_Outgoing] = []
+        self._names_in_batch: set[str] = set()
+        self._receipts: set[str] = set()
+        self._failures = defaultdict[_Failure, list[str]](list)
+        self._postponed_streams: set[str] = set()
+        self._rejected: set[str] = set()
+
+    def deliver(self, ids: list[str]) -> None:
+        """Claim and send the given rows. An exception leaves them to a later round, once the claim has expired."""
+        halfway_ms = (self._claim.at_ms + self._claim.until_ms) // 2
+        for number, row in enumerate(self._table.claim(ids, self._claim)):
+            if self.outage is not None or (number and self._now_ms() > halfway_ms):
+                break
+            self._add(_Outgoing(row, decode_exact(row.body)))
+        self._send_batch()
+        self._record(ids)
+
+    def _add(self, outgoing: _Outgoing) -> None:
+        row, request = outgoing
+        names = {row.id, row.stream, request["key"]} - {""}
+        goes_alone = bool(row.target) or row.size_bytes > INLINE_BYTES
+        has_other_namespace = bool(self._batch) and namespace_of(self._batch[0].request) != namespace_of(request)
+        if (
+            goes_alone
+            or has_other_namespace
+            or not self._names_in_batch.isdisjoint([*names, *request.get("after", ())])
+        ):
+            self._send_batch()
+        if self.outage is not None or row.stream in self._postponed_streams:
+            return
+        try:
+            if self._now_ms() - row.sent_ms > DOUBT_LIMIT_MS:
+                self._succeed(outgoing, self._find_earlier_delivery(outgoing))
+            elif row.target:
+                self._succeed(outgoing, self._send_signal(outgoing))
+            else:
+                self._batch.append(_Outgoing(row, self._complete(outgoing)))
+                self._names_in_batch |= names
+        except REQUEST_ERRORS as error:
+            self._fail(row, error)
+        if goes_alone:
+            self._send_batch()
+
+    def _complete(self, outgoing: _Outgoing) -> dict[str, Any]:
+        """Return the request with the IDs of its dependencies, and without the time that it has already waited."""
+        request = dict(outgoing.request)
+        if tasks := {name: self._resolve(name, "after") for name in filter(is_submission_id, request.get("after", ()))}:
+            request["after"] = list(dict.fromkeys(tasks.get(name, name) for name in request["after"]))
+            request["args"] = rewrite_results(request.get("args", {}), tasks)
+        waited_s = max(0, self._now_ms() - outgoing.row.created_ms) / 1000
+        return request | {name: float(request[name]) - waited_s for name in _list_relative_times(request)}
+
+    def _resolve(self, submission_id: str, field: str) -> str:
+        """Return the ID of the task that another transactional submission has created."""
+        if self.tasks.get(submission_id):
+            return self.tasks[submission_id]
+        row = None if submission_id in self.tasks else self._table.find(submission_id)
+        if row is None:
+            try:
+                return self._read(submission_id).id
+            except NotFoundError:
+                detail = f"the submission {submission_id} was rolled back or discarded, or has not committed yet"
+                raise make_problem(HTTPStatus.BAD_REQUEST, "unknown_dependency", field, detail) from None
+        state = "rejected" if submission_id in self._rejected else row.state
+        if state == "delivered":
+            return row.task
+        status = HTTPStatus.TOO_MANY_REQUESTS if state == "pending" else HTTPStatus.CONFLICT
+        raise make_problem(status, f"dependency_{state}", field, f"the submission {submission_id} is {state}")
+
+    def _send_signal(self, outgoing: _Outgoing) -> str:
+        row = outgoing.row
+        task = self._resolve(row.target, "id") if is_submission_id(row.target) else trust_selector(row.target)
+        if row.handler and self._read(task).handler != row.handler:
+            detail = f"task {task!r} is not a task of the handler {row.handler!r}"
+            raise make_problem(HTTPStatus.NOT_FOUND, "not_found", "id", detail)
+        self._run(lambda core: requests.send_signal(core, task, outgoing.request))
+        return task
+
+    def _send_batch(self) -> None:
+        batch, self._batch, self._names_in_batch = self._batch, [], set()
+        if batch and self.outage is None:
+            self._send_tasks(batch)
+
+    def _send_tasks(self, batch: list[_Outgoing]) -> None:
+        try:
+            answers = self._run(lambda core: requests.send_tasks(core, [each.request for each in batch]))
+        except REQUEST_ERRORS as error:
+            if len(batch) > 1 and not is_transient(error):  # A proxy may accept the tasks one at a time.
+                for outgoing in batch:
+                    self._send_tasks([outgoing])
+                return
+            answers = requests.Answers([error] * len(batch))
+        for outgoing, outcome in zip(batch, answers.outcomes, strict=True):
+            try:
+                self._succeed(outgoing, outcome if isinstance(outcome, str) else self._find_original(outgoing, outcome))
+            except REQUEST_ERRORS as error:
+                self._fail(outgoing.row, error, is_in_doubt=answers.is_in_doubt)
+
+    def _find_original(self, outgoing: _Outgoing, error: QuorateError) -> str:
+        """Return the task if the cluster has only failed to recognize a repeated request. Otherwise, raise `error`.
+
+        Two attempts differ in the time that is left of a delay.
+        """
+        row, request = outgoing
+        if not isinstance(error, RequestRejectedError) or error.kind != "key_reused":
+            raise error
+        if request["key"] == row.id:
+            return ""  # Only this row can have used the key.
+        if _list_relative_times(request):
+            info = self._read(AddressText(Address(namespace_of(request), request["key"])))
+            if self._run(lambda core: requests.has_arguments(core, info, request)):
+                return info.id
+        raise error
+
+    def _find_earlier_delivery(self, outgoing: _Outgoing) -> str:
+        row, request = outgoing
+        if not row.target:
+            try:
+                return self._read(AddressText(Address(namespace_of(request), request["key"]))).id
+            except NotFoundError:
+                pass
+        detail = (
+            "a relay stopped while it was sending this submission, so long ago that the cluster may have run and "
+            "forgotten it; retry it if it has had no effect, and otherwise discard it"
+        )
+        raise make_problem(HTTPStatus.CONFLICT, "outcome_unknown", "", detail)
+
+    def _read(self, task: str) -> TaskInfo:
+        return self._run(lambda core: requests.read_task(core, task))
+
+    def _succeed(self, outgoing: _Outgoing, task: str) -> None:
+        row = outgoing.row
+        self.tasks[row.id] = task
+        if not row.target and outgoing.request["key"] != row.id:
+            self._receipts.add(row.id)
+
+    def _fail(self, row: Row, error: QuorateError, *, is_in_doubt: bool = False) -> None:
+        retry_at_ms = plan_retry_ms(row, error, self._claim.at_ms)
+        failure = _Failure(encode_problem(error), retry_at_ms, is_in_doubt or isinstance(error, OutcomeUnknownError))
+        self._failures[failure].append(row.id)
+        self.errors[row.id] = error
+        if retry_at_ms is None:
+            self._rejected.add(row.id)
+        elif row.stream:
+            self._postponed_streams.add(row.stream)
+        if is_outage(error):
+            self.outage = error
+        elif isinstance(error, RequestRejectedError):
+            _log_failure(row, error, is_final=retry_at_ms is None)
+
+    def _record(self, ids: list[str]) -> None:
+        if delivered := [each for each in self.tasks if each not in self._receipts]:
+            self._table.delete(delivered)
+        for submission_id in sorted(self._receipts):
+            self._table.keep_receipt(submission_id, self.tasks[submission_id], self._now_ms())
+        for failure, failed in self._failures.items():
+            self._table.record_failure(
+                failed, self._claim, failure.error, failure.retry_at_ms, is_in_doubt=failure.is_in_doubt
+            )
+        if unsent := [each for each in ids if each not in self.tasks and each not in self.errors]:
+            self._table.release(unsent, self._claim)
+
+
+def _list_relative_times(request: Mapping[str, Any]) -> list[str]:
+    return [name for name in RELATIVE_TIMES if request.get(name) and not isinstance(request[name], str)]
+
+
+def _log_failure(row: Row, error: RequestRejectedError, *, is_final: bool) -> None:
+    """Log a row's first failure and its rejection. The cluster's explanation is left out, as it may quote arguments."""
+    subject = f"a signal to {row.target}" if row.target else f"a task of {row.handler}"
+    reason = " in ".join(filter(None, [error.kind or f"HTTP {error.status}", error.field]))
+    if is_final:
+        logger.error("The cluster rejected the transactional submission %s, %s: %s", row.id, subject, reason)
+    elif not row.attempts and error.kind != "dependency_pending":
+        logger.warning("The transactional submission %s, %s, will be retried: %s", row.id, subject, reason)

@@ -1,0 +1,303 @@
+"""The handles of transactional submissions, which work before and after the delivery.
+
+Invariants:
+- A handle reads the row before it asks the cluster. A row is deleted only after its delivery, so one of them answers.
+- A wait that the caller's own transaction would make endless raises an error.
+"""
+
+import asyncio
+import math
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Mapping
+from datetime import UTC, datetime
+from functools import partial
+from typing import Any, Protocol, TypeVar
+
+import msgspec
+
+from quorate.api.tasks import GET, ErrorInfo, TaskInfo
+from quorate.client.core import ClientCore
+from quorate.client.default_handles import CheckedHandle, ThreadedHandle, check_handler
+from quorate.client.handle import Handle
+from quorate.client.protocol.filters import Consistency
+from quorate.client.protocol.messages import namespace_of
+from quorate.client.protocol.tasks import HasId, TypedSignal, V_contra, build_signal
+from quorate.client.runner import BlockingRunner, Run
+from quorate.client.threads import call_cancellably
+from quorate.client.transactional.relay import Relay, Transaction, list_relays, read_clock_ms
+from quorate.client.transactional.rows import Row, name_stream
+from quorate.conversion.converter import Converter
+from quorate.conversion.requests import find_converter
+from quorate.errors import ConnectError
+from quorate.scheduling.model.addresses import is_submission_id, parse_address
+from quorate.scheduling.model.task import State
+
+R = TypeVar("R")
+T = TypeVar("T")
+
+FIRST_POLL_S = 0.005
+SLOWEST_POLL_S = 0.5
+SIMULATED_WAIT_S = 600.0
+"""Virtual seconds after which a test stops waiting for a delivery, instead of hanging."""
+
+
+class ImplicitTransactions(Protocol):
+    """A framework that knows the caller's transaction without being given it, as Django does."""
+
+    def locate(self) -> tuple[Relay, Transaction]:
+        """Return where the calling thread writes its submissions."""
+
+    def call_async(self, function: Callable[[], T], /) -> Awaitable[T]:
+        """Call a function in the thread that has the transaction of the calling coroutine."""
+
+
+class TransactionalHandle(CheckedHandle[T]):
+    """A handle whose `id` may be that of a transactional submission.
+
+    Args:
+        runner: The runner of the client.
+        task: A submission ID or a task ID.
+        converter: The converter of the handler that the task must have.
+        implicit: If set, signals are transactional too.
+    """
+
+    __slots__ = ("_implicit", "_is_cancelled", "_public_id", "_relay", "_stream")
+
+    def __init__(
+        self,
+        runner: BlockingRunner,
+        task: str,
+        converter: Converter | None,
+        implicit: ImplicitTransactions | None = None,
+    ) -> None:
+        super().__init__(runner, "" if is_submission_id(task) else task, "", converter)
+        self._public_id = task
+        self._implicit = implicit
+        self._relay: Relay | None = None
+        self._stream = ""
+        self._is_cancelled = False
+
+    @classmethod
+    def submit(
+        cls,
+        relay: Relay,
+        transaction: Transaction,
+        request: Mapping[str, Any],
+        implicit: ImplicitTransactions | None = None,
+    ) -> "TransactionalHandle[Any]":
+        row, key = relay.write_task(transaction, request)
+        handle = cls(relay.find_runner(), row.id, find_converter(request), implicit)
+        handle.key, handle._relay, handle._stream = key, relay, row.stream
+        return handle
+
+    @classmethod
+    def from_found(cls, found: Handle[T], implicit: ImplicitTransactions) -> "TransactionalHandle[T]":
+        handle = cls(found._runner, found.id, found._converter, implicit)
+        handle._address = found._address
+        return handle
+
+    @property
+    def id(self) -> str:  # type: ignore[override]  # it is read-only
+        return self._public_id
+
+    def signal(self, signal: TypedSignal[V_contra] | str, value: V_contra | None = None, *, key: str = "") -> None:
+        if self._implicit is None:
+            super().signal(signal, value, key=key)
+        else:
+            write_signal(*self._implicit.locate(), self, build_signal(signal, value), key)
+
+    def cancel(self, reason: str = "", *, force: bool = False) -> bool:
+        return self._cancel(reason, force, self._runner.run)
+
+    def __await__(self) -> Generator[Any, None, T]:
+        if not self._id:
+            yield from call_cancellably(self._runner, partial(self._wait_for_delivery, None)).__await__()
+        return (yield from super().__await__())
+
+    def __repr__(self) -> str:
+        return f"<handle of task {self._public_id}>"
+
+    def _cancel(self, reason: str, force: bool, run: Run) -> bool:
+        if (row := self._find_undelivered(run)) is not None:
+            assert self._relay is not None
+            self._require_commit(self._relay)
+            if row.state == "rejected":
+                return False
+            table = self._relay.find_table(self._runner)
+            if table.cancel(row.id, reason, read_clock_ms(self._runner)):
+                return True
+        return self._is_cancelled or self._call(lambda core, task: core.cancel(task, reason, force), run)
+
+    def _read(self, consistency: Consistency, run: Run) -> TaskInfo:
+        row = self._find_undelivered(run, consistency, with_body=True)
+        return super()._read(consistency, run) if row is None else describe_row(row)
+
+    def _call(self, operation: Callable[[ClientCore, str], Coroutine[Any, Any, R]], run: Run | None = None) -> R:
+        self._require_id(run)
+        return super()._call(operation, run)
+
+    def _require_id(self, run: Run | None = None) -> str:
+        timeout_s = self._runner.core.transport.timeout_s
+        try:
+            self._wait_for_delivery(timeout_s, run or self._runner.run)
+        except TimeoutError:
+            raise ConnectError(f"the submission {self.id} was not delivered within {timeout_s:g} s") from None
+        return self._id
+
+    def _wait(self, timeout: float | None) -> TaskInfo:
+        return super()._wait(self._wait_for_submission(timeout))  # This timeout says that the delivery is late.
+
+    def _wait_for_submission(self, timeout_s: float | None) -> float | None:
+        return self._wait_for_delivery(timeout_s, self._runner.run)
+
+    def _needs_confirmation(self, core: ClientCore) -> bool:
+        return not self._is_cancelled and super()._needs_confirmation(core)
+
+    def _wait_for_delivery(self, timeout_s: float | None, run: Run) -> float | None:
+        """Wait until the task ID is known, and return what remains of the timeout."""
+        if self._id:
+            return timeout_s
+        backend = self._runner.core.backend
+        limit_s = SIMULATED_WAIT_S if self._runner.is_simulated else math.inf
+        limit_s = limit_s if timeout_s is None else timeout_s
+        deadline, pause_s = backend.now() + limit_s, FIRST_POLL_S
+        while (row := self._find_undelivered(run)) is not None:
+            if row.state == "rejected":
+                raise row.to_error()
+            assert self._relay is not None
+            self._require_commit(self._relay)
+            if self._relay.find_table(self._runner).database.hides_delivery():
+                raise RuntimeError(
+                    f"cannot wait for the submission {self.id} inside this transaction, which would never see its "
+                    "delivery; wait after the transaction has ended"
+                )
+            if backend.now() >= deadline:
+                raise TimeoutError(f"the submission {self.id} was not delivered within {limit_s:g} s")
+            self._relay.hurry(self._runner)
+            run(partial(_sleep, min(pause_s, deadline - backend.now())))
+            pause_s = min(2 * pause_s, SLOWEST_POLL_S)
+        return None if timeout_s is None else max(0.0, deadline - backend.now())
+
+    def _require_commit(self, relay: Relay) -> None:
+        if relay.find_uncommitted(self.id) is not None:
+            raise RuntimeError(
+                f"the task of the submission {self.id} does not exist until its transaction commits; wait for it or "
+                "cancel it after the commit"
+            )
+
+    def _find_undelivered(
+        self, run: Run, consistency: Consistency = "linearizable", *, with_body: bool = False
+    ) -> Row | None:
+        """Return the pending or rejected row. If there is none, find out the task ID or raise `NotFoundError`."""
+        if self._id or not is_submission_id(self._public_id):
+            return None
+        row = self._find_row(with_body)
+        if row is None:
+            query = {"consistency": consistency}
+            self._id = run(lambda core: core.transport.call(GET, self._public_id, query=query)).id
+            return None
+        check_handler(TaskInfo(row.id, State.SCHEDULED, handler=row.handler), self._converter)
+        if row.state == "delivered":
+            self._id = row.task
+        elif row.state == "cancelled":
+            self._info = describe_row(self._find_row(with_body=True) or row)
+            self._id, self._is_cancelled = row.id, True
+        return None if self._id else row
+
+    def _find_row(self, with_body: bool) -> Row | None:
+        for relay in list_relays() if self._relay is None else [self._relay]:
+            table = relay.find_table(self._runner)
+            row = relay.find_uncommitted(self.id) or table.find(self.id, with_body=with_body)
+            if row is not None and not row.target:
+                self._relay = relay
+                return row
+        return None
+
+
+def write_signal(
+    relay: Relay, transaction: Transaction, task: HasId | str, signal: Mapping[str, Any], key: str
+) -> None:
+    """Write the result of `build_signal` for the workflow of any handle or ID."""
+    task = task._handle if isinstance(task, ThreadedHandle) else task
+    target = task if isinstance(task, str) else getattr(task, "_address", "") or task.id
+    # The ID of a handle that has not submitted its task may come from a visitor.
+    converter = task._converter if isinstance(task, CheckedHandle) and not task.key else None
+    stream = task._stream if isinstance(task, TransactionalHandle) else ""
+    if (address := parse_address(target)) is not None and address.handler:
+        stream = name_stream(address.namespace, address.handler, address.key)
+    relay.write_signal(transaction, target, signal, key, "" if converter is None else converter.name, stream)
+
+
+async def _sleep(seconds: float, core: ClientCore) -> None:
+    await core.backend.sleep(max(0.0, seconds))
+
+
+def describe_row(row: Row) -> TaskInfo:
+    """Return the details of a task that the cluster does not have."""
+    request = msgspec.json.decode(row.body or "{}")
+    shown = ("args", "queue", "priority", "key", "unique_key", "labels")
+    info = TaskInfo(
+        id=row.id,
+        state=State.SCHEDULED,
+        reason="awaiting delivery",
+        handler=row.handler,
+        namespace=namespace_of(request),
+        submitted_at=datetime.fromtimestamp(row.created_ms / 1000, UTC),
+        **{name: request[name] for name in shown if name in request},
+    )
+    if row.state == "cancelled":
+        info.state, info.reason = State.CANCELLED, row.error
+    elif row.state == "rejected":
+        error = row.to_error()
+        info.state, info.reason = State.FAILED, "rejected"
+        info.error = ErrorInfo(
+            "RequestRejectedError", str(error), error.kind, classes=("quorate.errors:RequestRejectedError",)
+        )
+    elif row.error:
+        info.reason = f"awaiting delivery: {row.to_error()}"
+    return info
+
+
+class AsyncTransactionalHandle(ThreadedHandle[T]):
+    """The async form of a `TransactionalHandle`. It reads the database in threads."""
+
+    __slots__ = ()
+    _handle: TransactionalHandle[T]
+
+    @property
+    def id(self) -> str:  # type: ignore[override]  # it is read-only
+        return self._handle.id
+
+    async def signal(
+        self, signal: TypedSignal[V_contra] | str, value: V_contra | None = None, *, key: str = ""
+    ) -> None:
+        if (implicit := self._handle._implicit) is None:
+            await super().signal(signal, value, key=key)
+        else:
+            await implicit.call_async(lambda: self._handle.signal(signal, value, key=key))
+
+    async def cancel(self, reason: str = "", *, force: bool = False) -> bool:
+        return await call_cancellably(self._handle._runner, partial(self._handle._cancel, reason, force))
+
+    def future(self) -> "asyncio.Future[TaskInfo]":
+        return super().future() if self._handle._id else asyncio.ensure_future(self._wait(None))
+
+    def __repr__(self) -> str:
+        return repr(self._handle)
+
+    def _needs_confirmation(self, core: ClientCore) -> bool:
+        return self._handle._needs_confirmation(core)
+
+    async def _await_id(self) -> str:
+        await self._wait_for_delivery(None)
+        return self._id
+
+    async def _wait(self, timeout: float | None) -> TaskInfo:  # noqa: ASYNC109
+        return await super()._wait(await self._wait_for_delivery(timeout))
+
+    async def _wait_for_delivery(self, timeout_s: float | None) -> float | None:
+        if not self._handle._id:
+            timeout_s = await call_cancellably(
+                self._handle._runner, partial(self._handle._wait_for_delivery, timeout_s)
+            )
+        self._id = self._handle._id
+        return timeout_s

@@ -1,0 +1,55 @@
+"""Decides whether a row that the cluster has not accepted is tried again, and when."""
+
+from http import HTTPStatus
+
+from quorate.api.endpoint import PROBLEM_TYPE_PREFIX
+from quorate.client.protocol.failover import TRANSIENT_STATUSES
+from quorate.client.transactional.rows import Row
+from quorate.conversion.plain import encode_json
+from quorate.errors import ConnectError, OutcomeUnknownError, QuorateError, RequestRejectedError, make_rejection_error
+
+REQUEST_ERRORS = (ConnectError, OutcomeUnknownError, RequestRejectedError)
+FIRST_PAUSE_MS = 100
+MAX_PAUSE_MS = 30_000
+DEPLOY_GRACE_MS = 3_600_000
+"""How long a row is retried if only the code or the configuration of the peers keeps them from accepting it."""
+
+
+def make_problem(status: int, kind: str, field: str, detail: str) -> RequestRejectedError:
+    return make_rejection_error(status, {"type": PROBLEM_TYPE_PREFIX + kind, "field": field, "detail": detail})
+
+
+def encode_problem(error: QuorateError) -> str:
+    """Return the value of `Row.error`."""
+    if not isinstance(error, RequestRejectedError):
+        error = make_problem(HTTPStatus.SERVICE_UNAVAILABLE, "unavailable", "", str(error))
+    return encode_json({**error.problem, "status": int(error.status)}).decode()
+
+
+def is_outage(error: QuorateError) -> bool:
+    """Return whether an error says nothing about the row, so that other rows would fail as well."""
+    if not isinstance(error, RequestRejectedError):
+        return True
+    return error.status in (HTTPStatus.UNAUTHORIZED, HTTPStatus.SERVICE_UNAVAILABLE)
+
+
+def is_transient(error: QuorateError) -> bool:
+    """Return whether the cluster, its credentials or a proxy must change, as opposed to the row."""
+    if not isinstance(error, RequestRejectedError) or is_outage(error):
+        return True
+    is_from_peer = str(error.problem.get("type", "")).startswith(PROBLEM_TYPE_PREFIX)
+    is_from_proxy = not is_from_peer and error.status != HTTPStatus.REQUEST_ENTITY_TOO_LARGE
+    return is_from_proxy or error.status in TRANSIENT_STATUSES or error.status == HTTPStatus.FORBIDDEN
+
+
+def plan_retry_ms(row: Row, error: QuorateError, now_ms: int) -> int | None:
+    """Return the time of the next attempt, or None if the rejection is final."""
+    retry_at_ms = now_ms + min(FIRST_PAUSE_MS << min(row.attempts, 16), MAX_PAUSE_MS)
+    if not isinstance(error, RequestRejectedError) or is_transient(error):
+        return retry_at_ms
+    if error.kind == "unknown_handler" or (error.kind == "bad_field" and error.field.endswith("handler")):
+        return retry_at_ms  # No deploy of the peers is too slow for this.
+    # The caller has validated the request, so the peers have another version, or lack something that it refers to.
+    if error.status == HTTPStatus.BAD_REQUEST and now_ms < row.created_ms + DEPLOY_GRACE_MS:
+        return retry_at_ms
+    return None

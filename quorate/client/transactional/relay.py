@@ -1,0 +1,333 @@
+"""The relay, which writes transactional submissions and delivers them from a thread of the application's process.
+
+With a simulated cluster or an in-memory database, there is no thread. A row then enters a private table when the
+application commits, and the committing thread delivers it.
+
+Invariants:
+- With a real cluster and database, writing a row and committing it never wait for the cluster or the thread.
+- While the cluster is unavailable, the relay claims no rows, so they can be cancelled and are never in doubt.
+- A process can fork at any moment. The child starts its own thread when it first needs one.
+"""
+
+import atexit
+import contextvars
+import logging
+import os
+import sys
+import threading
+import time
+import weakref
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
+from functools import partial
+from typing import Any, Protocol
+
+from quorate.client.core import PROCESS_MIDDLEWARE
+from quorate.client.protocol.messages import namespace_of
+from quorate.client.runner import BlockingRunner
+from quorate.client.transactional.delivery import Round
+from quorate.client.transactional.problems import is_outage, is_transient
+from quorate.client.transactional.requests import read_task
+from quorate.client.transactional.rows import Row, build_signal_row, build_task_row
+from quorate.client.transactional.table import Claim, Database, MemoryDatabase, Result, SubmissionTable
+from quorate.errors import QuorateError, RequestRejectedError
+from quorate.scheduling.model.addresses import format_submission_id
+from quorate.scheduling.model.hooks import apply_submit_middleware
+
+POLL_S = 5.0
+"""How often an idle relay looks for the rows of processes that have stopped."""
+RECHECK_S = 0.02
+"""The first pause after a commit that was reported before it happened. Each further one is four times as long."""
+LINGER_S = 1.0
+"""How long the relay keeps its database connection after a commit."""
+OUTAGE_PAUSE_S = 1.0
+PROBE_TIMEOUT_S = 1.0
+"""It doubles after each failure, because the cluster may only be slow."""
+MAX_PROBE_TIMEOUT_S = 8.0
+CLAIM_MS = 10_000
+EXIT_WAIT_S = 5.0
+CLEANUP_INTERVAL_MS = 3_600_000
+
+IN_RELAY = contextvars.ContextVar("quorate.relay", default=False)
+"""Whether the caller is the thread of a relay."""
+RELAY_SOURCES: list[Callable[[], Iterable["Relay"]]] = []
+"""Each integration adds a function that lists its relays, in which a handle looks for an undelivered row."""
+
+logger = logging.getLogger("quorate")
+
+
+class Transaction(Protocol):
+    """The caller's transaction, or its connection in autocommit mode."""
+
+    def execute(self, statement: str, parameters: Mapping[str, Any], /) -> Result: ...
+
+    def on_commit(self, commit: "Commit", /) -> None:
+        """Call `commit` when the transaction commits. Drop every reference to it on a rollback."""
+
+
+class Commit:
+    """A row that has not been committed yet. Calling it reports the commit, and further calls do nothing."""
+
+    def __init__(self, row: Row, on_commit: Callable[[bool], None], *, is_in_memory: bool) -> None:
+        self.row = row
+        self.is_in_memory = is_in_memory
+        """Whether the call itself delivers the row."""
+        self.is_done = False
+        self._on_commit = on_commit
+
+    def __call__(self, *, is_early: bool = False) -> None:
+        """`is_early` means that the framework has no event after the commit, so the row may not be visible yet."""
+        if not self.is_done:
+            self.is_done = True
+            self._on_commit(is_early)
+
+
+class Relay:
+    """Moves the rows of one database to one cluster. Thread-safe.
+
+    Args:
+        database: The database that has the table.
+        backend: The name of the cluster in the rows. It is "" for that of the default client.
+        find_runner: Returns the runner of the cluster's client, which a test may replace at any time.
+    """
+
+    def __init__(self, database: Database, backend: str, find_runner: Callable[[], BlockingRunner]) -> None:
+        self.database = database
+        self.find_runner = find_runner
+        self._backend = backend
+        self._table = SubmissionTable(database, backend)
+        self._memory_tables = weakref.WeakKeyDictionary[BlockingRunner, SubmissionTable]()
+        self._commits = weakref.WeakValueDictionary[str, Commit]()
+        self._threads: dict[int, _RelayThread] = {}
+        """By process ID, because some servers fork without running Python's hooks."""
+
+    def find_table(self, runner: BlockingRunner) -> SubmissionTable:
+        if not (runner.is_simulated or self.database.is_in_memory()):
+            return self._table
+        if runner not in self._memory_tables:
+            self._memory_tables.setdefault(runner, SubmissionTable(MemoryDatabase(), self._backend))
+        return self._memory_tables[runner]
+
+    def find_uncommitted(self, submission_id: str) -> Row | None:
+        """Return a row that an open transaction of this process has written."""
+        commit = self._commits.get(submission_id)
+        return None if commit is None or commit.is_done else commit.row
+
+    # --- Writing ---
+
+    def write_task(
+        self, transaction: Transaction, request: Mapping[str, Any], submission_id: str = ""
+    ) -> tuple[Row, str]:
+        """Write a task request inside the client's submit middleware. Return the row and its idempotency key."""
+        runner = self.find_runner()
+        with apply_submit_middleware((*runner.core.middleware, *PROCESS_MIDDLEWARE), [request]) as (prepared,):
+            submission_id = submission_id or create_id(runner, namespace_of(prepared))
+            key = prepared["key"] = prepared.get("key") or submission_id
+            row = build_task_row(submission_id, prepared, read_clock_ms(runner))
+            commit = self._insert(runner, transaction, row)
+        transaction.on_commit(commit)
+        return row, key
+
+    def write_signal(
+        self, transaction: Transaction, target: str, signal: Mapping[str, Any], key: str, handler: str, stream: str
+    ) -> None:
+        """Write the result of `build_signal`. See `Row` for the other arguments."""
+        runner = self.find_runner()
+        submission_id = create_id(runner, "default")
+        request = {**signal, "key": key or submission_id}
+        row = build_signal_row(submission_id, target, handler, stream, request, read_clock_ms(runner))
+        transaction.on_commit(self._insert(runner, transaction, row))
+
+    def _insert(self, runner: BlockingRunner, transaction: Transaction, row: Row) -> Commit:
+        table = self.find_table(runner)
+        if table is self._table:
+            table.insert(row, transaction.execute)
+            commit = Commit(row, self._find_thread().wake, is_in_memory=False)
+        else:
+            commit = Commit(row, lambda _: _deliver_in_memory(table, runner, row), is_in_memory=True)
+        self._commits[row.id] = commit
+        return commit
+
+    # --- Delivering ---
+
+    def start(self) -> None:
+        """Start the thread of this process, unless it exists or is not needed."""
+        if os.getpid() not in self._threads and self.find_table(self.find_runner()) is self._table:
+            self._find_thread()
+
+    def stop(self) -> None:
+        """Wait briefly for the delivery of what this process has committed, and end the thread."""
+        if (thread := self._threads.pop(os.getpid(), None)) is not None:
+            thread.stop()
+
+    def hurry(self, runner: BlockingRunner) -> None:
+        """Deliver the due rows as soon as possible."""
+        if (table := self.find_table(runner)) is self._table:
+            self._find_thread().wake()
+            return
+        while (finished := run_round(table, runner)) is not None and finished.tasks:
+            pass
+
+    def _find_thread(self) -> "_RelayThread":
+        if (thread := self._threads.get(os.getpid())) is None:
+            created = _RelayThread(self._table, self.find_runner)
+            if (thread := self._threads.setdefault(os.getpid(), created)) is created:
+                created.start()
+                atexit.unregister(self.stop)
+                atexit.register(self.stop)  # It runs before the exit handler of the client, which is older.
+        return thread
+
+
+def list_relays() -> Iterator[Relay]:
+    return (relay for source in RELAY_SOURCES for relay in tuple(source()))
+
+
+def create_id(runner: BlockingRunner, namespace: str) -> str:
+    return format_submission_id(runner.core.backend.random_token(16), namespace)
+
+
+def read_clock_ms(runner: BlockingRunner) -> int:
+    """Return the Unix time, or the virtual time of a simulated cluster. It is never 0."""
+    return int((runner.core.backend.now() if runner.is_simulated else time.time()) * 1000) + 1
+
+
+def run_round(
+    table: SubmissionTable, runner: BlockingRunner, before_claim: Callable[[], None] = lambda: None
+) -> Round | None:
+    """Deliver the oldest due rows, or return None if there are none."""
+    now_ms = partial(read_clock_ms, runner)
+    if not (ids := table.list_due(now_ms())):
+        return None
+    before_claim()
+    at_ms = now_ms()
+    started = Round(table, runner.run, Claim(os.urandom(8).hex(), at_ms, at_ms + CLAIM_MS), now_ms)
+    started.deliver(ids)
+    return started
+
+
+def _deliver_in_memory(table: SubmissionTable, runner: BlockingRunner, row: Row) -> None:
+    """Deliver a row at once. A test must notice a rejection, even if it ignores the handle."""
+    table.insert(row, table.database.execute)
+    while (finished := run_round(table, runner)) is not None:
+        if (error := finished.errors.get(row.id)) is not None and not is_transient(error):
+            table.discard(row.id)
+            raise error
+        if not finished.tasks:
+            break
+
+
+class _RelayThread:
+    def __init__(self, table: SubmissionTable, find_runner: Callable[[], BlockingRunner]) -> None:
+        self._table = table
+        self._find_runner = find_runner
+        self._thread = threading.Thread(target=self._run, name="quorate-relay", daemon=True)
+        self._condition = threading.Condition()
+        self._is_woken = self._is_stopping = False
+        self._is_available = False
+        """Whether the cluster has answered the latest request."""
+        self._failures = 0
+        self._recheck_s = POLL_S
+        self._cleanup_at_ms = 0
+
+    def start(self) -> None:
+        # Without thread support, uWSGI would suspend the thread between requests, possibly while it holds a lock.
+        if getattr(sys.modules.get("uwsgi"), "has_threads", True):
+            with suppress(RuntimeError):
+                contextvars.Context().run(self._thread.start)
+                return
+        logger.warning(
+            "This process cannot run a thread, so its transactional submissions wait for the relay of a peer or of "
+            "another process; with uWSGI, set `enable-threads`"
+        )
+
+    def wake(self, is_early: bool = False) -> None:
+        with self._condition:
+            self._is_woken = True
+            if is_early:
+                self._recheck_s = RECHECK_S
+            self._condition.notify()
+
+    def stop(self) -> None:
+        with self._condition:
+            self._is_stopping = True
+            self._is_woken |= self._recheck_s < POLL_S
+            self._condition.notify()
+        if self._thread.is_alive() and not self._failures:
+            self._thread.join(EXIT_WAIT_S)
+
+    def _run(self) -> None:
+        IN_RELAY.set(True)
+        pause_s = POLL_S
+        while self._wait(pause_s) or not self._is_stopping:
+            try:
+                has_worked, pause_s = self._deliver_due()
+            except Exception as error:  # noqa: BLE001 - each database driver has its own exceptions
+                self._report(error)
+                pause_s = OUTAGE_PAUSE_S if isinstance(error, QuorateError) else POLL_S
+                continue
+            if self._failures:
+                logger.info("The relay of transactional submissions works again")
+                self._failures = 0
+            with self._condition:
+                pause_s, self._recheck_s = min(pause_s, self._recheck_s), min(4 * self._recheck_s, POLL_S)
+            if pause_s == POLL_S and not has_worked:
+                self._close_connection()
+        self._close_connection()
+
+    def _wait(self, pause_s: float) -> bool:
+        """Wait for a commit, and return whether there was one. After a failure, commits do not shorten the pause."""
+
+        def is_over() -> bool:
+            return self._is_stopping or (self._is_woken and not self._failures)
+
+        with self._condition:
+            is_idle = not self._condition.wait_for(is_over, min(pause_s, LINGER_S))
+        if is_idle and pause_s > LINGER_S:
+            self._close_connection()
+        with self._condition:
+            self._condition.wait_for(is_over, max(0.0, pause_s - LINGER_S))
+            was_woken, self._is_woken = self._is_woken, False
+        return was_woken and not (self._is_stopping and self._failures)
+
+    def _deliver_due(self) -> tuple[bool, float]:
+        """Run rounds until no row is due. Return whether there were any, and the seconds until the next is due."""
+        runner, has_worked = self._find_runner(), False
+        if runner.is_simulated:  # A test has begun since the thread started.
+            return False, POLL_S
+        now_ms = read_clock_ms(runner)  # It precedes the last search, so that no row becomes due unnoticed.
+        while (finished := run_round(self._table, runner, partial(self._require_cluster, runner))) is not None:
+            has_worked = True
+            if finished.outage is not None:
+                raise finished.outage
+            now_ms = read_clock_ms(runner)
+        if now_ms >= self._cleanup_at_ms and not self._table.delete_expired(now_ms):
+            self._cleanup_at_ms = now_ms + CLEANUP_INTERVAL_MS
+        due_ms = self._table.find_next_due_ms(now_ms)
+        return has_worked, POLL_S if due_ms is None else min(POLL_S, (due_ms - now_ms) / 1000)
+
+    def _require_cluster(self, runner: BlockingRunner) -> None:
+        if self._is_available:
+            return
+        absent = create_id(runner, "default")
+        timeout_s = min(PROBE_TIMEOUT_S * 2 ** min(self._failures, 8), MAX_PROBE_TIMEOUT_S)
+        try:
+            runner.run(lambda core: read_task(core, absent, timeout_s))
+        except RequestRejectedError as error:
+            if is_outage(error):
+                raise
+        self._is_available = True
+
+    def _report(self, error: Exception) -> None:
+        if not self._failures:
+            logger.warning(
+                "The relay cannot deliver transactional submissions, and will keep trying: %s",
+                error,
+                exc_info=not isinstance(error, QuorateError),
+            )
+        self._failures += 1
+        self._is_available = False
+        self._close_connection()
+
+    def _close_connection(self) -> None:
+        with suppress(Exception):  # The connection may be broken.
+            self._table.database.close()

@@ -1,0 +1,269 @@
+"""The SQL statements on the table of transactional submissions. They work on PostgreSQL, MySQL and SQLite.
+
+Invariants:
+- Each statement of a relay commits by itself, so no lock outlasts it.
+- No statement assumes that rows become visible in the order of `ordinal`, because transactions commit in any order.
+- A relay writes only after a read has found work, so an idle one never takes SQLite's write lock.
+"""
+
+# Only the table's name, column names and placeholders are put into the statements.
+# ruff: noqa: S608
+
+import sqlite3
+import threading
+import weakref
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any, NamedTuple, Protocol
+
+import msgspec
+
+from quorate.client.transactional.rows import Row
+
+TABLE_NAME = "quorate_submission"
+MAX_ROUND_ROWS = 100
+MAX_ROUND_BYTES = 256 * 1024
+"""A round has at least one row, even if that is larger."""
+RECEIPT_RETENTION_MS = 30 * 24 * 3600 * 1000
+"""How long a delivered or cancelled row stays, if it stays at all."""
+
+_FIELDS = Row.__struct_fields__
+_COLUMNS = ", ".join(_FIELDS)
+_COLUMNS_WITHOUT_BODY = ", ".join("''" if name == "body" else name for name in _FIELDS)
+_UNCLAIM = "claim = '', sent_ms = CASE WHEN sent_ms = :unsent_ms THEN 0 ELSE sent_ms END"
+
+
+class Result(NamedTuple):
+    """The rows that a statement has returned, and the number that it has changed."""
+
+    rows: Sequence[Sequence[Any]]
+    changed: int
+
+
+Execute = Callable[[str, Mapping[str, Any]], Result]
+"""Runs a statement whose parameters are written as `:name`."""
+
+
+class Database(Protocol):
+    """A framework's access to the database that has the table. It is thread-safe."""
+
+    @property
+    def table_name(self) -> str:
+        """The quoted name of the table."""
+
+    def execute(self, statement: str, parameters: Mapping[str, Any], /) -> Result:
+        """Run a statement, and commit it unless the framework has put the calling thread into a transaction."""
+
+    def close(self) -> None:
+        """Close the connection of the relay, which calls this when it becomes idle."""
+
+    def is_in_memory(self) -> bool:
+        """Return whether the database is an in-memory one, which another thread cannot use safely."""
+
+    def hides_delivery(self) -> bool:
+        """Return whether the calling thread's transaction locks the relay out, or would not see what it does."""
+
+
+class MemoryDatabase:
+    """A private table for tests. It receives a row when the application commits."""
+
+    table_name = TABLE_NAME
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._connection = sqlite3.connect(":memory:", isolation_level=None, check_same_thread=False)
+        self._connection.execute(f"CREATE TABLE {TABLE_NAME} (ordinal INTEGER PRIMARY KEY, backend, {_COLUMNS})")
+        weakref.finalize(self, self._connection.close)
+
+    def execute(self, statement: str, parameters: Mapping[str, Any], /) -> Result:
+        with self._lock:
+            cursor = self._connection.execute(statement, parameters)
+            return Result(cursor.fetchall(), cursor.rowcount)
+
+    def close(self) -> None:
+        self._connection.close()
+
+    def is_in_memory(self) -> bool:
+        return True
+
+    def hides_delivery(self) -> bool:
+        return False
+
+
+class Claim(NamedTuple):
+    """The lease of one round on its rows.
+
+    It only saves work and keeps streams in order. Idempotency keys make it harmless if two rounds send the same row.
+    """
+
+    token: str
+    at_ms: int
+    until_ms: int
+
+
+class SubmissionTable:
+    """The rows of one database that go to one cluster, which `backend` names."""
+
+    def __init__(self, database: Database, backend: str) -> None:
+        self.database = database
+        self._name = database.table_name
+        self._backend = backend
+
+    # --- The application ---
+
+    def insert(self, row: Row, execute: Execute) -> None:
+        values = ", ".join(f":{name}" for name in _FIELDS)
+        statement = f"INSERT INTO {self._name} (backend, {_COLUMNS}) VALUES (:backend, {values})"
+        execute(statement, {"backend": self._backend, **msgspec.structs.asdict(row)})
+
+    def find(self, submission_id: str, *, with_body: bool = False) -> Row | None:
+        columns = _COLUMNS if with_body else _COLUMNS_WITHOUT_BODY
+        statement = f"SELECT {columns} FROM {self._name} WHERE id = :id AND backend = :backend"
+        return next(map(_to_row, self._run(statement, id=submission_id).rows), None)
+
+    def cancel(self, submission_id: str, reason: str, now_ms: int) -> bool:
+        """Withdraw a row, unless the cluster may have it."""
+        statement = (
+            f"UPDATE {self._name} SET state = 'cancelled', error = :reason, due_ms = :due_ms "
+            "WHERE id = :id AND state = 'pending' AND sent_ms = 0"
+        )
+        return self._run(statement, id=submission_id, reason=reason, due_ms=now_ms + RECEIPT_RETENTION_MS).changed > 0
+
+    # --- The relay ---
+
+    def list_due(self, now_ms: int) -> list[str]:
+        """Return the IDs of the oldest rows that a round can send now."""
+        statement = (
+            f"SELECT id, size_bytes FROM {self._name} t WHERE state = 'pending' AND backend = :backend "
+            f"AND due_ms <= :now_ms AND {self._is_in_order('e.due_ms > :now_ms')} "
+            f"ORDER BY ordinal LIMIT {MAX_ROUND_ROWS}"
+        )
+        ids, total_bytes = list[str](), 0
+        for submission_id, size_bytes in self._run(statement, now_ms=now_ms, token="").rows:
+            total_bytes += size_bytes
+            if ids and total_bytes > MAX_ROUND_BYTES:
+                break
+            ids.append(submission_id)
+        return ids
+
+    def claim(self, ids: Sequence[str], claim: Claim) -> list[Row]:
+        """Claim those rows that are still due, and return the ones that no row of another round must precede."""
+        values = {"token": claim.token, "now_ms": claim.at_ms}
+        update = (
+            f"UPDATE {self._name} SET claim = :token, due_ms = :until_ms, "
+            "sent_ms = CASE WHEN sent_ms = 0 THEN :now_ms ELSE sent_ms END "
+            "WHERE id IN (:ids) AND state = 'pending' AND due_ms <= :now_ms"
+        )
+        if not self._run(update, ids, until_ms=claim.until_ms, **values).changed:
+            return []
+        select = (
+            f"SELECT {_COLUMNS} FROM {self._name} t WHERE id IN (:ids) AND claim = :token "
+            f"AND {self._is_in_order('e.claim <> :token')} ORDER BY ordinal"
+        )
+        return list(map(_to_row, self._run(select, ids, **values).rows))
+
+    def _is_in_order(self, is_held_back: str) -> str:
+        """Return the condition that the row `t` overtakes no earlier row `e`.
+
+        A row in a stream also waits for the other streams that another round is sending, because a caller can name
+        one workflow in several ways.
+        """
+        earlier_in_stream = (
+            f"SELECT 1 FROM {self._name} e WHERE e.stream = t.stream AND e.ordinal < t.ordinal "
+            f"AND e.state = 'pending' AND e.backend = :backend AND {is_held_back}"
+        )
+        first_in_flight = (
+            f"SELECT MIN(ordinal) FROM {self._name} WHERE state = 'pending' AND backend = :backend "
+            "AND stream <> '' AND claim <> '' AND claim <> :token AND due_ms > :now_ms"
+        )
+        is_first = f"t.ordinal <= COALESCE(({first_in_flight}), t.ordinal) AND NOT EXISTS ({earlier_in_stream})"
+        return f"(t.stream = '' OR ({is_first}))"
+
+    def delete(self, ids: Sequence[str]) -> None:
+        self._run(f"DELETE FROM {self._name} WHERE id IN (:ids)", ids)
+
+    def keep_receipt(self, submission_id: str, task: str, now_ms: int) -> None:
+        statement = (
+            f"UPDATE {self._name} SET state = 'delivered', task = :task, body = '', size_bytes = 0, claim = '', "
+            "error = '', due_ms = :due_ms WHERE id = :id"
+        )
+        self._run(statement, id=submission_id, task=task, due_ms=now_ms + RECEIPT_RETENTION_MS)
+
+    def release(self, ids: Sequence[str], claim: Claim) -> None:
+        """Give back rows that the round has not sent."""
+        statement = f"UPDATE {self._name} SET {_UNCLAIM}, due_ms = 0 WHERE id IN (:ids) AND claim = :token"
+        self._run(statement, ids, token=claim.token, unsent_ms=claim.at_ms)
+
+    def record_failure(
+        self, ids: Sequence[str], claim: Claim, error: str, retry_at_ms: int | None, *, is_in_doubt: bool
+    ) -> None:
+        """Postpone rows or, without a time for the retry, reject them."""
+        statement = (
+            f"UPDATE {self._name} SET {_UNCLAIM}, state = :state, due_ms = :due_ms, error = :error, "
+            "attempts = attempts + 1 WHERE id IN (:ids) AND claim = :token"
+        )
+        state, unsent_ms = "rejected" if retry_at_ms is None else "pending", 0 if is_in_doubt else claim.at_ms
+        self._run(
+            statement, ids, token=claim.token, unsent_ms=unsent_ms, state=state, due_ms=retry_at_ms or 0, error=error
+        )
+
+    def find_next_due_ms(self, now_ms: int) -> int | None:
+        """Return the time at which the next postponed row becomes due, or the next claim expires."""
+        statement = (
+            f"SELECT MIN(due_ms) FROM {self._name} WHERE state = 'pending' AND backend = :backend AND due_ms > :now_ms"
+        )
+        due_ms: int | None = self._run(statement, now_ms=now_ms).rows[0][0]
+        return due_ms
+
+    def delete_expired(self, now_ms: int) -> bool:
+        """Delete some of the delivered and cancelled rows whose time is up, and return whether there were any."""
+        statement = (
+            f"SELECT id FROM {self._name} WHERE state IN ('delivered', 'cancelled') AND due_ms <= :now_ms "
+            f"LIMIT {MAX_ROUND_ROWS}"
+        )
+        if ids := [submission_id for (submission_id,) in self._run(statement, now_ms=now_ms).rows]:
+            self.delete(ids)
+        return bool(ids)
+
+    # --- The operator ---
+
+    def list_undelivered(self) -> Iterator[Row]:
+        """Yield the pending and rejected rows without their bodies, oldest first."""
+        statement = (
+            f"SELECT ordinal, {_COLUMNS_WITHOUT_BODY} FROM {self._name} WHERE state IN ('pending', 'rejected') "
+            f"AND backend = :backend AND ordinal > :ordinal ORDER BY ordinal LIMIT {MAX_ROUND_ROWS}"
+        )
+        ordinal = 0
+        while page := self._run(statement, ordinal=ordinal).rows:
+            yield from (_to_row(values[1:]) for values in page)
+            ordinal = page[-1][0]
+
+    def summarize(self) -> dict[str, tuple[int, int]]:
+        """Return the number of rows and the oldest `created_ms`, for the states `pending` and `rejected`."""
+        statement = (
+            f"SELECT state, COUNT(*), MIN(created_ms) FROM {self._name} WHERE state IN ('pending', 'rejected') "
+            "AND backend = :backend GROUP BY state"
+        )
+        return {state: (count, oldest_ms) for state, count, oldest_ms in self._run(statement).rows}
+
+    def retry(self, submission_id: str) -> bool:
+        statement = (
+            f"UPDATE {self._name} SET state = 'pending', due_ms = 0, sent_ms = 0, attempts = 0, error = '' "
+            "WHERE id = :id AND backend = :backend AND state = 'rejected'"
+        )
+        return self._run(statement, id=submission_id).changed > 0
+
+    def discard(self, submission_id: str) -> bool:
+        statement = (
+            f"DELETE FROM {self._name} WHERE id = :id AND backend = :backend "
+            "AND state IN ('pending', 'rejected') AND claim = ''"
+        )
+        return self._run(statement, id=submission_id).changed > 0
+
+    def _run(self, statement: str, ids: Sequence[str] = (), /, **values: object) -> Result:
+        numbered = {f"id{number}": submission_id for number, submission_id in enumerate(ids)}
+        statement = statement.replace(":ids", ", ".join(f":{name}" for name in numbered))
+        return self.database.execute(statement, {"backend": self._backend, **numbered, **values})
+
+
+def _to_row(values: Sequence[Any]) -> Row:
+    return Row(**dict(zip(_FIELDS, values, strict=True)))

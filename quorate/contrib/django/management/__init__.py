@@ -1,0 +1,1 @@
+"""Django finds the management commands of the app here."""

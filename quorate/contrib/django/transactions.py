@@ -1,0 +1,152 @@
+"""Gives the relay of transactional submissions access to Django's connections and transactions.
+
+Invariants:
+- A row is written in an open transaction of the caller if there is one, or the call raises an error.
+- The transaction that `TestCase` puts around a test does not count, so a test sees what production would do.
+"""
+
+import functools
+import re
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, TypeVar
+
+from asgiref.sync import sync_to_async
+from django.core.exceptions import ImproperlyConfigured
+from django.db import connections
+
+from quorate.client.runner import BlockingRunner
+from quorate.client.transactional.relay import IN_RELAY, Commit, Relay, Transaction
+from quorate.client.transactional.table import TABLE_NAME, Result
+from quorate.platforms import delay_forks
+
+T = TypeVar("T")
+
+_relays: dict[tuple[str, str], Relay] = {}
+"""By database and backend."""
+
+
+@dataclass(frozen=True)
+class DjangoTransactions:
+    """The databases to which one backend writes its submissions. See `Relay` for the other attributes."""
+
+    databases: Sequence[str]
+    backend: str
+    find_runner: Callable[[], BlockingRunner]
+
+    def locate(self) -> tuple[Relay, Transaction]:
+        """Choose the first database that is in a transaction, or else the first one."""
+        open_aliases = list_open_transactions()
+        alias = next((each for each in self.databases if each in open_aliases or not open_aliases), None)
+        if alias is None:
+            raise ImproperlyConfigured(
+                f"a task cannot commit with the transaction on the database {open_aliases[0]!r}, because submissions "
+                f"are stored in {', '.join(map(repr, self.databases))}; add it to the backend's option DATABASES"
+            )
+        return self._find_relay(alias), _Transaction(connections[alias])
+
+    async def call_async(self, function: Callable[[], T], /) -> T:
+        if self.find_runner().is_simulated:  # No query is needed, and the cluster belongs to the calling thread.
+            return function()
+        return await sync_to_async(function)()
+
+    def list_relays(self) -> list[Relay]:
+        return list(map(self._find_relay, self.databases))
+
+    def _find_relay(self, alias: str) -> Relay:
+        key = alias, self.backend
+        return _relays.get(key) or _relays.setdefault(key, Relay(DjangoDatabase(alias), self.backend, self.find_runner))
+
+
+@dataclass(frozen=True)
+class DjangoDatabase:
+    """A database, reached through the calling thread's connection."""
+
+    alias: str
+    table_name: str = TABLE_NAME
+
+    def execute(self, statement: str, parameters: Mapping[str, Any], /) -> Result:
+        connection = connections[self.alias]
+        if connection.connection is not None or connection.in_atomic_block:
+            return _execute(connection, statement, parameters)
+        if IN_RELAY.get() and connection.vendor != "sqlite":
+            connection.set_autocommit(True)
+            return _execute(connection, statement, parameters)
+        # Nothing else would close the connection of a temporary thread, and SQLite's locks do not survive a fork.
+        with delay_forks():
+            try:
+                connection.set_autocommit(True)
+                return _execute(connection, statement, parameters)
+            finally:
+                connection.close()
+
+    def close(self) -> None:
+        connections[self.alias].close()
+
+    def is_in_memory(self) -> bool:
+        connection = connections[self.alias]
+        return bool(connection.vendor == "sqlite" and connection.is_in_memory_db())
+
+    def hides_delivery(self) -> bool:
+        connection = connections[self.alias]
+        if not connection.in_atomic_block:
+            return _has_manual_transaction(connection)
+        return connection.vendor == "sqlite" or "isolation_level" in connection.settings_dict["OPTIONS"]
+
+
+@dataclass(frozen=True)
+class _Transaction:
+    connection: Any
+
+    def execute(self, statement: str, parameters: Mapping[str, Any], /) -> Result:
+        return _execute(self.connection, statement, parameters)
+
+    def on_commit(self, commit: Commit, /) -> None:
+        connection = self.connection
+        # Django does not report the commit of a manual transaction, so the relay has to poll for it.
+        if not (connection.in_atomic_block and _is_in_transaction(connection)):
+            commit(is_early=not connection.in_atomic_block and _has_manual_transaction(connection))
+            return
+        connection.on_commit(commit)
+        if commit.is_in_memory and _commit_in_test not in connection.execute_wrappers:
+            connection.execute_wrappers.insert(0, _commit_in_test)  # Django removes its own from the end.
+
+
+def list_open_transactions() -> list[str]:
+    """Return the databases on which this thread is in a transaction. Unlike `get_autocommit`, this never connects."""
+    return [each.alias for each in connections.all(initialized_only=True) if _is_in_transaction(each)]
+
+
+def _is_in_transaction(connection: Any) -> bool:
+    if not connection.in_atomic_block:
+        return _has_manual_transaction(connection)
+    test_blocks = sum(block._from_testcase for block in connection.atomic_blocks)
+    # Each block but the outermost has an entry. One without a savepoint cannot roll back without ending the test.
+    return not test_blocks or any(connection.savepoint_ids[test_blocks - 1 :])
+
+
+def _has_manual_transaction(connection: Any) -> bool:
+    return connection.connection is not None and not connection.autocommit
+
+
+def _commit_in_test(execute: Callable[..., Any], statement: str, parameters: Any, many: bool, context: Any) -> Any:
+    """Treat the end of the outermost `atomic` block inside a `TestCase` as a commit."""
+    result = execute(statement, parameters, many, context)
+    connection = context["connection"]
+    if str(statement).startswith("RELEASE SAVEPOINT") and not _is_in_transaction(connection):
+        for _, callback, _ in list(connection.run_on_commit):
+            if isinstance(callback, Commit):
+                callback()
+    return result
+
+
+def _execute(connection: Any, statement: str, parameters: Mapping[str, Any]) -> Result:
+    with connection.cursor() as cursor:
+        formatted, names = _format_statement(statement)
+        cursor.execute(formatted, [parameters[name] for name in names])
+        return Result(cursor.fetchall() if cursor.description else [], cursor.rowcount)
+
+
+@functools.lru_cache(maxsize=64)
+def _format_statement(statement: str) -> tuple[str, list[str]]:
+    return re.sub(r":\w+", "%s", statement), re.findall(r":(\w+)", statement)

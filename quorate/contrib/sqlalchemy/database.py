@@ -1,0 +1,75 @@
+"""Gives the relay of transactional submissions its own connections to the database of an engine.
+
+Invariant: the relay shares no connection and no event loop with the application or with a parent process.
+"""
+
+import asyncio
+import os
+import threading
+from collections.abc import Callable, Mapping
+from typing import Any, TypeVar
+
+from sqlalchemy import Connection, Engine, Table, text
+from sqlalchemy.util import greenlet_spawn
+
+from quorate.client.transactional.table import Result
+from quorate.platforms import delay_forks
+
+T = TypeVar("T")
+
+
+def execute_on(connection: Connection, statement: str, parameters: Mapping[str, Any]) -> Result:
+    result = connection.execute(text(statement), parameters)
+    return Result(result.all(), 0) if result.returns_rows else Result([], result.rowcount)
+
+
+class _PrivateEngine:
+    """A copy of an engine with an empty pool. If the driver is async, it runs on an event loop of its own."""
+
+    def __init__(self, source: Engine) -> None:
+        self.engine = Engine(source.pool.recreate(), source.dialect, source.url)
+        self._loop = asyncio.new_event_loop() if source.dialect.is_async else None
+        if self._loop is not None:
+            threading.Thread(target=self._loop.run_forever, name="quorate-relay-database", daemon=True).start()
+
+    def call(self, function: Callable[[], T]) -> T:
+        if self._loop is None:
+            return function()
+        return asyncio.run_coroutine_threadsafe(greenlet_spawn(function), self._loop).result()
+
+
+class EngineDatabase:
+    """The database of an engine, which may be the `sync_engine` of an `AsyncEngine`."""
+
+    def __init__(self, engine: Engine, table: Table) -> None:
+        self.table_name = engine.dialect.identifier_preparer.format_table(table)
+        self._source = engine
+        self._engines: dict[int, _PrivateEngine] = {}
+        """By process ID. A child keeps the engine of its parent, so that it does not close the parent's connections."""
+
+    def execute(self, statement: str, parameters: Mapping[str, Any], /) -> Result:
+        pid = os.getpid()
+        private = self._engines.get(pid) or self._engines.setdefault(pid, _PrivateEngine(self._source))
+
+        def execute() -> Result:
+            with private.engine.connect() as connection:
+                with connection.execution_options(isolation_level="AUTOCOMMIT").begin():
+                    result = execute_on(connection, statement, parameters)
+                if self._source.dialect.name == "sqlite":
+                    connection.detach()  # It is then closed instead of returned to the pool.
+            return result
+
+        with delay_forks():  # SQLite's locks do not survive a fork.
+            return private.call(execute)
+
+    def close(self) -> None:
+        if (private := self._engines.get(os.getpid())) is not None:
+            private.call(private.engine.pool.dispose)
+
+    def is_in_memory(self) -> bool:
+        url = self._source.url
+        is_unnamed = not url.database or ":memory:" in url.database or url.query.get("mode") == "memory"
+        return self._source.dialect.name == "sqlite" and is_unnamed
+
+    def hides_delivery(self) -> bool:
+        return False  # A handle does not know the caller's session, and reads through its own connection.

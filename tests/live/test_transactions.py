@@ -1,0 +1,144 @@
+"""Transactional submissions with real peers, real databases and processes that exit, fork or are killed."""
+
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+import quorate
+from tests.live import transaction_handlers as handlers
+from tests.live.processes import LiveCluster
+from tests.live.transaction_app import FRAMEWORKS
+from tests.live.transaction_drill import DATABASES, run_drill
+from tests.polling import eventually
+
+pytestmark = pytest.mark.slow
+
+SETTINGS = """
+INSTALLED_APPS = ["quorate.contrib.django"]
+DATABASES = {{"default": {{"ENGINE": "django.db.backends.sqlite3", "NAME": "{directory}/site.sqlite3"}}}}
+"""
+DJANGO = """
+import os, sys, threading, types, django
+django.setup()
+from django.db import connection, transaction
+import quorate
+from quorate.contrib.django import backlog
+from tests.live.transaction_handlers import echo
+"""
+SQLALCHEMY = """
+import asyncio, os, sys
+from sqlalchemy import MetaData, create_engine
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+import quorate
+from quorate.contrib.sqlalchemy import TransactionalSubmissions
+from tests.live.transaction_handlers import echo
+submissions = TransactionalSubmissions(metadata := MetaData())
+engine = create_engine("sqlite:///alchemy.sqlite3")
+metadata.create_all(engine)
+"""
+
+
+@pytest.mark.parametrize("database", DATABASES)
+@pytest.mark.parametrize("framework", FRAMEWORKS)
+def test_each_commit_gives_one_task_while_processes_are_killed(tmp_path: Path, framework: str, database: str) -> None:
+    run_drill(tmp_path, framework, database, transactions=300, rounds=2, peers="a")
+
+
+def run_program(cluster: LiveCluster, program: str) -> "subprocess.CompletedProcess[str]":
+    environment = cluster.environment(
+        {"DJANGO_SETTINGS_MODULE": "site_settings", "QUORATE_ENDPOINTS": cluster.url("a")}
+    )
+    command = [sys.executable, "-c", program]
+    ran = subprocess.run(command, cwd=cluster.directory, env=environment, capture_output=True, text=True, check=False)
+    assert ran.returncode == 0, ran.stderr
+    return ran
+
+
+def create_site(directory: Path, *modules: str) -> LiveCluster:
+    cluster = LiveCluster(directory, "a", f"modules: [{', '.join(modules)}]\nworkers: {{processes: 1}}\n")
+    (directory / "site_settings.py").write_text(SETTINGS.format(directory=directory))
+    run_program(cluster, DJANGO + "from django.core.management import call_command; call_command('migrate')")
+    return cluster
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
+    """A peer that does not relay, so only the programs of the tests deliver their rows."""
+    with create_site(tmp_path_factory.mktemp("site"), handlers.__name__).running() as cluster:
+        yield cluster
+
+
+@pytest.mark.parametrize(
+    "program",
+    [
+        DJANGO + "with transaction.atomic(): print(echo.submit('done').id)",
+        SQLALCHEMY + "with engine.begin() as connection: print(submissions.submit(connection, echo, 'done').id)",
+    ],
+    ids=["django", "sqlalchemy"],
+)
+def test_command_delivers_its_rows_before_it_exits(site: LiveCluster, program: str) -> None:
+    ran = run_program(site, program)
+    with quorate.Client(site.url("a")) as client:
+        assert client.task(ran.stdout.strip()).result(60) == "done"
+
+
+def test_forked_process_starts_its_own_relay(site: LiveCluster) -> None:
+    program = """
+assert echo.submit(1).result(60) == 1
+connection.close()
+if (child := os.fork()) == 0:
+    assert echo.submit(2).result(60) == 2
+    os._exit([thread.name for thread in threading.enumerate()].count("quorate-relay") + 10)
+assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 11
+"""
+    run_program(site, DJANGO + program)
+
+
+def test_async_handle_works_before_and_after_the_delivery(site: LiveCluster) -> None:
+    program = """
+async def main():
+    engine = create_async_engine("sqlite+aiosqlite:///alchemy.sqlite3")
+    async with AsyncSession(engine) as session:
+        large = await submissions.asubmit(session, echo, b"x" * 300_000)
+        dependent = await submissions.asubmit(session, echo, large.output)
+        assert await dependent.state() == "scheduled"
+        await session.commit()
+    assert await asyncio.gather(dependent.result(60), echo.ahandle(large.id).result(60)) == [b"x" * 300_000] * 2
+    async with quorate.AsyncClient() as client:
+        assert (await client.task(large.id).result(60), await large.cancel()) == (b"x" * 300_000, False)
+    await engine.dispose()
+
+asyncio.run(main())
+"""
+    run_program(site, SQLALCHEMY + program)
+
+
+def test_peer_delivers_what_a_process_has_left_behind(tmp_path: Path) -> None:
+    cluster = create_site(tmp_path, "quorate.contrib.django", handlers.__name__)
+    during_outage = """
+kept, cancelled = echo.submit("kept"), echo.submit("cancelled")
+assert cancelled.cancel("too late") and isinstance(cancelled.exception(), quorate.TaskCancelledError)
+assert (kept.state, kept.done()) == ("scheduled", False)
+assert b'quorate_transactional_submissions{state="pending"} 1.0' in backlog.render_metrics()
+try:
+    with transaction.atomic():
+        kept.result()
+except RuntimeError as error:
+    print(kept.id, "would never see its delivery" in str(error))
+"""
+    kept, has_explained = run_program(cluster, DJANGO + during_outage).stdout.split()
+    assert has_explained == "True"
+    without_threads = """
+sys.modules["uwsgi"] = types.SimpleNamespace(has_threads=0)
+print(echo.submit("uwsgi").id)
+assert threading.active_count() == 1
+"""
+    ran = run_program(cluster, DJANGO + without_threads)
+    assert "enable-threads" in ran.stderr
+    environment = {"DJANGO_SETTINGS_MODULE": "site_settings", "QUORATE_ENDPOINTS": cluster.url("a")}
+    with cluster.running(environment), quorate.Client(cluster.url("a")) as client:
+        eventually(lambda: len(list(client.tasks())) == 2, 60, "the peer has delivered the rows")
+        assert [client.task(task).result(60) for task in (kept, ran.stdout.strip())] == ["kept", "uwsgi"]
