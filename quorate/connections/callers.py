@@ -32,3 +32,7 @@ def find_calling_task() -> str:
         if task := find():
             return task
     return ""
+
+
+ACTIVE_TEST_MODES: list[object] = []
+"""The scopes in which the inline or the manual test mode applies. No relay runs in a thread while there is one."""

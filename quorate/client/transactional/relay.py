@@ -30,6 +30,7 @@ from quorate.client.transactional.problems import is_outage, is_transient
 from quorate.client.transactional.requests import read_task
 from quorate.client.transactional.rows import Row, build_signal_row, build_task_row
 from quorate.client.transactional.table import Claim, Database, MemoryDatabase, Result, SubmissionTable
+from quorate.connections.callers import ACTIVE_TEST_MODES
 from quorate.errors import QuorateError, RequestRejectedError
 from quorate.scheduling.model.addresses import format_submission_id
 from quorate.scheduling.model.hooks import apply_submit_middleware
@@ -152,7 +153,9 @@ class Relay:
 
     def start(self) -> None:
         """Start the thread of this process, unless it exists or is not needed."""
-        if os.getpid() not in self._threads and self.find_table(self.find_runner()) is self._table:
+        if os.getpid() in self._threads or ACTIVE_TEST_MODES:
+            return
+        if self.find_table(self.find_runner()) is self._table:
             self._find_thread()
 
     def stop(self) -> None:
@@ -291,9 +294,9 @@ class _RelayThread:
 
     def _deliver_due(self) -> tuple[bool, float]:
         """Run rounds until no row is due. Return whether there were any, and the seconds until the next is due."""
-        runner, has_worked = self._find_runner(), False
-        if runner.is_simulated:  # A test has begun since the thread started.
-            return False, POLL_S
+        if ACTIVE_TEST_MODES or (runner := self._find_runner()).is_simulated:
+            return False, POLL_S  # A test has begun since the thread started.
+        has_worked = False
         now_ms = read_clock_ms(runner)  # It precedes the last search, so that no row becomes due unnoticed.
         while (finished := run_round(self._table, runner, partial(self._require_cluster, runner))) is not None:
             has_worked = True

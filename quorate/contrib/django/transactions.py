@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
-from asgiref.sync import sync_to_async
+from asgiref.sync import AsyncToSync, sync_to_async
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
@@ -46,8 +46,9 @@ class DjangoTransactions:
         return self._find_relay(alias), _Transaction(connections[alias])
 
     async def call_async(self, function: Callable[[], T], /) -> T:
-        if self.find_runner().is_simulated:  # No query is needed, and the cluster belongs to the calling thread.
-            return function()
+        has_outer_thread = getattr(AsyncToSync.executors, "current", None) is not None
+        if self.find_runner().is_simulated and not has_outer_thread:
+            return function()  # There is no transaction, and the cluster belongs to the calling thread.
         return await sync_to_async(function)()
 
     def list_relays(self) -> list[Relay]:

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, get_args
 
 from quorate.client import default
-from quorate.connections.callers import HANDLER_LISTENERS
+from quorate.connections.callers import ACTIVE_TEST_MODES, HANDLER_LISTENERS
 from quorate.testing.modes import django_connections, unittest_hooks
 
 if TYPE_CHECKING:
@@ -51,6 +51,8 @@ class ModeScope:
         scopes.append(self)
         default.test_modes.append(self.get_cluster)
         HANDLER_LISTENERS.append(self._note_handler)
+        if mode != "off":
+            ACTIVE_TEST_MODES.append(self)
 
     def get_cluster(self) -> "ModeCluster | None":
         """Return the cluster, which the first call creates, or None if the mode is "off"."""
@@ -85,6 +87,8 @@ class ModeScope:
             scopes.remove(self)
             default.test_modes.remove(self.get_cluster)
             HANDLER_LISTENERS.remove(self._note_handler)
+            if self.mode != "off":
+                ACTIVE_TEST_MODES.remove(self)
 
     def __enter__(self) -> "ModeScope":
         return self

@@ -11,7 +11,7 @@ from sqlalchemy.orm import Session, scoped_session, sessionmaker
 import quorate
 from quorate.client.transactional.rows import Row
 from quorate.contrib.sqlalchemy import TransactionalSubmissions
-from quorate.testing import Cluster
+from quorate.testing import Cluster, override_mode, submitted_tasks
 from tests.live import transaction_handlers
 from tests.live.transaction_handlers import LAST, collect, confirm, number
 
@@ -94,3 +94,14 @@ def test_test_notices_a_rejection_at_the_commit(cluster: Cluster, engine: Engine
 
 def test_table_has_a_column_for_each_field() -> None:
     assert set(submissions.table.columns.keys()) == {"ordinal", "backend", *Row.__struct_fields__}
+
+
+def test_inline_task_runs_when_a_session_in_an_external_transaction_commits(engine: Engine) -> None:
+    with override_mode("inline"), engine.connect() as connection, connection.begin() as outer:
+        submissions.start(engine)
+        with Session(connection, join_transaction_mode="create_savepoint") as session:
+            submissions.submit(session, confirm, 1)
+            assert submitted_tasks() == []
+            session.commit()
+        assert [task.result for task in submitted_tasks()] == [1]
+        outer.rollback()

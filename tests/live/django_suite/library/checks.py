@@ -6,6 +6,7 @@ import urllib.request
 from datetime import timedelta
 from unittest import mock
 
+from asgiref.sync import async_to_sync
 from django.core import mail
 from django.db import transaction
 from django.test import LiveServerTestCase, TestCase, TransactionTestCase, override_settings
@@ -85,6 +86,14 @@ class InlineTests(BookTestCase):
         result.refresh()
         self.assertEqual((result.return_value, result.finished_at.year), ("Ice", 2020))
 
+    def test_task_runs_when_the_block_of_the_application_ends(self):
+        with transaction.atomic():
+            with transaction.atomic():
+                handle = tasks.count_pages.submit(self.book.id)
+            self.assertRaisesRegex(RuntimeError, "until its transaction commits", handle.result)  # noqa: PT027
+            self.assertEqual(self.read_pages(), {"Emma": 0})
+        self.assertEqual((self.read_pages(), handle.state), ({"Emma": 4}, "succeeded"))
+
     def test_project_client_is_simulated(self):
         get_client().submit("library.tasks.count_pages", book_id=self.book.id)
         self.assertEqual(self.read_pages(), {"Emma": 4})
@@ -125,6 +134,7 @@ class ManualTests(BookTestCase):
             with contextlib.suppress(KeyError), transaction.atomic():
                 tasks.announce.submit(self.book.id)
                 tasks.rename.enqueue(self.book.id, "Lost")
+                async_to_sync(tasks.announce.asubmit)(self.book.id)
                 raise KeyError
             tasks.count_pages.submit(self.book.id)
         self.assertEqual([task.handler for task in submitted_tasks()], ["library.tasks.count_pages"])
