@@ -7,12 +7,13 @@ functions have their annotated types.
 
 import inspect
 import itertools
-from collections.abc import Coroutine, Iterable, Mapping, Sequence
+from collections.abc import Coroutine, Iterable, Iterator, Mapping, Sequence
 from typing import Any, TypedDict, TypeVar, Unpack, overload
 
 from quorate.client.protocol.tasks import TaskOptions
 from quorate.conversion.codec import Codec
-from quorate.conversion.converter import Converter, EncodedObject
+from quorate.conversion.containers import CollectionCodec
+from quorate.conversion.converter import Argument, Converter, EncodedObject
 from quorate.conversion.references import add_dependencies
 from quorate.conversion.requests import encode_untyped_arguments, find_converter, normalize_request
 from quorate.conversion.restoration import normalize, remove_keys
@@ -175,11 +176,23 @@ class _ResultsCodec(Codec):
 class _CallConverter(Converter):
     """The converter of a ready-made workflow, whose types are those of its tasks."""
 
-    def __init__(self, name: str, result: Codec, tasks: Iterable[Task]) -> None:
+    def __init__(self, name: str, result: Codec, tasks: Sequence[Task]) -> None:
         super().__init__(name, _CallConverter, inspect.Signature(), {})
         converters = set(filter(None, map(_find_converter, tasks)))
+        custom = frozenset[Codec]().union(*[converter.codecs.custom for converter in converters])
+        self._tasks = list(map(_find_converter, tasks))
         records = [record for converter in converters for record in converter.codecs.records]
-        self._codecs = self.codecs._replace(result=result, records=records)
+        self._codecs = self.codecs._replace(result=result, records=records, custom=custom)
+
+    def locate_custom_arguments(self, arguments: Any) -> Iterator[Argument]:
+        if "items" in arguments and (receiver := self._tasks[0]) is not None:
+            codec = next(receiver.locate_arguments([None])).codec
+            if codec in receiver.codecs.custom:
+                yield Argument("items", CollectionCodec(list, list, codec), arguments, "items")
+        requests = arguments.get("steps") or arguments.get("tasks") or ()
+        for converter, request in zip(self._tasks, requests, strict=False):
+            if converter is not None and request.get("args"):
+                yield from converter.locate_custom_arguments(request["args"])
 
     def select_compared(self, arguments: Any) -> Any:
         """Omit the options of the tasks and the fields that have a default, which a deploy may safely change."""

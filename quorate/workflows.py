@@ -231,8 +231,6 @@ class Signal(SignalDefinition, Generic[T]):
         ValueError: The name is invalid.
     """
 
-    _is_update = False
-
     @overload
     def __init__(self, name: str, kind: type[T]) -> None: ...
     @overload
@@ -251,7 +249,7 @@ class Signal(SignalDefinition, Generic[T]):
 
     def encode(self, value: T) -> Any:
         """Return the JSON form of a value. Raises `ConversionError` if the value has another type."""
-        return self.converter.encode_keyword("value", value)
+        return super().encode(value)
 
     def get(self, timeout: Duration | None = None) -> T:
         """Wait for the next value.

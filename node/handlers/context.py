@@ -50,7 +50,7 @@ from quorate.node.handlers.values import NO_FILES, TRANSFER_TRIES, ValueFiles, V
 from quorate.node.system.clock import BOOT_CLOCK, THREAD_CLOCK
 from quorate.node.system.logs import get_structured_logger
 from quorate.scheduling.model.effects import DeleteValue, Effect, PutValue, checksum_of
-from quorate.scheduling.model.handler import Arguments, Handler
+from quorate.scheduling.model.handler import Arguments, Handler, SignalDefinition
 from quorate.scheduling.model.hlc import to_datetime, wall_ms_of
 from quorate.scheduling.model.hooks import Hooks
 from quorate.scheduling.model.limits import BarrierStyle, OnDeath, PrimitiveKind
@@ -63,7 +63,6 @@ if TYPE_CHECKING:
     import structlog
 
     from quorate.node.handlers.ports import AttemptRecorder, WorkflowBody
-    from quorate.workflows import Signal
 
 
 CheckpointValidator = Callable[[Any], bool]
@@ -157,6 +156,8 @@ class Context:
     """The worker's hooks, set before the handler is called."""
     workflow: "WorkflowBody | None" = None
     """Internal runtime of the workflow whose body has this context."""
+    _timeout_attributes: dict[str, str] | None = None
+    """What an adapter wants to record with the error of a step, if the step has timed out."""
     origin: "Context | None" = None
     """Internal link from the context of an inline step to that of its workflow."""
     calls_in_pools: "dict[Future[Any], bool] | None" = None
@@ -774,7 +775,7 @@ class Context:
         handle: StagedHandle = self.workflow.prepare(build_request(handler, args, kwargs), is_detached=True)()
         return handle
 
-    def signal(self, task: str, signal: "Signal[Any] | str", value: Any = None) -> Any:
+    def signal(self, task: str, signal: SignalDefinition | str, value: Any = None) -> Any:
         """In the body of a workflow, send a signal to any workflow, exactly once.
 
         Args:

@@ -83,7 +83,7 @@ def prepare_arguments(
 
 
 def stall(hold: Hold, reason: str) -> Suspend:
-    """Return the outcome after which a task is tried again for some time, and then held."""
+    """Return the outcome that holds a task. With one of the `RETRIED_HOLDS`, it is first tried again for a time."""
     return Suspend(WorkflowStatus(0), None, sanitize(reason, MESSAGE_MAX)[:MESSAGE_MAX], hold)
 
 

@@ -18,7 +18,6 @@ from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import FrozenInstanceError
 from typing import Any, NoReturn
 
-from quorate.conversion.converter import split_arguments
 from quorate.errors import find_origin
 from quorate.node.handlers.context import Context, reset_current, set_current
 from quorate.node.handlers.effects import InvalidEffectError
@@ -71,7 +70,7 @@ def invoke_handler(handler: Handler, context: Context, run: CoroutineRunner | No
             for middleware in context.hooks.attempt_middleware:
                 if not middleware.is_async:
                     stack.enter_context(middleware(context))
-            value = call_interruptibly(context, handler.function, *split_arguments(context.args))
+            value = call_interruptibly(context, handler.function, *handler.bind(context.args))
             # A decorator without `functools.wraps` hides that the function is async until it is called.
             if value is not None and inspect.isawaitable(value):
                 value = _run(await_until_stopped(value, context), context, run)
@@ -150,7 +149,7 @@ async def _call_async(handler: Handler, context: Context) -> Any:
             else:
                 stack.enter_context(middleware(context))
         if inspect.iscoroutinefunction(handler.function):
-            return await call_interruptibly(context, handler.function, *split_arguments(context.args))
+            return await call_interruptibly(context, handler.function, *handler.bind(context.args))
         value = await _call_wrapper(handler, context)
         return await value if inspect.isawaitable(value) else value
     return None  # A middleware suppressed the handler's exception.
@@ -159,7 +158,7 @@ async def _call_async(handler: Handler, context: Context) -> Any:
 async def _call_wrapper(handler: Handler, context: Context) -> Any:
     """Call the regular wrapper of an `async def` function in a thread, because it may block before it returns."""
     variables = contextvars.copy_context()
-    args, kwargs = split_arguments(context.args)
+    args, kwargs = handler.bind(context.args)
 
     def call() -> Any:
         with switch_loop(None):  # A simulated cluster has no threads, and calls this function on its loop.

@@ -5,6 +5,7 @@ import dataclasses
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
 from datetime import datetime
+from decimal import Decimal
 from functools import cached_property
 from typing import Any
 
@@ -76,6 +77,10 @@ class Codec(ABC):
 
     def _wrong_value(self, value: object) -> ConversionError:
         return ConversionError(f"expected {self.name}, got {'None' if value is None else type(value).__name__}")
+
+
+REGISTERED: dict[type, Codec] = {}
+"""The codecs that `register_type` has created."""
 
 
 class UnusableCodec(Codec):
@@ -159,6 +164,31 @@ def find_change(original: Any, decoded: Any) -> ConversionError | None:
         if change := find_change(part, after[key]):
             return change.inside(key if isinstance(key, int) else str(key))
     return None
+
+
+def is_same_value(first: Any, second: Any) -> bool:
+    """Return whether two values have the same types and parts. Objects without `__eq__` are compared by attribute."""
+    try:
+        return _is_same_value(first, second)
+    except Exception:  # noqa: BLE001 - the comparison runs user code, and a value may contain itself
+        return False
+
+
+def _is_same_value(first: Any, second: Any) -> bool:
+    if first is second:
+        return True
+    if type(first) is not type(second):
+        return False
+    before, after = list_parts(first), list_parts(second)
+    if before is not None and after is not None:
+        return before.keys() == after.keys() and all(_is_same_value(part, after[key]) for key, part in before.items())
+    if isinstance(first, Decimal | datetime):
+        return str(first) == str(second)  # `==` ignores the number of digits and the time zone.
+    has_equality = any("__eq__" in vars(base) for base in type(first).__mro__[:-1])
+    if not has_equality and not callable(first):
+        state = first.__getstate__()
+        return state is not None and _is_same_value(state, second.__getstate__())
+    return bool(first == second)
 
 
 def _fixed_offset(value: datetime) -> object:

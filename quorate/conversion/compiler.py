@@ -12,9 +12,10 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from quorate.conversion.annotations import Scope, UnresolvedNameError, UnsupportedTypeError
-from quorate.conversion.codec import Codec, RecursiveCodec, UnusableCodec
+from quorate.conversion.codec import REGISTERED, Codec, RecursiveCodec, UnusableCodec
 from quorate.conversion.containers import CollectionCodec, Field, MappingCodec, RecordCodec, TupleCodec, UnionCodec
-from quorate.conversion.extensions import REGISTERED, ConstrainedCodec, PathCodec, PydanticCodec, uses_pydantic
+from quorate.conversion.copying import is_mutable
+from quorate.conversion.extensions import ConstrainedCodec, PathCodec, PydanticCodec, uses_pydantic
 from quorate.conversion.formats import FORMATS
 from quorate.conversion.plain import SCALARS, NoneType
 from quorate.conversion.pydantic_schemas import is_table
@@ -68,6 +69,7 @@ class Compiler:
         has_typed_values: Whether a codec creates values that are not plain JSON, such as records or decimals.
         untyped: The codec for values without an annotation.
         records: The codecs that have been built for records and for Pydantic's types.
+        custom_uses: How often an annotation has used a type that a function of the application encodes.
     """
 
     def __init__(self) -> None:
@@ -76,6 +78,8 @@ class Compiler:
         self.untyped = AnyCodec(lambda: self.needs_exact_numbers)
         self.records: list[Codec] = []
         self._definitions: dict[Any, Codec] = {}
+        self.custom_uses = 0
+        self._custom_definitions: set[Any] = set()
         self._depth = 0
 
     def compile(self, annotation: Any, scope: Scope, bindings: Bindings) -> Codec:
@@ -121,6 +125,7 @@ class Compiler:
             return self.compile(origin.__bases__[0], scope, bindings)
         self.has_typed_values |= origin not in _PLAIN and not issubclass(origin, dict)
         if origin in REGISTERED:
+            self.custom_uses += 1
             return REGISTERED[origin]
         if uses_pydantic(origin):
             return self._compile_pydantic(annotation)
@@ -150,6 +155,7 @@ class Compiler:
         except Exception as error:  # noqa: BLE001
             raise UnsupportedTypeError(f"Pydantic cannot convert {annotation!r}: {error}") from None
         self.records.append(codec)
+        self.custom_uses += bool(codec.serialized_fields)
         return codec
 
     def _compile_union(self, members: Sequence[Any], scope: Scope, bindings: Bindings) -> Codec:
@@ -207,7 +213,7 @@ class Compiler:
                 codec = self.compile_with_default(hints.get(name, Any), default, scope, bindings)
             except UnsupportedTypeError as error:
                 raise type(error)(f"field {cls.__name__}.{name}: {error}") from None
-            return Field(name, name, codec, required)
+            return Field(name, name, codec, required, mutable_default=default if is_mutable(default) else None)
 
         codec = RecordCodec(cls.__name__, reader(cls, hints, compile_field))
         self.records.append(codec)
@@ -216,10 +222,12 @@ class Compiler:
     def _define(self, key: Any, build: Callable[[], Codec]) -> Codec:
         """Compile a named type once, even if it refers to itself."""
         if key in self._definitions:
+            self.custom_uses += key in self._custom_definitions
             return self._definitions[key]
         if self._depth == NESTING_MAX:
             raise UnsupportedTypeError(f"the type is nested more than {NESTING_MAX} levels deep")
         placeholder = self._definitions[key] = RecursiveCodec()
+        custom_uses = self.custom_uses
         self._depth += 1
         try:
             placeholder.target = self._definitions[key] = build()
@@ -228,6 +236,8 @@ class Compiler:
             raise
         finally:
             self._depth -= 1
+        if self.custom_uses > custom_uses:
+            self._custom_definitions.add(key)
         return placeholder.target
 
     def _compile_scalar(self, cls: type) -> Codec:

@@ -7,7 +7,8 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from quorate.conversion.codec import Codec, SchemaBuilder, call_user_code, find_change
+from quorate.conversion.codec import Codec, SchemaBuilder, call_user_code, find_change, is_same_value
+from quorate.conversion.copying import copy_data
 from quorate.conversion.plain import TAG, ConversionError, NoneType, convert_items, describe_json, encode_json, get_tag
 from quorate.conversion.restoration import RecordTraits, Restoration, find_restoration, is_restoring_exactly
 from quorate.conversion.schema import TypeNode, check_fields, describe_length, merge_errors, require_json
@@ -220,6 +221,8 @@ class Field(NamedTuple):
     codec: Codec
     required: bool
     is_generated: bool = False
+    mutable_default: Any = None
+    """The default, if the class would share it among its instances and it can change."""
 
 
 class Record(NamedTuple):
@@ -253,6 +256,7 @@ class RecordCodec(Codec):
         self._record = record
         self._keys = [field.key for field in record.fields]
         self._required = [field.key for field in record.fields if field.required]
+        self._mutable_defaults = [field for field in record.fields if field.mutable_default is not None]
 
     def _encode(self, value: Any, references: bool) -> Any:
         record = self._record
@@ -263,11 +267,22 @@ class RecordCodec(Codec):
             subclass = type(value).__name__
             raise ConversionError(f"an instance of the subclass {subclass} would arrive as {self.name}; {advice}")
         data = self._encode_fields(value, references)
-        may_change = record.has_hooks and not (references and _has_reference(data))
-        if may_change and (change := find_change(data, self._encode_fields(self._decode_fields(data), references))):
+        if record.has_hooks and not (references and _has_reference(data)):
+            self._check_repeatable(data, references)
+        return list(data.values()) if record.is_array else data
+
+    def _check_repeatable(self, data: dict[str, Any], references: bool) -> None:
+        """Raise an error if the hooks change a field. An encoder that encrypts may change only its encoding."""
+        repeated = self._encode_fields(self._decode_fields(data), references)
+        if find_change(data, repeated) is None:
+            return
+        for field in self._record.fields:
+            key, decode = field.key, field.codec.decode
+            if key in data and key in repeated and is_same_value(decode(data[key]), decode(repeated[key])):
+                repeated[key] = data[key]
+        if change := find_change(data, repeated):
             advice = "make its initialization repeatable, or use quorate.register_type"
             raise ConversionError(f"creating the {self.name} again changes this field; {advice}", change.path)
-        return list(data.values()) if record.is_array else data
 
     def _encode_fields(self, value: Any, references: bool) -> dict[str, Any]:
         record = self._record
@@ -310,17 +325,22 @@ class RecordCodec(Codec):
             values.pop(self._record.tag[0], None)
         restoration = find_restoration()
         if restoration is None:
-            return call_user_code(self.name, self._record.build, values)
+            return call_user_code(self.name, self._record.build, self._add_defaults(values))
         return self._restore(values, restoration)
+
+    def _add_defaults(self, values: dict[str, Any]) -> dict[str, Any]:
+        """Give a new value its own copy of each mutable default that it needs."""
+        omitted = [field for field in self._mutable_defaults if field.name not in values]
+        return values | {field.name: copy_data(field.mutable_default) for field in omitted} if omitted else values
 
     def _restore(self, values: dict[str, Any], restoration: Restoration) -> Any:
         record = self._record
         if not record.has_hooks or record.force is None:
-            value = call_user_code(self.name, record.build, values)
+            value = call_user_code(self.name, record.build, self._add_defaults(values))
         else:
             # A hook can also change a container in place.
             given = {name: copy.copy(item) if type(item) in _CONTAINERS else item for name, item in values.items()}
-            value = call_user_code(self.name, record.force, given)
+            value = call_user_code(self.name, record.force, self._add_defaults(given))
             if restoration.is_exact:
                 self._undo_changes(value, values)
         if len(values) < len(record.fields) and record.cls is not dict:

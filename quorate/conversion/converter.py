@@ -40,6 +40,8 @@ class Codecs(NamedTuple):
     """The codecs of the records in the parameters."""
     has_typed_result: bool
     """Whether the result needs its annotation, as a dataclass or a `Decimal` does."""
+    custom: frozenset[Codec]
+    """The codecs of the parameters in which a function of the application encodes a value."""
 
 
 class Argument(NamedTuple):
@@ -123,13 +125,17 @@ class Converter:
         positional = []
         named: dict[str, Codec] = {}
         variadic: dict[object, Codec] = {}
+        custom: set[Codec] = set()
         for name, parameter in self._signature.parameters.items():
+            custom_uses = compiler.custom_uses
             try:
                 annotation = Any if parameter.annotation is Parameter.empty else scope.evaluate(parameter.annotation)
                 if isinstance(annotation, typing.ParamSpecArgs | typing.ParamSpecKwargs):
                     continue
                 if parameter.kind is Parameter.VAR_KEYWORD and _is_unpacked(annotation):
-                    named |= _compile_keywords(compiler, annotation, scope)
+                    keywords = _compile_keywords(compiler, annotation, scope)
+                    named |= keywords
+                    custom.update(keywords.values() if compiler.custom_uses > custom_uses else ())
                     continue
                 if _is_unpacked(annotation):
                     raise UnsupportedTypeError("an unpacked tuple is not supported; annotate the type of each argument")
@@ -144,6 +150,8 @@ class Converter:
             if parameter.kind in (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY):
                 named[name] = codec
             variadic[parameter.kind] = codec
+            if compiler.custom_uses > custom_uses:
+                custom.add(codec)
         result_compiler = Compiler()
         result = self._compile_result(result_compiler, scope, is_final=is_final)
         return Codecs(
@@ -155,6 +163,7 @@ class Converter:
             compiler.needs_exact_numbers,
             compiler.records,
             result_compiler.has_typed_values and result is not result_compiler.untyped,
+            frozenset(custom),
         )
 
     def _compile_result(self, compiler: Compiler, scope: Scope, *, is_final: bool) -> Codec:
@@ -219,6 +228,12 @@ class Converter:
                 yield from self.locate_arguments(value)
             else:
                 yield Argument(name, self._find_keyword(name), arguments, name)
+
+    def locate_custom_arguments(self, arguments: Any) -> Iterator[Argument]:
+        """Yield those JSON arguments that a function of the application has encoded, in whole or in part."""
+        for argument in self.locate_arguments(arguments):
+            if argument.codec in self.codecs.custom and type(argument.value) not in argument.codec.unchanged:
+                yield argument
 
     def select_compared(self, arguments: Any) -> Any:
         """Return the part of a call's JSON arguments that the replay of a workflow must repeat."""

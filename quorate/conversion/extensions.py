@@ -13,7 +13,15 @@ from typing import Annotated, Any, TypeVar
 import msgspec
 
 from quorate.conversion.blobs import INLINE_BYTES
-from quorate.conversion.codec import Codec, SchemaBuilder, call_user_code, find_change, has_record, list_parts
+from quorate.conversion.codec import (
+    REGISTERED,
+    Codec,
+    SchemaBuilder,
+    call_user_code,
+    find_change,
+    has_record,
+    list_parts,
+)
 from quorate.conversion.plain import (
     SCALARS,
     ConversionError,
@@ -24,6 +32,7 @@ from quorate.conversion.plain import (
     round_numbers,
 )
 from quorate.conversion.pydantic_schemas import (
+    find_serialized_fields,
     has_tables,
     is_table,
     make_lenient,
@@ -38,6 +47,7 @@ from quorate.conversion.restoration import (
     check_contained,
     find_restoration,
     normalize,
+    remove_keys,
 )
 from quorate.conversion.schema import ANY, TypeNode
 from quorate.conversion.untyped import TAG_BYTES, decode_untyped, encode_untyped
@@ -75,9 +85,6 @@ class PathCodec(CustomCodec):
 
     json_types = frozenset[type]({str})
     kind = "str"
-
-
-REGISTERED: dict[type, Codec] = {}
 
 
 def register_type(cls: type[T], *, encode: Callable[[T], Any], decode: Callable[[Any], T]) -> None:
@@ -286,14 +293,20 @@ class PydanticCodec(Codec):
             if self._traits.has_validators:
                 with contextlib.suppress(ConversionError):
                     return self._check_restored(self._run(self._lenient, data, strict=False), data, restoration)
-            raise
+            if not self.serialized_fields:
+                raise
+        # A serializer that encrypts or signs does not repeat its output, so only the other fields can be compared.
+        return self._check_restored(self._run(self._validator, data), data, restoration, self.serialized_fields)
 
-    def _check_restored(self, value: Any, data: Any, restoration: Restoration) -> Any:
+    def _check_restored(
+        self, value: Any, data: Any, restoration: Restoration, ignored: frozenset[str] = frozenset()
+    ) -> Any:
         """Return a value if it has all of the data. Pydantic drops unknown fields and coerces values silently."""
 
         def check(dumped: Any) -> None:
-            if encode_json(dumped) != encode_json(data):
-                restoration.has_new_fields |= check_contained(normalize(data), normalize(dumped), self._traits)
+            if "" not in ignored and encode_json(dumped) != encode_json(data):
+                old, new = (remove_keys(normalize(each), ignored) for each in (data, dumped))
+                restoration.has_new_fields |= check_contained(old, new, self._traits)
 
         if restoration.is_exact:
             self._serialize(value, check)
@@ -312,6 +325,11 @@ class PydanticCodec(Codec):
             return self._adapter
         schema = validate_tables(dict(self._adapter.core_schema))
         return call_user_code(self.name, sys.modules["pydantic_core"].SchemaValidator, schema)
+
+    @functools.cached_property
+    def serialized_fields(self) -> frozenset[str]:
+        """The fields that a function of the application serializes. "" stands for the whole value."""
+        return frozenset(find_serialized_fields(dict(self._adapter.core_schema)))
 
     @functools.cached_property
     def _traits(self) -> RecordTraits:

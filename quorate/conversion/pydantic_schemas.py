@@ -56,12 +56,16 @@ def read_traits(schema: Mapping[str, Any]) -> RecordTraits:
     return merge_traits(map(_read_node, _walk(dict(schema))))
 
 
+def _list_fields(node: Node) -> dict[str, Node]:
+    declared = node.get("fields", ())
+    if isinstance(declared, dict):
+        return declared
+    return {field["name"]: field for field in declared if isinstance(field, dict)}
+
+
 def _read_node(node: Node) -> RecordTraits:
     fields, optional, generated = set(), set(), set()
-    declared = node.get("fields", ())
-    if not isinstance(declared, dict):
-        declared = {field["name"]: field for field in declared if isinstance(field, dict)}
-    for name, field in declared.items():
+    for name, field in _list_fields(node).items():
         keys = {name, field.get("serialization_alias") or name}
         fields |= keys
         if field["schema"]["type"] == "default":
@@ -90,6 +94,21 @@ def has_tables(schema: Mapping[str, Any]) -> bool:
 def validate_tables(value: Any) -> Any:
     """Return a copy of a schema that validates the fields of SQLModel tables before it constructs them."""
     return _rewrite(value, lambda node: _replace_class(node, is_lenient=False))
+
+
+def find_serialized_fields(value: Any, keys: tuple[str, ...] = ("",)) -> Iterator[str]:
+    """Yield the names of the innermost fields in which a serializer of the application runs, or else the `keys`."""
+    if not _is_node(value):
+        if isinstance(value, dict | list | tuple):
+            for item in value.values() if isinstance(value, dict) else value:
+                yield from find_serialized_fields(item, keys)
+        return
+    serializer = value.get("serialization", {}).get("function")
+    if serializer is not None and not str(getattr(serializer, "__module__", "")).startswith("pydantic."):
+        yield from keys
+    for name, field in _list_fields(value).items():
+        yield from find_serialized_fields(field, (name, field.get("serialization_alias") or name))
+    yield from find_serialized_fields([value.get(key) for key in _CHILDREN if key != "fields"], keys)
 
 
 def make_lenient(value: Any) -> Any:

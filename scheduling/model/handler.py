@@ -16,6 +16,7 @@ from types import FrameType, FunctionType, ModuleType
 from typing import Any, Literal, get_args
 
 from quorate.conversion.converter import Converter, split_arguments
+from quorate.conversion.copying import copy_data, is_mutable
 from quorate.conversion.plain import ConversionError
 from quorate.scheduling.model.breaker import BreakerRule
 from quorate.scheduling.model.islands import (
@@ -54,6 +55,15 @@ class SignalDefinition:
 
     name: str
     converter: Converter
+    _is_update = False
+
+    def encode(self, value: Any) -> Any:
+        """Return the JSON form of a value. Raises `ConversionError` if the value has another type."""
+        return self.converter.encode_keyword("value", value)
+
+    def _receive(self, body: Any, position: int, value: Any) -> Any:
+        """Return what the body of a workflow gets for the value at a position of its journal."""
+        raise NotImplementedError
 
 
 @dataclass(eq=False)
@@ -131,6 +141,7 @@ class Handler:
         self._required, self._allowed = frozenset(self.required), frozenset(self.named)
         self._positional_names = () if unnamed else self.list_parameters(Parameter.POSITIONAL_OR_KEYWORD)
         """The parameters that take positional arguments, or none if any of them cannot be passed by name."""
+        self._has_mutable_defaults = any(is_mutable(parameter.default) for parameter in parameters.values())
 
     def _require(self, option: str, value: object, is_valid: object, expected: str) -> None:
         if value is not None and not is_valid:
@@ -153,6 +164,22 @@ class Handler:
         named = dict(zip(self._positional_names, args, strict=False), **kwargs)
         is_complete = len(named) == len(args) + len(kwargs)
         return named if is_complete and self._required <= named.keys() <= self._allowed else None
+
+    def bind(self, arguments: Arguments) -> tuple[Sequence[Any], Mapping[str, Any]]:
+        """Return the positional and keyword arguments of a call, with its own copy of each mutable default."""
+        positions, keywords = split_arguments(arguments)
+        if not self._has_mutable_defaults:
+            return positions, keywords
+        given = self.signature.bind_partial(*positions, **keywords).arguments
+        positions, keywords = list(positions), dict(keywords)
+        for name, parameter in self.signature.parameters.items():
+            if name in given or parameter.default is Parameter.empty:
+                continue
+            if parameter.kind is Parameter.POSITIONAL_ONLY:
+                positions.append(copy_data(parameter.default))
+            elif is_mutable(parameter.default):
+                keywords[name] = copy_data(parameter.default)
+        return positions, keywords
 
     def check_arguments(self, arguments: Arguments) -> None:
         """Raise `BadArguments` if the function cannot be called with these arguments."""

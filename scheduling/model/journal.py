@@ -30,9 +30,11 @@ SIGNAL_NAME_DESCRIPTION = "1 to 128 letters, digits or `_.:-`"
 Text = Annotated[str, msgspec.Meta(max_length=TEXT_MAX)]
 SignalNames = Annotated[tuple[Text, ...], msgspec.Meta(max_length=MAX_REPORTED_SIGNALS)]
 CallKind = Literal["task", "detached", "step", "timer", "signal", "find", "send"]
-ObservedKind = Literal["argument", "defaults", "result", "signal", "types", "random", "uuid", "difference", "message"]
+ObservedKind = Literal[
+    "argument", "defaults", "result", "signal", "types", "random", "uuid", "difference", "message", "encoding"
+]
 UpdateState = Literal["pending", "replied", "rejected", "unread", "unanswered"]
-Hold = Literal["", "diverged", "value_lost", "journal_full", "needs_intervention"]
+Hold = Literal["", "diverged", "value_lost", "journal_full", "needs_intervention", "deadlocked"]
 Obstacle = Literal["", "compensated", "continued", "answered", "interrupted", "signal_withdrawn", "journal_lost"]
 """Why an ended workflow cannot be resumed, or "" if it can. See `messages.rejections.OBSTACLES`."""
 STEP_START_SLACK_MS = 1_000
@@ -173,6 +175,7 @@ class Observed(_Event, frozen=True, tag="observed"):
     | `random`, `uuid` | `Replay.moment` | How far the generator had advanced |
     | `difference` | The ID of the call | The fingerprint of other arguments, which an operator has accepted |
     | `message` | The position of a call's `Ended` entry | The wording of its coded error, which a release may change |
+    | `encoding` | A number, a handler and a parameter | An argument of a call, as the application has encoded it |
     """
 
     kind: ObservedKind

@@ -7,6 +7,7 @@ import contextlib
 import dataclasses
 import uuid
 from datetime import datetime
+from fractions import Fraction
 from typing import Any
 
 import quorate
@@ -33,6 +34,24 @@ class Receipt:
 def call_service() -> None:
     if outages:
         raise ConnectionError("unavailable")
+
+
+@dataclasses.dataclass
+class Share:
+    fraction: Fraction
+
+
+quorate.register_type(Share, encode=lambda share: str(share.fraction), decode=lambda text: Share(Fraction(text)))
+
+
+@quorate.step
+def allot(_share: Share) -> None:
+    pass
+
+
+@quorate.workflow("frozen.encoded")
+def encoded() -> None:
+    allot(Share(Fraction(1, 3)))
 
 
 @quorate.step

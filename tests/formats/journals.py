@@ -113,6 +113,7 @@ def _run_operated_workflows(cluster: Cluster) -> None:
     cancelled = flows.cancelled.options(key="cancelled").submit()
     flows.timed_out.submit().result()
     flows.detected.submit().result()
+    flows.encoded.submit().result()
     cancelled.cancel()
     for skip in (False, True):
         cluster.run(60)

@@ -102,7 +102,7 @@ MAX_UNHASHED = 4_096
 Deferring the update saves work, because a task that is created and deleted between two updates is never hashed. The
 limit bounds the time for which an update blocks the event loop.
 """
-PARKED_REASONS = frozenset({"needs_intervention", "quarantined", "journal_full", *RETRIED_HOLDS})
+PARKED_REASONS = frozenset({"needs_intervention", "quarantined", "journal_full", "deadlocked", *RETRIED_HOLDS})
 """The reasons for which the cluster, rather than a client, holds a task."""
 
 

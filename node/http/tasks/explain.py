@@ -129,7 +129,11 @@ class _Explainer:
             self._set_start_time()
         children = [live[child] for child in workflow.children[:MAX_LISTED_DEPENDENCIES] if child in live]
         self.info.waits_for = [self._dependency(child) for child in children if child.namespace == task.namespace]
-        if workflow.hold == "journal_full":
+        if workflow.hold == "deadlocked":
+            yield f"the workflow is held, because {cause}"
+            yield "create locks, events and queues inside the workflow, and limit several workflows with a `throttle`"
+            yield f"after the fix, run {ready}"
+        elif workflow.hold == "journal_full":
             yield f"the workflow is held, because its journal is full at {workflow.length:,} entries"
             yield f"raise `limits.journal_entries` or `limits.journal_bytes`, and run {ready}"
             yield "a long-lived workflow should call `quorate.restart` before its journal is full"

@@ -18,7 +18,7 @@ import zlib
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterable, Iterator, Mapping, Sequence
 from random import Random, SystemRandom
-from typing import TYPE_CHECKING, Any, Literal, NoReturn
+from typing import Any, Literal, NoReturn
 
 import msgspec
 
@@ -40,15 +40,18 @@ from quorate.node.workers.workflows.actions import Wait
 from quorate.node.workers.workflows.branches import Branch
 from quorate.node.workers.workflows.children import ChildPayload
 from quorate.node.workers.workflows.closures import find_variables
+from quorate.node.workers.workflows.deadlocks import WaitWatch, describe_rejected_wait
 from quorate.node.workers.workflows.execution import Execution
 from quorate.node.workers.workflows.external import ExternalPayload, restore_rejection
-from quorate.node.workers.workflows.loop import SAGAS, WorkflowLoop, find_source_line, reject_step
+from quorate.node.workers.workflows.loop import SAGAS, WorkflowLoop, reject_step
 from quorate.node.workers.workflows.nondeterminism import describe_changing_call
 from quorate.node.workers.workflows.races import Race, listening
+from quorate.node.workers.workflows.source_lines import find_source_line
 from quorate.node.workers.workflows.steps import StepPayload
 from quorate.node.workers.workflows.values import RandomStream, RecordedValues
+from quorate.node.workers.workflows.variables import isolate_variables
 from quorate.scheduling.model.addresses import Address, build_address
-from quorate.scheduling.model.handler import Handler
+from quorate.scheduling.model.handler import Handler, SignalDefinition
 from quorate.scheduling.model.journal import (
     MAX_CANCELLED_RESTARTS,
     REPLY_MAX_BYTES,
@@ -67,9 +70,6 @@ from quorate.scheduling.workflows.arguments import CallArguments
 from quorate.scheduling.workflows.published import ObsoleteNamesError
 from quorate.scheduling.workflows.replay import Call, DivergenceError, Trigger, describe_call
 from quorate.scheduling.workflows.signal_work import SignalRead
-
-if TYPE_CHECKING:
-    from quorate.workflows import Signal
 
 POLLS_MAX = 100_000
 """How often a body may poll one thing without waiting in between."""
@@ -96,7 +96,7 @@ class _HandleInBody(HasOutput[Any]):
 
     info = read = update = retry = state = future = property(_reject_request)
 
-    def signal(self, signal: "Signal[Any] | str", value: Any = None, *, key: str = "") -> Any:
+    def signal(self, signal: SignalDefinition | str, value: Any = None, *, key: str = "") -> Any:
         return self._workflow.send_signal(self._recipient, signal, value, key)
 
     @property
@@ -302,7 +302,8 @@ class Body:
 
     def create_loop(self) -> None:
         """Make the body async. Under a regular decorator, only calling the function shows that it is."""
-        self.loop = WorkflowLoop(self.replay, self._start_timer, self)
+        self.loop = WorkflowLoop(self.replay, self._start_timer, self, WaitWatch(self.handler.function))
+        self.execution.report.loop = self.loop
 
     def check_active(self) -> None:
         reject_step()
@@ -376,7 +377,17 @@ class Body:
             self.is_in_body = was_in_body
 
     def diverge(self, error: DivergenceError) -> NoReturn:
+        if self.loop is not None and (deadlock := self.loop.describe_deadlock(is_idle=False)):
+            self._hold_deadlocked(deadlock)  # The journal has the calls that followed this wait in an earlier attempt.
         self.execution.unwind(stall("diverged", f"{error}{describe_changing_call(self.handler.function)}"))
+
+    def check_error(self, error: BaseException) -> None:
+        """Hold the workflow, instead of failing or compensating, if an error results from its process's state."""
+        if self.loop is not None and (deadlock := describe_rejected_wait(error)):
+            self._hold_deadlocked(deadlock)
+
+    def _hold_deadlocked(self, reason: str) -> NoReturn:
+        self.execution.unwind(stall("deadlocked", reason))
 
     def restore_error(self, call: Call, error: TaskError) -> QuorateError:
         """Return the exception of a failed call. Hold the workflow if an `except` clause could now miss it."""
@@ -511,13 +522,13 @@ class Body:
         line, converter = find_source_line(), find_converter(request)
         normalized = normalize_request(request)
         args = normalized.get("args") or {}
-        arguments = CallArguments(args, converter)
+        arguments = self._identify_arguments(args, converter)
         dependencies = () if request.get("run_after_failure") else tuple(normalized.get("after") or ())
         if step is None:
-            payload: Any = ChildPayload(copy.deepcopy(request), contextvars.copy_context())
+            payload: Any = ChildPayload(copy.deepcopy(request), isolate_variables())
         else:
             closure = find_variables(step.function, self.handler.function)
-            payload = StepPayload(step, encode_json(args), contextvars.copy_context(), closure)
+            payload = StepPayload(step, encode_json(args), isolate_variables(), closure)
 
         def start() -> ChildHandle | ExternalHandle:
             call = self._request(kind, request["handler"], arguments, line, compensates=compensates)
@@ -527,6 +538,12 @@ class Body:
             return ChildHandle(self, call, converter)
 
         return start
+
+    def _identify_arguments(self, data: Any, converter: Converter | None) -> CallArguments:
+        if converter is not None and converter.compare_arguments and converter.codecs.custom:
+            with self.outside_body():
+                data = self.values.encodings.stabilize(converter, data)
+        return CallArguments(data, converter)
 
     def _request(
         self, kind: CallKind, name: str, arguments: CallArguments, line: str, *, compensates: bool = False
@@ -626,7 +643,7 @@ class Body:
         payload = ExternalPayload(str(build_address(handler, **keys)), handler)
         return self._call_external("find", handler, CallArguments(dict(keys)), payload)
 
-    def send_signal(self, recipient: ExternalPayload, signal: "Signal[Any] | str", value: Any, key: str) -> Any:
+    def send_signal(self, recipient: ExternalPayload, signal: SignalDefinition | str, value: Any, key: str) -> Any:
         """Signal a workflow. In an async body, return a coroutine that does so."""
         if key:
             raise TypeError("key: a signal from the body of a workflow is sent exactly once; omit the idempotency key")
@@ -638,23 +655,26 @@ class Body:
             data = convert_named("value", encode_untyped, value, advice="pass a `quorate.Signal` of its type")
         else:
             raise ValueError(f"signal name {signal!r:.80}: expected {SIGNAL_NAME_DESCRIPTION}")
-        arguments = CallArguments({"to": recipient.target, "value": data}, converter)
+        self.check_active()
+        arguments = self._identify_arguments({"to": recipient.target, "value": data}, converter)
         return self._call_external("send", name, arguments, recipient._replace(value=encode_json(data)))
 
-    def signal_with_start(self, request: Mapping[str, Any], signal: "Signal[Any] | str", value: Any) -> ExternalHandle:
+    def signal_with_start(
+        self, request: Mapping[str, Any], signal: SignalDefinition | str, value: Any
+    ) -> ExternalHandle:
         self.require_sync("`f.signal_with_start(...)`", "`await f.asignal_with_start(...)`")
         recipient = self._describe_start(request)
         return self.open_handle(self.send_signal(recipient, signal, value, ""))
 
     async def signal_with_start_async(
-        self, request: Mapping[str, Any], signal: "Signal[Any] | str", value: Any
+        self, request: Mapping[str, Any], signal: SignalDefinition | str, value: Any
     ) -> ExternalHandle:
         recipient = self._describe_start(request)
         return self.open_handle(await self.send_signal(recipient, signal, value, ""))
 
     def _describe_start(self, request: Mapping[str, Any]) -> ExternalPayload:
         address = _find_address({"namespace": self.execution.context.namespace, **request})
-        return ExternalPayload(address, start=ChildPayload(copy.deepcopy(request), contextvars.copy_context()))
+        return ExternalPayload(address, start=ChildPayload(copy.deepcopy(request), isolate_variables()))
 
     def _call_external(self, kind: CallKind, name: str, arguments: CallArguments, payload: ExternalPayload) -> Any:
         self.check_active()
@@ -672,7 +692,7 @@ class Body:
 
     # --- Signals and races ---
 
-    def _find_signal(self, signal: "Signal[Any]") -> list[Any]:
+    def _find_signal(self, signal: SignalDefinition) -> list[Any]:
         """Return a list with the next value of a signal, or an empty one. Skip the values that do not convert."""
         self.check_active()
         self.replay.signal_work.note_look(signal.name)
@@ -685,7 +705,7 @@ class Body:
         with self.outside_body():
             return self.values.find_signal(signal, self.execution.load_backlog)
 
-    def get_signal(self, signal: "Signal[Any]", timeout: Duration | None) -> Any:
+    def get_signal(self, signal: SignalDefinition, timeout: Duration | None) -> Any:
         self.require_sync("`signal.get()`", "`await signal`, inside `asyncio.timeout` if needed")
         with self.timeout(timeout, f"the signal {signal.name} did not arrive") as wait:
             while not (found := self._find_signal(signal)):
@@ -693,13 +713,13 @@ class Body:
                     wait(arrival)
         return self._read_signal(signal, found[0])
 
-    async def await_signal(self, signal: "Signal[Any]") -> Any:
+    async def await_signal(self, signal: SignalDefinition) -> Any:
         self.check_awaited()
         while not (found := self._find_signal(signal)):
             await self.until(self.replay.wait_for_signal(signal.name, find_source_line()))
         return self._read_signal(signal, found[0])
 
-    def _read_signal(self, signal: "Signal[Any]", value: Any) -> Any:
+    def _read_signal(self, signal: SignalDefinition, value: Any) -> Any:
         position = self.replay.take_signal(signal.name)
         _LATEST_SIGNAL.set(self.replay.signal_work.note_read(signal.name, position, self.branch))
         return signal._receive(self, position, value)
@@ -800,6 +820,7 @@ class Body:
         SAGAS.set(tuple([each for each in SAGAS.get() if each is not started]))
         if raised is None or not self.is_active or find_restart(raised):
             return
+        self.check_error(raised)
         if self.loop is not None:
             yield self.loop.branches.end(started, (each for each in started if isinstance(each, Call)))
         for call in (calls := [each for each in started if isinstance(each, Call)]):

@@ -8,7 +8,7 @@ import functools
 import weakref
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
@@ -28,13 +28,10 @@ from quorate.node.workers.workflows.driver import Driver
 from quorate.node.workers.workflows.execution import Execution
 from quorate.node.workers.workflows.run import run_function
 from quorate.node.workers.workflows.values import RecordedValues
-from quorate.scheduling.model.handler import BadArguments, Handler
+from quorate.scheduling.model.handler import BadArguments, Handler, SignalDefinition
 from quorate.scheduling.model.journal import CallCancelled, JournalEntry, Signalled, SignalSkipped, Suspend
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, Returned, Succeeded
 from quorate.scheduling.workflows.replay import DivergenceError, Replay, describe_call
-
-if TYPE_CHECKING:
-    from quorate.workflows import Signal
 
 _BLOCKED = Returned("the journal has no further entry")
 
@@ -50,7 +47,7 @@ class DryRun:
     """The signals that the code skipped, and the results that it has yet to read and cannot convert."""
     cancelled: list[str] = field(default_factory=list)
     """The children that the code cancelled, although the journal does not have that."""
-    signals: dict[str, list["Signal[Any]"]] = field(default_factory=dict)
+    signals: dict[str, list[SignalDefinition]] = field(default_factory=dict)
     """By name, the latest object with which the code has read or awaited a signal."""
     unread_signals: dict[int, Signalled] = field(default_factory=dict)
     """The signals that the workflow may still read, by position."""
@@ -114,7 +111,7 @@ class _DryBody(Body):
 
         return start_and_note
 
-    def _find_signal(self, signal: "Signal[Any]") -> list[Any]:
+    def _find_signal(self, signal: SignalDefinition) -> list[Any]:
         self._run.signals[signal.name] = [signal]
         return super()._find_signal(signal)
 
@@ -213,7 +210,7 @@ def check_known_arguments(handler: Handler, context: Context) -> str:
     return ""
 
 
-def check_signal(signal: "Signal[Any]", position: int, value: bytes, context: Context) -> str:
+def check_signal(signal: SignalDefinition, position: int, value: bytes, context: Context) -> str:
     """Return why a workflow could not read the stored value of an unread signal, or "" if it could."""
     try:
         RecordedValues(Replay(context.task), context.open_values()).read_signal(signal, position, value)

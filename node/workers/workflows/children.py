@@ -18,6 +18,7 @@ from quorate.node.workers.workflows.journal import (
     JournalClient,
     to_staging_error,
 )
+from quorate.node.workers.workflows.variables import isolate_variables
 from quorate.scheduling.model.effects import EXCEEDED_LIMITS
 from quorate.scheduling.model.journal import MAX_UNFINISHED_CHILDREN, Ended, Record
 from quorate.scheduling.model.task import TaskError
@@ -101,7 +102,7 @@ def _stage(call: Call, buffer: EffectBuffer) -> list[Ended]:
         return [Ended(call.id)]
     buffer.exceeded = None
     try:
-        call.payload.variables.copy().run(buffer.add_request, call.payload.request, call.id)
+        isolate_variables(call.payload.variables).run(buffer.add_request, call.payload.request, call.id)
     # The checks depend on the cluster's state and on middleware, so a replay must find their result in the journal.
     except Exception as error:  # noqa: BLE001
         return [_reject(call, to_task_error(error), is_limit=error is buffer.exceeded)]

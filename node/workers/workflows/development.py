@@ -8,8 +8,9 @@ import warnings
 from collections.abc import Iterator
 from typing import Any
 
+from quorate.conversion.codec import is_same_value
 from quorate.conversion.converter import POSITIONAL_KEY, Argument, split_arguments
-from quorate.conversion.plain import encode_json
+from quorate.conversion.plain import ConversionError, decode_exact, encode_json
 from quorate.node.handlers.context import Context
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.hooks import attempt_middleware
@@ -25,20 +26,27 @@ def warn_of_changed_arguments(context: Context) -> Iterator[None]:
     if context.origin is None or step is None:
         yield
         return
-    before = _encode_arguments(step, context)
+    before = {argument.name: _encode(argument) for argument in _list_arguments(step, context)}
     try:
         yield
     finally:
-        for name, encoded in _encode_arguments(step, context).items():
-            if before.get(name) not in (None, encoded):
-                _warn(step, name)
+        for argument in _list_arguments(step, context):
+            if _has_changed(argument, before.get(argument.name)):
+                _warn(step, argument.name)
 
 
-def _encode_arguments(step: Handler, context: Context) -> dict[str, bytes | None]:
-    """Return the stored form of each argument, by name."""
+def _list_arguments(step: Handler, context: Context) -> Iterator[Argument]:
     positional, keywords = split_arguments(context.args)
-    arguments = step.converter.locate_arguments({POSITIONAL_KEY: list(positional), **keywords})
-    return {argument.name: _encode(argument) for argument in arguments}
+    return step.converter.locate_arguments({POSITIONAL_KEY: list(positional), **keywords})
+
+
+def _has_changed(argument: Argument, before: bytes | None) -> bool:
+    if before in (None, _encode(argument)):
+        return False
+    try:  # An encoder that encrypts gives another text for the same value.
+        return not is_same_value(argument.codec.decode(decode_exact(before or b"")), argument.value)
+    except ConversionError:
+        return True
 
 
 def _encode(argument: Argument) -> bytes | None:

@@ -36,6 +36,7 @@ from quorate.node.workers.workflows.actions import (
 from quorate.node.workers.workflows.children import ChildSubmitter
 from quorate.node.workers.workflows.external import ExternalCaller
 from quorate.node.workers.workflows.journal import JournalClient
+from quorate.node.workers.workflows.loop import WorkflowLoop
 from quorate.node.workers.workflows.steps import StepScheduler
 from quorate.scheduling.model.hlc import to_datetime
 from quorate.scheduling.model.journal import (
@@ -61,7 +62,7 @@ from quorate.scheduling.workflows.replay import Replay
 
 REPORT_MS = 2_000
 """How long the records of running async steps wait for a write that carries them. Operators see them afterwards."""
-DECIDED_KINDS = ("argument", "result", "signal")
+DECIDED_KINDS = ("argument", "result", "signal", "encoding")
 """The kinds of `Observed` records whose value a replay of the same code could decide differently."""
 IGNORED_PER_WRITE = 32
 """The peer adds the whole record of each failed child to the command."""
@@ -89,6 +90,8 @@ class BodyReport:
     """Descriptions of the failed compensations that wait for an operator."""
     undeclared_signals: dict[str, None] = field(default_factory=dict)
     """The names of the undeclared signals that the function has used, in order."""
+    loop: WorkflowLoop | None = None
+    """The event loop of an async function, which knows the waits that the journal does not have."""
 
 
 class Driver:
@@ -187,6 +190,8 @@ class Driver:
                 if self.missing_child is not None:
                     return Proceed()
             return self._write_final_records(self._final_records)
+        if self._report.loop is not None and (interference := self._report.loop.waits.interference):
+            return self._suspend(None, interference, "deadlocked")
         # After a rejected step, a body that catches the error must not see the change.
         if self._has_rejected_step or (self.forces_replay and self.steps.has_recorded and not self.steps.running):
             return EndAttempt(Suspend(self.status, 0, HANDOVER))
@@ -329,7 +334,11 @@ class Driver:
             return self._suspend(0, HANDOVER)
         if self._report.interventions and not self._has_queued_calls:
             return self._suspend(None, self._report.interventions[0], "needs_intervention")
-        return self._suspend(self._find_wake_time(may_start=True), self._describe_wait())
+        wait, loop = self._describe_wait(), self._report.loop
+        is_idle = not wait and not self._has_queued_calls
+        if loop is not None and (deadlock := loop.describe_deadlock(is_idle=is_idle)):
+            return self._suspend(None, deadlock, "deadlocked")
+        return self._suspend(self._find_wake_time(may_start=True), wait or "its cancellation")
 
     def _suspend(self, wake_at_ms: int | None, reason: str, hold: Hold = "") -> EndAttempt:
         may_cache = not hold and not self.journal.page.is_draining and self._final_records is None
@@ -361,4 +370,4 @@ class Driver:
             parts.append(self.external.delay_reason)
         if (due_ms := replay.next_due_ms) is not None:
             parts.append(f"a timer at {to_datetime(due_ms):%Y-%m-%d %H:%M:%S} UTC")
-        return " or ".join(parts) or "nothing that the journal can deliver"
+        return " or ".join(parts)

@@ -47,6 +47,7 @@ from quorate.node.workers.workflows.driver import BodyReport, Driver
 from quorate.node.workers.workflows.external import stage_external
 from quorate.node.workers.workflows.step_runs import StepRun
 from quorate.node.workers.workflows.unwinding import Unwinder
+from quorate.node.workers.workflows.variables import isolate_variables
 from quorate.scheduling.model.journal import JournalPage, Record, Suspend
 from quorate.scheduling.model.task import AttemptOutcome, Returned
 from quorate.scheduling.workflows.replay import Call, Replay
@@ -120,7 +121,7 @@ class Execution:
     def run(self) -> Wait | None:
         """Run until the execution can wait without a thread. Return None if it has ended."""
         if self._variables is None:
-            self._variables = self._open_attempt().copy()
+            self._variables = isolate_variables(self._open_attempt())
         self.thread = threading.get_ident()
         try:
             return self._variables.run(next, self._main)

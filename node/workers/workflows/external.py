@@ -36,6 +36,7 @@ from quorate.node.security.authorization import AccessDeniedError, identify_task
 from quorate.node.workers.workflows.actions import Action, ExternalStaged, RemoteStaged, StageExternal
 from quorate.node.workers.workflows.children import ChildPayload, find_retry_time
 from quorate.node.workers.workflows.journal import DELAYING_REJECTIONS, JournalClient
+from quorate.node.workers.workflows.variables import isolate_variables
 from quorate.scheduling.model.addresses import Address, parse_address
 from quorate.scheduling.model.hooks import apply_submit_middleware
 from quorate.scheduling.model.journal import Ended, Record
@@ -245,7 +246,7 @@ def _stage_with_start(call: Call, context: Context) -> ExternalStaged | RemoteSt
             return _stage_submission(call, context, final)
 
     try:
-        return start.variables.copy().run(stage)
+        return isolate_variables(start.variables).run(stage)
     except (OSError, ProblemError):
         raise
     # Submit middleware can raise any error, and a replay must find it in the journal.

@@ -13,6 +13,7 @@ import itertools
 import logging
 import math
 import sys
+import threading
 import traceback
 import warnings
 import weakref
@@ -23,13 +24,14 @@ from typing import Any, NoReturn, cast
 
 from quorate.node.handlers.context import current_or_none
 from quorate.node.workers.workflows.branches import Branch, Branches
+from quorate.node.workers.workflows.deadlocks import WaitWatch
+from quorate.node.workers.workflows.source_lines import find_package, is_application
 from quorate.node.workers.workflows.unwinding import Unwind, release_frames
 from quorate.scheduling.workflows.replay import Call, Replay
 
 CLOSE_ROUNDS = 100
 _NETWORK_EVENTS = frozenset({"socket.getaddrinfo", "socket.connect", "http.client.send", "smtplib.send"})
 _IO_EVENTS = _NETWORK_EVENTS | {"subprocess.Popen", "os.system", "quorate.client", "quorate.django.query"}
-_LIBRARY_PACKAGES = ("quorate", "asyncio", "contextlib", "anyio", "pydantic_ai", "pydantic_graph")
 _IO_ADVICE = "because every replay would repeat it; move it into a @quorate.step or a task"
 
 SAGAS = contextvars.ContextVar[tuple[list[Any], ...]]("quorate_sagas", default=())
@@ -64,7 +66,8 @@ class _Future(asyncio.Future[Any]):
 class _Loop:
     """The methods of an event loop that asyncio's tasks, timeouts and synchronization primitives use."""
 
-    def __init__(self, replay: Replay, start_timer: Callable[[int], Call], workflow: object) -> None:
+    def __init__(self, replay: Replay, start_timer: Callable[[int], Call], workflow: object, waits: WaitWatch) -> None:
+        self.waits = waits
         self.workflow = workflow
         """The body, for `quorate.as_completed`, which has no other way to find it from a list of coroutines."""
         self.ready: deque[asyncio.Handle] = deque()
@@ -74,6 +77,9 @@ class _Loop:
         self._start_timer = start_timer
         self._numbers = itertools.count()
         self._timers: dict[int, Call] = {}
+        self._endless_timers: set[int] = set()
+        """The waits such as `sleep(math.inf)`, which only a cancellation is meant to end."""
+        self._thread: int | None = None
         self._generators: weakref.WeakKeyDictionary[AsyncGenerator[Any, Any], None] = weakref.WeakKeyDictionary()
         """The async generators that have started, in that order."""
         self.is_closing = False
@@ -82,11 +88,13 @@ class _Loop:
 
     def enter_thread(self) -> None:
         """Become the running loop of the calling thread. Between events, the loop has no thread."""
+        self._thread = threading.get_ident()
         self._thread_hooks = sys.get_asyncgen_hooks()
         sys.set_asyncgen_hooks(self.track_generator, self.finalize_generator)
         asyncio._set_running_loop(self._loop)
 
     def leave_thread(self) -> None:
+        self._thread = None
         asyncio._set_running_loop(None)
         sys.set_asyncgen_hooks(*self._thread_hooks)
 
@@ -94,8 +102,13 @@ class _Loop:
         return self._replay.now_ms / 1000
 
     def call_soon(self, callback: Callable[..., object], *args: Any, context: Any = None) -> asyncio.Handle:
+        caller = current_or_none()
+        is_own_step = caller is not None and caller.origin is not None and caller.origin.workflow is self.workflow
+        if not is_own_step and threading.get_ident() != self._thread and args and asyncio.isfuture(args[0]):
+            self.waits.on_interference(args[0])
         self.ready.append(handle := asyncio.Handle(callback, args, self._loop, context))
-        reject_step()  # The callback is queued first, because its task could otherwise never end.
+        if is_own_step:
+            reject_step()  # The callback is queued first, because its task could otherwise never end.
         return handle
 
     def call_later(self, delay: float, callback: Callable[..., object], *args: Any, context: Any = None) -> Any:
@@ -106,14 +119,25 @@ class _Loop:
         if when != math.inf:
             timer = self._timers[id(handle)] = self._start_timer(round(when * 1000))
             timer.on_fire(lambda: self.ready.append(handle))
+        else:
+            self._endless_timers.add(id(handle))
         return handle
 
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
+        self._endless_timers.discard(id(handle))
         if (timer := self._timers.pop(id(handle), None)) is not None and not self.is_closing:
             self._replay.cancel(timer)
 
     def create_future(self) -> asyncio.Future[Any]:
-        return _Future(self._loop, self.branches, next(self._numbers))
+        future = _Future(self._loop, self.branches, next(self._numbers))
+        self.waits.on_future(future, sys._getframe(1))
+        return future
+
+    def describe_deadlock(self, *, is_idle: bool) -> str:
+        """Describe a wait that no entry can end, or return "". An idle workflow has no call, timer or signal left."""
+        if shared := self.waits.describe_shared():
+            return shared
+        return self.waits.describe_idle(self.branches.unfinished) if is_idle and not self._endless_timers else ""
 
     def create_task(self, coro: Any, *, name: str | None = None, context: Any = None, **_: Any) -> Branch:
         creator = self.branches.observe()
@@ -222,7 +246,7 @@ def _reject_io(event: str, _arguments: object, io_events: frozenset[str] = _IO_E
     # The default outlives this module's globals, which Python clears at exit while the hook is still installed.
     if event not in io_events or (context := current_or_none()) is None or context.workflow is None:
         return
-    modules = {_package_of(frame) for frame, _ in traceback.walk_stack(sys._getframe())}
+    modules = {find_package(frame) for frame, _ in traceback.walk_stack(sys._getframe())}
     if context.workflow.is_in_body and modules.isdisjoint({"logging", "structlog", "importlib"}):
         advice = "; to signal a workflow, use `quorate.current().signal`" if event == "quorate.client" else ""
         raise RuntimeError(f"a workflow cannot perform I/O ({event}), {_IO_ADVICE}{advice}")
@@ -232,7 +256,7 @@ def _is_discarding_call(frame: FrameType) -> bool:
     """Return whether a statement is discarding the value of a call. Other code may drop spare coroutines."""
     names = [each.opname for each in dis.get_instructions(frame.f_code) if each.offset <= frame.f_lasti]
     is_call = len(names) > 1 and names[-2].startswith("CALL")
-    return is_call and names[-1] == "POP_TOP" and _package_of(frame) not in _LIBRARY_PACKAGES
+    return is_call and names[-1] == "POP_TOP" and is_application(frame)
 
 
 def _report_unawaited(warn: Callable[[Any], None], coroutine: Any) -> None:
@@ -254,18 +278,3 @@ def install_guards() -> None:
     # Python only warns of a missing `await`, after which a workflow would skip a sleep or a part of its work.
     if (warn := vars(warnings).get("_warn_unawaited_coroutine")) is not None:
         vars(warnings)["_warn_unawaited_coroutine"] = functools.partial(_report_unawaited, warn)
-
-
-def _package_of(frame: FrameType) -> str:
-    return str(frame.f_globals.get("__name__")).partition(".")[0]
-
-
-def find_source_line() -> str:
-    """Return the innermost place in the application's code, as `file:line`, or "" if there is none."""
-    frame: FrameType | None = sys._getframe(1)
-    while frame is not None and frame.f_code.co_name != "call_interruptibly":
-        if _package_of(frame) not in _LIBRARY_PACKAGES:
-            file = frame.f_code.co_filename.replace("\\", "/").rpartition("/")[2]
-            return f"{file.encode(errors='replace').decode()}:{frame.f_lineno}"
-        frame = frame.f_back
-    return ""

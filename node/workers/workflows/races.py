@@ -9,30 +9,28 @@ import heapq
 import itertools
 import math
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from quorate.node.workers.workflows.branches import Branch
-from quorate.node.workers.workflows.loop import find_source_line
+from quorate.node.workers.workflows.source_lines import find_source_line
+from quorate.scheduling.model.handler import SignalDefinition
 from quorate.scheduling.workflows.replay import Call, Replay, Trigger
-
-if TYPE_CHECKING:
-    from quorate.workflows import Signal
 
 
 class Race:
     """The items that have not been taken yet. `has_value` tells whether a signal can be read."""
 
-    def __init__(self, replay: Replay, has_value: "Callable[[Signal[Any]], object]") -> None:
+    def __init__(self, replay: Replay, has_value: Callable[[SignalDefinition], object]) -> None:
         self._replay = replay
         self._has_value = has_value
-        self._signals: list[Signal[Any]] = []
+        self._signals: list[SignalDefinition] = []
         self._calls: dict[object, Call] = {}
         self._ended: list[tuple[int, float, int, object]] = []
         """A heap of the position in the journal, the rank within that position, a unique number and the item."""
         self._numbers = itertools.count()
         self._change = Trigger()
 
-    def add_signal(self, signal: "Signal[Any]") -> None:
+    def add_signal(self, signal: SignalDefinition) -> None:
         self._signals.append(signal)
 
     def add_call(self, handle: object, call: Call) -> None:
@@ -66,7 +64,7 @@ class Race:
             self._signals.remove(signal)
         return signal
 
-    def _find_position(self, signal: "Signal[Any]") -> int:
+    def _find_position(self, signal: SignalDefinition) -> int:
         return self._replay.find_arrival(signal.name)
 
     @contextlib.contextmanager

@@ -14,7 +14,6 @@ from typing import Any
 from msgspec.structs import replace
 
 from quorate.consensus.protocol import levels
-from quorate.conversion.converter import split_arguments
 from quorate.conversion.plain import decode_exact
 from quorate.node.handlers.context import Context, set_current
 from quorate.node.handlers.values import NoRoomError
@@ -27,6 +26,7 @@ from quorate.node.workers.workflows.body import Body, describe_runtime_error, fi
 from quorate.node.workers.workflows.execution import Execution, Host, Main
 from quorate.node.workers.workflows.loop import install_guards
 from quorate.node.workers.workflows.unwinding import Unwind, release_frames
+from quorate.node.workers.workflows.variables import adopt_locals
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.journal import TEXT_MAX, AcceptCancel, Restart, Suspend
 from quorate.scheduling.model.outcomes import Cancelled
@@ -110,9 +110,10 @@ def _read_arguments(body: Body, context: Context) -> Suspend | TaskError | None:
 
 def _call(body: Body, context: Context) -> Generator[Wait, None, tuple[Any, BaseException | None]]:
     """Run the function to its end. Return its value or its exception."""
+    adopt_locals()
     body.is_in_body = True
     try:
-        value = call_interruptibly(context, body.handler.function, *split_arguments(context.args))
+        value = call_interruptibly(context, body.handler.function, *body.handler.bind(context.args))
         if inspect.iscoroutine(value):
             body.create_loop()
             return (yield from _run_loop(body, context, value)), None
@@ -150,6 +151,7 @@ def _run_loop(body: Body, context: Context, coroutine: Any) -> Generator[Wait, N
             if not loop.ready:
                 yield from deliver_event()
             elif not (handle := loop.ready.popleft()).cancelled():
+                handle._context.run(adopt_locals)  # type: ignore[attr-defined]  # `get_context` needs Python 3.12.
                 call_interruptibly(context, handle._run, (), {})
                 body.on_callback_done()
 
@@ -195,6 +197,7 @@ def _conclude(body: Body, context: Context, value: Any, exception: BaseException
     execution = body.execution
     execution.check_active()
     if exception is not None:
+        body.check_error(exception)
         trace = skip_own_frames(exception.__traceback__, __file__, call_interruptibly.__code__.co_filename)
         BaseException.with_traceback(exception, trace)
     error = None if exception is None else pass_on_error(exception)

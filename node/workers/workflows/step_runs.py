@@ -6,14 +6,18 @@ Invariants:
 """
 
 import asyncio
+import json
 import threading
 from collections.abc import Callable
 from functools import partial
+
+from msgspec.structs import replace
 
 from quorate.node.handlers.context import Context
 from quorate.node.workers.invocation import CoroutineRunner, invoke_async_handler, invoke_handler
 from quorate.node.workers.workflows.actions import StepEnded, StepEvent, StepTimedOut
 from quorate.node.workers.workflows.steps import StepPayload, create_timeout_error, find_timeout_ms
+from quorate.node.workers.workflows.variables import adopt_locals, isolate_variables
 from quorate.scheduling.model.task import AttemptOutcome, Failed, Returned
 from quorate.scheduling.workflows.replay import Call
 
@@ -34,13 +38,16 @@ class StepRun:
         """Whether the host no longer expects the step to stop."""
         self._call = call
         self._handler = payload.handler
-        self._variables = payload.variables.copy()
+        self._variables = isolate_variables(payload.variables)
         self._report = report
         self._unstarted = threading.Lock()
         """Acquired by whichever comes first: the thread that runs a synchronous step, or its withdrawal."""
 
     def report(self, outcome: AttemptOutcome | None) -> None:
         """Report the end of the step, when neither it nor one of its threads is running."""
+        if self.timeout is not None and (added := self.context._timeout_attributes):
+            attributes = json.loads(self.timeout.error.attributes or "{}") | added
+            self.timeout = Failed(replace(self.timeout.error, attributes=json.dumps(attributes)))
         self._report(StepEnded(self._call, self.timeout or outcome))
 
     # --- Stopping. Any thread may call these methods. ---
@@ -72,6 +79,7 @@ class StepRun:
 
     def invoke(self, run: CoroutineRunner) -> AttemptOutcome:
         self.context.start_clock()
+        self._variables.run(adopt_locals)
         return self._variables.run(invoke_handler, self._handler, self.context, run)
 
     # --- An async step. These methods run on the event loop. ---
@@ -89,6 +97,7 @@ class StepRun:
             return Returned(reason)
         self.context.start_clock()
         on_start()
+        adopt_locals()
         return await invoke_async_handler(self._handler, self.context)
 
     def _on_task_done(self, on_end: Callable[[AttemptOutcome], None], task: asyncio.Task[AttemptOutcome]) -> None:

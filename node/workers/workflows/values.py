@@ -14,7 +14,7 @@ import logging
 import sys
 from collections.abc import Callable, Sequence
 from random import Random
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any, Literal
 
 import msgspec
 from msgspec.structs import replace
@@ -28,13 +28,11 @@ from quorate.conversion.untyped import TAG_BYTES, AnyCodec
 from quorate.conversion.value_types import ValueTypes
 from quorate.node.handlers.values import NoRoomError, ValueStore
 from quorate.node.workers.arguments import restore_value
-from quorate.scheduling.model.handler import Arguments
+from quorate.node.workers.workflows.encodings import RecordedEncodings
+from quorate.scheduling.model.handler import Arguments, SignalDefinition
 from quorate.scheduling.model.journal import REPLY_MAX_BYTES, TEXT_MAX, Observed
 from quorate.scheduling.workflows.arguments import CallArguments
 from quorate.scheduling.workflows.replay import Call, DivergenceError, Replay, describe_call
-
-if TYPE_CHECKING:
-    from quorate.workflows import Signal
 
 Parser = Callable[[bytes], Any]
 
@@ -52,6 +50,7 @@ class RecordedValues:
         self._replay = replay
         self._observations = replay.observations
         self._store = store
+        self.encodings = RecordedEncodings(replay.observations, store, self._attach)
 
     def read_argument(self, converter: Converter, argument: Argument, is_accepted: bool) -> Any:
         """Convert an argument of the workflow. Unless it `is_accepted` already, this may raise `ConversionError`."""
@@ -106,7 +105,7 @@ class RecordedValues:
             source, codec, lambda: self._store.load(stored), msgspec.json.decode, subject, was_read=was_read
         )
 
-    def find_signal(self, signal: "Signal[Any]", load_backlog: Callable[[str], None]) -> list[Any]:
+    def find_signal(self, signal: SignalDefinition, load_backlog: Callable[[str], None]) -> list[Any]:
         """Return a list with the next value of a signal, or an empty one. Skip new values that do not convert."""
         replay = self._replay
         load_backlog(signal.name)
@@ -125,7 +124,7 @@ class RecordedValues:
             load_backlog(signal.name)
         return []
 
-    def read_signal(self, signal: "Signal[Any]", position: int, stored: bytes) -> Any:
+    def read_signal(self, signal: SignalDefinition, position: int, stored: bytes) -> Any:
         """Convert the value of a signal. If no attempt has read it before, this may raise `ConversionError`."""
         source, parse = Observed("signal", str(position)), signal.converter.parse
         codec = signal.converter.codecs.named["value"]
@@ -166,7 +165,7 @@ class RecordedValues:
             return encoded
         return None
 
-    def encode_signal(self, signal: "Signal[Any]", value: Any, target: str) -> Any:
+    def encode_signal(self, signal: SignalDefinition, value: Any, target: str) -> Any:
         """Return the JSON form of a value for another workflow. Validators apply as in `encode_accepted`."""
         try:
             return signal.encode(value)

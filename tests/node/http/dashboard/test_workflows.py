@@ -106,6 +106,7 @@ async def test_page_reads_only_the_end_of_a_long_journal(site: Site, monkeypatch
         ("", "Waiting for the cause", []),
         ("diverged", "The cause. The workflow starts and compensates nothing", []),
         ("journal_full", "Raise limits.journal_entries", ["Resume"]),
+        ("deadlocked", "The cause. Create locks", ["Resume"]),
         ("needs_intervention", "The cause. Fix the cause", ["Repeat compensation", "Skip compensation"]),
     ],
 )

@@ -327,6 +327,7 @@ async def test_explanation_of_a_failure_suggests_only_a_possible_retry(site: Sit
     [
         ("diverged", ("the cause", "quorate.patched", "tried again at"), "workflows_diverged"),
         ("journal_full", ("limits.journal_entries", "task ready", "quorate.restart"), "needs_intervention"),
+        ("deadlocked", ("the cause", "throttle", "task ready"), "needs_intervention"),
         ("needs_intervention", ("the cause", "task ready", "--skip"), "needs_intervention"),
     ],
 )

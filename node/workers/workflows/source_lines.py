@@ -1,0 +1,37 @@
+"""Find the place in the application's code at which a body makes a call or waits."""
+
+import sys
+from collections.abc import Iterable, Iterator
+from types import FrameType
+
+_LIBRARY_PACKAGES = ("quorate", "asyncio", "contextlib", "anyio", "pydantic_ai", "pydantic_graph")
+
+
+def find_package(frame: FrameType) -> str:
+    return str(frame.f_globals.get("__name__")).partition(".")[0]
+
+
+def is_application(frame: FrameType) -> bool:
+    return find_package(frame) not in _LIBRARY_PACKAGES
+
+
+def walk_body_stack() -> Iterator[tuple[FrameType, int]]:
+    """Yield the frames of the running body or branch with their line numbers, innermost first."""
+    frame: FrameType | None = sys._getframe(1)
+    while frame is not None and frame.f_code.co_name != "call_interruptibly":
+        yield frame, frame.f_lineno
+        frame = frame.f_back
+
+
+def describe_innermost(stack: Iterable[tuple[FrameType, int]]) -> str:
+    """Return the first place in the application's code, as `file:line`, or "" if there is none."""
+    for frame, line in stack:
+        if is_application(frame):
+            file = frame.f_code.co_filename.replace("\\", "/").rpartition("/")[2]
+            return f"{file.encode(errors='replace').decode()}:{line}"
+    return ""
+
+
+def find_source_line() -> str:
+    """Return the innermost place in the application's code on the caller's stack."""
+    return describe_innermost(walk_body_stack())
