@@ -1,6 +1,7 @@
 """A run never receives the response or the tool result of another run."""
 
 import asyncio
+import functools
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, replace
 from types import SimpleNamespace
@@ -137,6 +138,9 @@ VARIATIONS: dict[str, Callable[[], Callable[[str], Any]]] = {
     "capability operation": lambda: vary_deps(Directory(id="directory")),
     "deps in a tool": lambda: vary_context("deps", lambda tag: Customer([tag])),
     "plain deps in a tool": lambda: vary_context("deps", lambda tag: SimpleNamespace(tag=tag)),
+    "object in deps": lambda: vary_context("deps", lambda tag: {"row": SimpleNamespace(name=tag, reads=[])}),
+    "nested object in deps": lambda: vary_context("deps", lambda tag: [SimpleNamespace(row=SimpleNamespace(name=tag))]),
+    "partial in deps": lambda: vary_context("deps", lambda tag: [functools.partial(print, tag)]),
     "metadata in a tool": lambda: vary_context("metadata", lambda tag: {"tag": tag}),
     "conversation in a tool": lambda: vary_context("conversation_id", str),
     "agent of the body": lambda: lambda tag: create_bot(instructions=tag).run("Write."),

@@ -79,6 +79,18 @@ def test_usage_of_every_try_is_counted(cluster: Cluster, error: Exception, failu
     assert len(cluster.effects("model")) == 4
 
 
+def test_usage_of_a_try_that_times_out_is_counted(cluster: Cluster) -> None:
+    expert = create_expert(cluster)
+    agent = create_agent(cluster, [("ask", {})], "done")
+
+    @agent.tool
+    async def ask(context: RunContext) -> None:
+        await expert.run("why?", usage=context.usage)
+        await asyncio.sleep(1_000)
+
+    assert measure(cluster, lambda usage: agent.run("go", usage=usage), TimeoutError) == (2, 1)
+
+
 def test_usage_before_a_model_retry_is_counted(cluster: Cluster) -> None:
     expert, agent = create_expert(cluster), create_agent(cluster, [("ask", {})], "done")
 

@@ -50,7 +50,7 @@ def _parse_retry_after_s(error: Exception) -> float:
     """Read the header. A date is compared with the cluster's clock, which the timer of the retry follows."""
     with contextlib.suppress(AttributeError, KeyError, TypeError, ValueError, OverflowError):
         text = _read_response(error, "headers")["retry-after"].strip()
-        if text.isdecimal():
+        if text.replace(".", "", 1).isdecimal():
             return float(text)
         due = parsedate_to_datetime(text)
         return max(0.0, (due.replace(tzinfo=due.tzinfo or UTC) - current().now()).total_seconds())

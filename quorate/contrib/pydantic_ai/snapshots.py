@@ -3,12 +3,15 @@
 import contextlib
 import dataclasses
 import functools
+import os
 import warnings
 from collections import deque
 from collections.abc import Iterator, Mapping
 from enum import Enum
 from hashlib import blake2b
+from types import MethodType
 from typing import Any
+from uuid import UUID
 
 from quorate.context import current
 from quorate.conversion.codec import list_parts
@@ -16,13 +19,17 @@ from quorate.conversion.plain import ConversionError
 from quorate.conversion.untyped import encode_untyped
 from quorate.node.workers.workflows.development import warn_of_changed_arguments
 
+OBJECT_DEPTH = 3
+"""How many plain objects are followed in a chain such as `order.customer.account`."""
+_RESOURCE_METHODS = ("close", "aclose", "__exit__", "__aexit__")
+
 
 def digest(value: object) -> str:
     return blake2b(take_snapshot(value).encode(), digest_size=8).hexdigest()
 
 
 def take_snapshot(value: Any, ancestors: tuple[int, ...] = ()) -> str:
-    """Describe the data in a value, in the same way in every process. Of a client, only the class is described."""
+    """Describe the data in a value, in the same way in every process. See `_identify` for other objects."""
     if value is None or type(value) in (str, int, bool, bytes):
         return repr(value)
     if id(value) in ancestors:
@@ -40,7 +47,46 @@ def take_snapshot(value: Any, ancestors: tuple[int, ...] = ()) -> str:
     try:
         return repr(encode_untyped(value))
     except ConversionError:
-        return type(value).__name__
+        return _identify(value, path, OBJECT_DEPTH)
+
+
+def _identify(value: Any, path: tuple[int, ...], depth: int) -> str:
+    """Describe which object a plain one is, by its class and by the texts and IDs in its public attributes.
+
+    Its other attributes, such as counters and caches, may change without making it another customer or tenant. A client
+    that can be closed has only its class, because its credentials and sessions differ between processes.
+    """
+    name = type(value).__name__
+    if isinstance(value, os.PathLike):
+        return repr(os.fspath(value))
+    if isinstance(value, str | int):
+        return f"{value}"
+    if isinstance(value, functools.partial):
+        return take_snapshot([value.args, value.keywords], path)
+    if isinstance(value, MethodType):
+        return take_snapshot(value.__self__, path)
+    if not depth or isinstance(value, type) or any(hasattr(type(value), method) for method in _RESOURCE_METHODS):
+        return name
+    parts = []
+    for key, part in sorted(_list_attributes(value).items()):
+        if isinstance(part, str | UUID | Enum) or (type(part) is int and (key in ("id", "pk") or key.endswith("_id"))):
+            parts.append(f"{key}:{take_snapshot(part, path)}")
+        elif hasattr(part, "__dict__") and id(part) not in path:
+            inner = _identify(part, (*path, id(part)), depth - 1)
+            if inner != type(part).__name__:  # A client may have been created lazily.
+                parts.append(f"{key}:{inner}")
+    return f"{name}({','.join(parts)})" if parts else name
+
+
+def _list_attributes(value: object) -> dict[str, Any]:
+    """Return the stored attributes that are public, or that a property of the same name exposes."""
+    cls, attributes = type(value), {}
+    for name in (*getattr(value, "__dict__", ()), *getattr(cls, "__slots__", ())):
+        declared = getattr(cls, name.lstrip("_"), None)
+        is_public = not name.startswith("_") or isinstance(declared, property)
+        if is_public and not isinstance(declared, functools.cached_property):
+            attributes[name] = getattr(value, name, None)
+    return attributes
 
 
 def list_data(value: Any) -> Mapping[Any, Any] | None:
@@ -65,8 +111,9 @@ def _is_same(part: object, default: object) -> bool:
 def snapshot_deps(deps: object) -> str:
     """Describe the data in `deps`. If it is a plain object, that is the data in its public attributes."""
     cls = type(deps)
-    if isinstance(deps, Enum) or list_parts(deps) is not None or (snapshot := take_snapshot(deps)) != cls.__name__:
-        return take_snapshot(deps)
+    snapshot = take_snapshot(deps)
+    if list_parts(deps) is not None or snapshot.partition("(")[0] != cls.__name__:
+        return snapshot
     names = [*getattr(deps, "__dict__", ()), *getattr(cls, "__slots__", ())]
     public = [name for name in names if not name.startswith("_")]
     stored = [name for name in public if not isinstance(getattr(cls, name, None), functools.cached_property)]

@@ -19,7 +19,7 @@ from quorate.contrib.pydantic_ai.determinism import ENVIRONMENT
 from quorate.contrib.pydantic_ai.identity import TOOL_CALLS, find_context
 from quorate.contrib.pydantic_ai.retries import classify_error
 from quorate.contrib.pydantic_ai.snapshots import warn_of_changed_deps
-from quorate.contrib.pydantic_ai.usage import Ledger, attach_usage, find_ledger
+from quorate.contrib.pydantic_ai.usage import Ledger, attach_usage, find_ledger, take_usage
 from quorate.scheduling.model.declaration import NAME_MAX
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.outcomes import Snooze
@@ -124,10 +124,10 @@ class _StepOperation:
             recorded = {"result": self.operation.result_codec.dump(result)}
         except Snooze:  # It records no error, so its usage is left to the next try that ends.
             raise
-        except Exception as error:
-            attach_usage(error, ledger.take(call))
+        except BaseException as error:  # A timeout arrives as a cancellation.
+            attach_usage(error, take_usage(ledger, call))
             raise
-        usage = ledger.take(call)
+        usage = take_usage(ledger, call)
         return recorded | {"usage": usage} if usage else recorded
 
     def _name_step(self, params: Any) -> str:

@@ -20,6 +20,7 @@ from typing import Any
 from pydantic_ai import RunUsage, _usage_reservations
 from pydantic_ai.durable_exec import JSON_CODEC
 
+from quorate.context import current
 from quorate.node.workers.errors import flatten_group
 from quorate.node.workers.workflows.body import Body
 from quorate.scheduling.model.journal import Ended
@@ -110,7 +111,14 @@ class Ledger:
         return json.dumps(JSON_CODEC.dump(RunUsage, usage))
 
 
-def attach_usage(error: Exception, usage: str) -> None:
+def take_usage(ledger: Ledger, call: Call) -> str:
+    """Return the usage that the ending try must record. It is kept if a timeout replaces the try's own outcome."""
+    usage = ledger.take(call)
+    current()._timeout_attributes = {_ATTRIBUTE: usage} if usage else None
+    return usage
+
+
+def attach_usage(error: BaseException, usage: str) -> None:
     """Make usage a part of the recorded error. If a group contains `Fail` or `RetryAfter`, that member is recorded."""
     for each in (error, *flatten_group(error)):
         if usage or _ATTRIBUTE in vars(each):
