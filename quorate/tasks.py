@@ -452,6 +452,8 @@ class HandlerOptions(SharedOptions, total=False):
         check: Predicate that decides whether an attempt may resume from a checkpoint's state.
         checkpoint_interval: Time after which `Context.checkpoint_due` becomes true.
         idempotent: Whether running the same task twice is harmless.
+        compensates: Whether the handler undoes work. If it has run as the `on_failure` handler of a workflow, a retry
+            cannot resume that workflow, and needs `rerun`.
         version: Version of the handler. A rollout decides which version each task uses.
         cron: Run the handler on a schedule: a rule such as "0 9 * * *" (in UTC), a `Cron` with further options, or a
             list of them. The schedule exists for as long as the code of a peer declares it.
@@ -465,6 +467,7 @@ class HandlerOptions(SharedOptions, total=False):
     check: Callable[[Any], bool]
     checkpoint_interval: Duration
     idempotent: bool
+    compensates: bool
     version: str
     cron: CronOption
     compare_arguments: bool
@@ -474,7 +477,7 @@ _OPTION_TYPES: dict[str, tuple[Any, str]] = {
     "retry": (Retry | Mapping, "a policy such as quorate.Retry(max=3)"),
     "breaker": (Breaker, "a rule such as quorate.Breaker(failures=5)"),
     "priority": (int, "an integer from -100 to 100"),
-    **dict.fromkeys(("idempotent", "compare_arguments"), (bool, "True or False")),
+    **dict.fromkeys(("idempotent", "compensates", "compare_arguments"), (bool, "True or False")),
     "version": (str, 'a string such as "2"'),
     "queue": (str, "a name"),
     "on_failure": (Mapping, "a call such as cleanup.request()"),
@@ -483,7 +486,9 @@ _OPTION_TYPES: dict[str, tuple[Any, str]] = {
 _REQUEST_OPTIONS = (SharedOptions.__optional_keys__ | {"expires"}) - {"queue", "priority", "timeout", "retry"}
 """The options that are validated as part of a task request."""
 
-_PLAIN_OPTIONS = {"isolation", "queue", "priority", "breaker", "idempotent", "version", "compare_arguments"}
+_PLAIN_OPTIONS = {
+    "isolation", "queue", "priority", "breaker", "idempotent", "compensates", "version", "compare_arguments",
+}  # fmt: skip
 """The options that `Handler` takes unchanged."""
 
 

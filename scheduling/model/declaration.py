@@ -83,6 +83,7 @@ class Declaration(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
     """The result of `digest_types`."""
     signals: SignalTypes | None = None
     """The signals that any version of a workflow declares, or None if they are unknown."""
+    compensates: bool = False
 
     def of_version(self, version: str) -> "Declaration":
         """Return the declaration with the signature of one version. "" selects the oldest version."""

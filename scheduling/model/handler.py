@@ -106,6 +106,8 @@ class Handler:
     is_workflow: bool = False
     compare_arguments: bool = True
     """Whether the replay of a workflow must repeat the arguments of its recorded calls of this handler."""
+    compensates: bool = False
+    """Whether the handler undoes the work of a workflow whose failure handler it is."""
     local_types: Mapping[str, Any] = field(default_factory=dict, repr=False)
     """The types defined in an enclosing function, which annotations written as strings may refer to."""
 

@@ -573,6 +573,29 @@ def test_ignored_child_workflow_keeps_its_journal_for_as_long_as_its_failure(clu
     assert (shop.shipped, shop.charges) == ([1], {1: 1})
 
 
+@pytest.mark.quorate(peers=1)
+@pytest.mark.parametrize("is_child", [False, True])
+@pytest.mark.parametrize("refunds", [False, True])
+def test_workflow_is_resumed_unless_its_failure_handler_compensates(
+    cluster: Cluster, shop: Shop, refunds: bool, is_child: bool
+) -> None:
+    @quorate.task("shop.give_up", compensates=refunds)
+    def give_up() -> None:
+        shop.charges[1] -= refunds
+
+    order = shop.plain.options(on_failure=give_up.request())
+
+    @quorate.workflow("shop.parent")
+    def parent(number: int) -> None:
+        order.submit(number).result()
+
+    cluster.register(give_up, parent)
+    (parent if is_child else order).submit(1).exception()
+    assert cluster.bulk.preview("retry", all=True).reasons == ({"not_retryable": 1} if refunds else {})
+    assert shop.repair() == (not refunds, refunds, {})
+    assert (shop.shipped, shop.charges) == ([1], {1: 1})
+
+
 # --- the retention of children
 
 

@@ -217,6 +217,9 @@ def _start_failure_handler(store: Store, task: Task, error: TaskError) -> None:
     task.failures = task.pending_dependencies = 0
     transitions.hand_over_signals(store, task, State.FAILED)
     journals.close(store, task, has_succeeded=False)
+    declared = store.declaration_of(task.current_handler)
+    if runtime.has_journal and declared is not None and declared.compensates:
+        runtime.obstacle, runtime.repeated_workflows = "compensated", ()
     task.state, task.reason = State.READY, ""
     transitions.end_attempt(store, task, "failing", error.type)
 
