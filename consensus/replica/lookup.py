@@ -5,6 +5,7 @@ instead. It adds the results to the proposed command, together with the log inde
 """
 
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from itertools import accumulate, pairwise
 from typing import NamedTuple
 
@@ -208,7 +209,8 @@ def look_up_retry(replica: Replica, task: Task, *, rerun: bool) -> RetryTask:
         _find_newest_seq(replica, task),
         reruns,
         _is_replaced(replica, task),
-        _find_abandoning_workflow(replica, task),
+        _find_caller(replica, task, partial(_cannot_resume, replica)),
+        _find_caller(replica, task, lambda workflow: workflow.id in machine.tasks),
     )
 
 
@@ -261,13 +263,17 @@ def _is_replaced(replica: Replica, task: Task) -> bool:
     return False
 
 
-def _find_abandoning_workflow(replica: Replica, task: Task) -> TaskId | None:
-    """Return the outermost caller that cannot be resumed. A compensation is exempt, because no rerun repeats it."""
+def _cannot_resume(replica: Replica, workflow: Task) -> bool:
+    return workflow.state in (State.FAILED, State.CANCELLED) and bool(replica.machine.find_obstacle(workflow))
+
+
+def _find_caller(replica: Replica, task: Task, prevents_retry: Callable[[Task], bool]) -> TaskId | None:
+    """Return the outermost caller that prevents a retry. A compensation is exempt, because no rerun repeats it."""
     found = None
     for call, workflow in _list_callers(replica, task):
         if call.runtime is not None and call.runtime.is_compensation:
             break
-        if workflow.state in (State.FAILED, State.CANCELLED) and replica.machine.find_obstacle(workflow):
+        if prevents_retry(workflow):
             found = workflow.id
     return found
 

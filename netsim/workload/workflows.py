@@ -44,6 +44,7 @@ FINAL_REJECTIONS = (
     "already_rerun",
     "call_replaced",
     "call_abandoned",
+    "workflow_running",
 )
 RERUN_DELAYS_S = (0.0, 0.0, 2.0)
 """The first two requests for a rerun are concurrent, usually through different peers."""

@@ -37,6 +37,7 @@ REASON_DESCRIPTIONS: Final = {
     "already_rerun": "already run again",
     "superseded_task": "debounced, and superseded by a newer task",
     "call_abandoned": "a call of a workflow that cannot be resumed; run that workflow again",
+    "workflow_running": "a call of a workflow that has not ended, and may still handle the error",
     "call_replaced": "a call of a workflow that has been run again",
     "children_running": "some calls are still being cancelled; repeat the action later",
     "dependency_lost": "a dependency is no longer retained",

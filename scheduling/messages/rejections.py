@@ -247,6 +247,10 @@ MESSAGES: Final[Mapping[str, str]] = {
     ),
     "version_mismatch.config": "config {name!r} has version {actual}, expected {expected}",
     "window": "operation {number} is {limit} or more ahead of the peer's oldest pending operation; retry later",
+    "workflow_running": (
+        "cannot retry the call {task} alone, because its workflow {workflow} has not ended and may still handle the "
+        "error; wait for that workflow, and retry it if it fails"
+    ),
     "wrong_shard.group": "another Raft group serves shard {shard!r}; see docs/operations/sharding.md",
     "wrong_shard.new": ("the new default shard {shard!r} has not yet reached all other shards; retry shortly"),
 }

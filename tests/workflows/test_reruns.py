@@ -596,6 +596,37 @@ def test_workflow_is_resumed_unless_its_failure_handler_compensates(
     assert (shop.shipped, shop.charges) == ([1], {1: 1})
 
 
+@pytest.mark.quorate(peers=1)
+@pytest.mark.parametrize("inner", ["call", "workflow"])
+def test_call_is_not_retried_while_its_saga_compensates(cluster: Cluster, shop: Shop, inner: str) -> None:
+    @quorate.workflow("shop.deliver")
+    def deliver() -> None:
+        shop.ship(1)
+
+    @quorate.workflow("shop.refund")
+    def refund() -> None:
+        quorate.sleep(HOUR / 2)
+        shop.charge(1, -1)
+
+    @quorate.workflow("shop.outer")
+    def outer() -> None:
+        with quorate.saga() as undo:
+            undo(refund)
+            shop.charge(1, 1)
+            deliver() if inner == "workflow" else shop.ship(1)
+
+    cluster.register(deliver, refund, outer)
+    running = outer.submit()
+    cluster.run(60)
+    shop.is_up = True
+    (call,) = cluster.tasks(handler="shop.ship")
+    with pytest.raises(quorate.ConflictError, match=f"its workflow {running.id} has not ended"):
+        cluster.retry(call.id)
+    assert cluster.bulk.preview("retry", parent=running.id).reasons == {"workflow_running": 1}
+    assert shop.repair() == (0, 1, {})
+    assert (shop.shipped, shop.charges) == ([1], {1: 1})
+
+
 # --- the retention of children
 
 

@@ -55,6 +55,11 @@ def plan_retry(store: Store, command: RetryTask) -> RetryPlan:
     namespaces.check_open(store, task.namespace)
     if command.is_replaced:
         raise Rejection("call_replaced", task=task.id)
+    if command.awaited_by is not None:
+        # The workflow's journal has the error, so it may still compensate the call or make another one.
+        if command.awaited_by not in store.tasks.records:
+            raise Rejection("stale_lookup")
+        raise Rejection("workflow_running", task=task.id, workflow=command.awaited_by)
     if command.abandoned_by is not None:
         raise Rejection("call_abandoned", task=task.id, workflow=command.abandoned_by)
     _check_superseded(store, task, command)

@@ -256,3 +256,5 @@ class RetryTask(LogStruct, frozen=True, tag="retry"):
     """Whether the task is a call of a workflow whose rerun makes that call anew."""
     abandoned_by: TaskId | None = None
     """The workflow that has received the task's error, directly or through child workflows, and cannot be resumed."""
+    awaited_by: TaskId | None = None
+    """The workflow that has received the task's error in the same way, and is unfinished."""
