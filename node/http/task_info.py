@@ -151,6 +151,7 @@ def render_workflow(task: Task, machine: StateMachine) -> WorkflowInfo | None:
             dropped_signals=runtime.dropped_signals,
             rerun_as=runtime.rerun_as or None,
             rerun_of=runtime.rerun_of or None,
+            consumed_signals=runtime.consumed_signals,
         )
     return WorkflowInfo(
         None if task.state is State.READY else record.waiting_for,
@@ -166,6 +167,7 @@ def render_workflow(task: Task, machine: StateMachine) -> WorkflowInfo | None:
         is_waiting=machine.workflows.is_waiting(task),
         rerun_as=runtime.rerun_as or None,
         rerun_of=runtime.rerun_of or None,
+        consumed_signals=runtime.consumed_signals,
     )
 
 

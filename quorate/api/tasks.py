@@ -527,6 +527,8 @@ class WorkflowInfo(msgspec.Struct):
             `answered`, `interrupted`, `signal_withdrawn`, `journal_lost` or `child`. Otherwise null.
         rerun_as: ID of the workflow that runs this failed one again from the start.
         rerun_of: ID of the failed workflow that this one runs again.
+        consumed_signals: Number of signals and updates that the failed workflow had finished with. A run from the start
+            does not receive them again.
     """
 
     waiting_for: str | None = None
@@ -543,6 +545,7 @@ class WorkflowInfo(msgspec.Struct):
     obstacle: str | None = None
     rerun_as: str | None = None
     rerun_of: str | None = None
+    consumed_signals: int = 0
 
 
 class TaskInfo(msgspec.Struct):

@@ -137,6 +137,7 @@ RUNTIME_FIELDS: Final[FieldDeclarations] = {
     "is_ignored": (Size.FIXED, Visibility.READER),
     "is_compensation": (Size.FIXED, Visibility.READER),
     "caller_reruns": (Size.FIXED, Visibility.READER),
+    "consumed_signals": (Size.FIXED, Visibility.READER),
     "key_turn": (Size.FIXED, Visibility.READER),
     "successor_seq": (Size.FIXED, Visibility.READER),
     "failed_calls": (Size.SMALL, Visibility.READER),

@@ -83,6 +83,12 @@ def links_of(handle: quorate.Handle[Any]) -> tuple[str | None, str | None]:
     return workflow.rerun_of, workflow.rerun_as
 
 
+def count_consumed(handle: quorate.Handle[Any]) -> int:
+    workflow = handle.info().workflow
+    assert workflow is not None
+    return workflow.consumed_signals
+
+
 def test_one_bulk_action_resumes_some_workflows_and_runs_the_others_again(cluster: Cluster, shop: Shop) -> None:
     for order in range(6):
         (shop.plain if order % 3 else shop.saga).submit(order)
@@ -403,8 +409,10 @@ def test_rerun_does_not_apply_an_answered_update_again(cluster: Cluster, shop: S
         shop.sell(request.value)
 
     cluster.register(entity)
-    assert entity.submit().update(deposit, 5) == 5
+    failed = entity.submit()
+    assert failed.update(deposit, 5) == 5
     assert shop.repair() == (0, 1, {})
+    assert count_consumed(failed) == 1
     assert shop.shipped == []
 
 
@@ -625,6 +633,26 @@ def test_call_is_not_retried_while_its_saga_compensates(cluster: Cluster, shop: 
     assert cluster.bulk.preview("retry", parent=running.id).reasons == {"workflow_running": 1}
     assert shop.repair() == (0, 1, {})
     assert (shop.shipped, shop.charges) == ([1], {1: 1})
+
+
+@pytest.mark.quorate(peers=1)
+@pytest.mark.parametrize("second", [ITEM, CHECKOUT], ids=["one-name", "two-names"])
+def test_rerun_warns_about_an_approval_that_it_does_not_receive(cluster: Cluster, shop: Shop, second: Any) -> None:
+    @quorate.workflow("shop.approved")
+    def approved() -> int:
+        shop.charge(ITEM.get(), 0)
+        return shop.sell(second.get())
+
+    cluster.register(approved)
+    failed = approved.submit()
+    failed.signal(ITEM, 1)
+    failed.signal(second, 2)
+    failed.exception()
+    shop.is_up = True
+    run = cluster.retry(failed.id, rerun=True)
+    cluster.run(HOUR)
+    is_omitted = second is ITEM
+    assert (count_consumed(failed), len(run.warnings), shop.shipped) == ((1, 1, []) if is_omitted else (0, 0, [2]))
 
 
 # --- the retention of children

@@ -84,6 +84,18 @@ def list_unfinished_signals(store: Store, task: TaskId) -> list[Signalled]:
     if record is None:
         return []
     found = read_signals(store, record)
+    signals = _select_unfinished(found) | found.unread
+    calls = {entry.event.call for entry in found.entries if isinstance(entry.event, Called)}
+    if all(position in signals or signal.child in calls for position, signal in found.read.items()):
+        # The rerun repeats every call, so its own children send their signals again.
+        signals = {position: signal for position, signal in signals.items() if signal.child not in calls}
+    return [
+        replace(signal, backlog_number=0) for _, signal in sorted(signals.items(), key=_by_arrival) if not signal.update
+    ]
+
+
+def _select_unfinished(found: JournalSignals) -> dict[int, Signalled]:
+    """Select the signals that the function has read, but has not finished with."""
     # A function that was ended before it could report was working on the latest signal of each name.
     latest = tuple({signal.name: position for position, signal in found.read.items()}.values())
     unfinished = latest
@@ -92,14 +104,13 @@ def list_unfinished_signals(store: Store, task: TaskId) -> list[Signalled]:
             unfinished = entry.event.unfinished_signals
         elif isinstance(entry.event, Retried):
             unfinished = latest
-    signals = {position: found.read[position] for position in unfinished if position in found.read} | found.unread
-    calls = {entry.event.call for entry in found.entries if isinstance(entry.event, Called)}
-    if all(position in signals or signal.child in calls for position, signal in found.read.items()):
-        # The rerun repeats every call, so its own children send their signals again.
-        signals = {position: signal for position, signal in signals.items() if signal.child not in calls}
-    return [
-        replace(signal, backlog_number=0) for _, signal in sorted(signals.items(), key=_by_arrival) if not signal.update
-    ]
+    return {position: found.read[position] for position in unfinished if position in found.read}
+
+
+def _count_consumed(found: JournalSignals) -> int:
+    """Count the signals and updates that a rerun would not receive again, other than those from its own children."""
+    unfinished = _select_unfinished(found)
+    return sum([bool(each.update) or not (at in unfinished or each.child) for at, each in found.read.items()])
 
 
 def find_receiver(store: Store, task: Task | NewTask, ending: TaskId) -> TaskId | None:
@@ -178,6 +189,9 @@ def hand_over(store: Store, task: Task, record: WorkflowRecord, state: State) ->
         passed = dropped | passed
     else:
         runtime_of(task).dropped_signals = len(dropped)
+
+    if state is State.FAILED:
+        runtime_of(task).consumed_signals = _count_consumed(found)
 
     for signal in found.read.values():
         updates.settle(store, signal.update, "unanswered", str(state))

@@ -171,7 +171,7 @@ def reset_for_retry(task: Task) -> None:
     if runtime is not None:
         runtime.failing, runtime.snoozes, runtime.dropped_signals, runtime.next_run = False, 0, 0, ""
         runtime.handled = runtime.handling_error = runtime.throttle = runtime.stalled_age = None
-        runtime.is_cancelling, runtime.unread_signals = False, 0
+        runtime.is_cancelling, runtime.unread_signals, runtime.consumed_signals = False, 0, 0
         runtime.journal_length, runtime.progress = 0, None
         runtime.island_stamp = runtime.expires_at_ms = runtime.expires_at_age = 0
         runtime.failed_calls, runtime.key_turn = (), 0

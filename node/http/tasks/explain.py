@@ -281,6 +281,8 @@ class _Explainer:
         elif self.advice.obstacle:
             yield f"it cannot be resumed, because {OBSTACLES[self.advice.obstacle]}"
             yield f'run it again from the start with POST /v1/tasks/{task.id}/retry and {{"rerun": true}}'
+            if consumed := runtime.consumed_signals:
+                yield f"the new run will not receive the {consumed:,} of its messages that it had finished with"
         else:
             yield f"retry it with POST /v1/tasks/{task.id}/retry"
 
