@@ -57,7 +57,7 @@ class RowRenewer:
     def _advance(self, renewal: RowRenewal) -> None:
         replica, number = self._replica, renewal.number
         if number not in self._remaining:
-            self._remaining[number] = self._list_tasks(renewal)
+            self._remaining[number] = [renewal.task] if renewal.successor_seq else self._list_calls(renewal)
         remaining, deadline = self._remaining[number], replica.now() + PROPOSAL_TIMEOUT_S
         task = None
         while remaining and (task := self._find_ended(remaining[-1])) is None:
@@ -74,7 +74,7 @@ class RowRenewer:
     def _find_ended(self, task: TaskId) -> Task | None:
         return None if task in self._replica.machine.tasks else self._replica.find(task)
 
-    def _list_tasks(self, renewal: RowRenewal) -> list[TaskId]:
+    def _list_calls(self, renewal: RowRenewal) -> list[TaskId]:
         """List the calls that a retry of the workflow could continue, unless their rows are newer than its own."""
         workflow = self._replica.find(renewal.task)
         if workflow is None:

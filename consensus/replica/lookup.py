@@ -117,7 +117,8 @@ def _note_superseded(replica: Replica, task: NewTask) -> NewTask:
     """Name the failed task that a debounced one supersedes, so that the cluster rejects its retry."""
     key = unique_key_of(task)
     last = None if key is None else replica.ports.history.find_unique_key(key)
-    return msgspec.structs.replace(task, supersedes=last.id) if last and last.state is State.FAILED else task
+    is_superseded = last is not None and last.state is State.FAILED and _is_debounced(last)
+    return msgspec.structs.replace(task, supersedes=last.id if last and is_superseded else None)
 
 
 def check_dependency_scopes(

@@ -12,10 +12,11 @@ from quorate.scheduling.model.types import MAX_FAILED_CALLS, FailedCall
 
 
 def is_open_failure(task: Task) -> bool:
-    """Return whether a task has failed, unless it was skipped, passed its error to a workflow or was run again."""
+    """Return whether a task has failed, unless it was skipped, run again, superseded or awaited by a workflow."""
     if task.state is not State.FAILED or is_skipped(task.state, task.reason):
         return False
-    return task.runtime is None or not (task.runtime.failed_while_awaited or task.runtime.rerun_as)
+    runtime = task.runtime
+    return runtime is None or not (runtime.failed_while_awaited or runtime.rerun_as or runtime.successor_seq)
 
 
 def has_failed_for_caller(task: Task) -> bool:

@@ -286,7 +286,7 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False, forbid_unknown_f
     key_turn: Count = 0
     """The task's position among those that wait for its unique key, or 0 if it does not wait."""
     successor_seq: Count = 0
-    """The `seq` of a later task that was submitted with the unique key while this one was unfinished."""
+    """The `seq` of a later task that was submitted with the unique key of this debounced one, and supersedes it."""
     is_ignored: bool = False
     """Whether the task is a child whose workflow has returned or restarted without reading its outcome."""
     is_compensation: bool = False

@@ -252,6 +252,7 @@ def test_debounced_task_is_not_retried_after_a_newer_one(cluster: Cluster, shop:
         assert cluster.bulk.purge(state="succeeded").done == 1
     assert shop.repair() == (int(newer == "failed"), 0, {"superseded_task": 1})
     assert shop.shipped == ([] if newer == "cancelled" else [2])
+    assert not list(cluster.tasks(open_failures=True))
 
 
 def test_latest_debounced_task_can_be_retried_for_as_long_as_it_is_retained(cluster: Cluster, shop: Shop) -> None:

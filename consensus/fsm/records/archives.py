@@ -62,3 +62,5 @@ class RowRenewal(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_
     """Tells the renewal from a later one for the same task."""
     since_age: Instant | None = None
     """The `ended_age` of the oldest row that the unfinished workflow may need, or None once the renewal is due."""
+    successor_seq: Count = 0
+    """If not 0, the task itself needs a new row, which says that the task with this `seq` has superseded it."""

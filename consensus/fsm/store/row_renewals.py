@@ -2,7 +2,7 @@
 
 Rows expire in the order in which they were written, and a call normally ends before its workflow. The leader therefore
 *renews* the calls that a retry would continue: it copies each one to a new row (`leader/row_renewals.py`). A renewed
-workflow has its own calls renewed in turn.
+workflow has its own calls renewed in turn. A failed debounced task is renewed once to mark it as superseded.
 
 Invariants:
 - While a workflow is unfinished, its calls are renewed whenever half of their retention period has passed.
@@ -42,11 +42,17 @@ def schedule(store: Store, workflow: TaskId, since_age: int) -> None:
 def renew_calls(store: Store, task: Task) -> None:
     """Renew the calls of a task that has a new row, if it is a workflow that a retry would resume."""
     runtime = task.runtime
-    can_resume = runtime is not None and runtime.has_journal and not runtime.obstacle
+    can_resume = runtime is not None and runtime.has_journal and not (runtime.obstacle or runtime.successor_seq)
     if can_resume and task.is_failure and task.state is not SUCCEEDED:
         store.row_renewals.put(RowRenewal(task.id, store.next_ticket()))
     else:
         cancel(store, task.id)
+
+
+def supersede(store: Store, failed: TaskId, successor: Task) -> None:
+    """Close the failure of a debounced task, which cannot be retried now that a newer one has its unique key."""
+    if failed not in store.tasks.records:
+        store.row_renewals.put(RowRenewal(failed, store.next_ticket(), successor_seq=successor.seq))
 
 
 def cancel(store: Store, task: TaskId) -> None:

@@ -196,6 +196,8 @@ def renew_row(store: Store, command: RenewRow) -> None:
     is_recent = retention.find_floor(store, retention.current_age(store)).retains(task)
     if task.is_failure and is_recent and retention.is_retained(store, retention.footprint_of(task)):
         archive.check_restored(store, task)
+        if (renewal := store.row_renewals.records.get(task.id)) is not None and renewal.successor_seq:
+            runtime_of(task).successor_seq = renewal.successor_seq
         transitions.renew_failure(store, task)
 
 

@@ -25,7 +25,7 @@ from quorate.consensus.fsm.records.keys import KeyUse, name_superseded
 from quorate.consensus.fsm.resources import namespaces
 from quorate.consensus.fsm.resources.configs import validate_config_reference
 from quorate.consensus.fsm.resources.priority import propagate_urgency, update_boost
-from quorate.consensus.fsm.store import archive
+from quorate.consensus.fsm.store import archive, row_renewals
 from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.journals import mark_workflow
 from quorate.consensus.fsm.store.ownership import check_owned
@@ -412,6 +412,7 @@ def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ..
         postpone(store, task, new.waited_ms)
     if new.supersedes is not None:  # The record outlasts this task, which may expire or be purged before the failure.
         archive.put(store, name_superseded(new.supersedes), task.namespace, new.supersedes, b"", is_failure=True)
+        row_renewals.supersede(store, new.supersedes, task)
     return task
 
 

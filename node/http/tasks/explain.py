@@ -275,7 +275,6 @@ class _Explainer:
             yield f"it was run again from the start as {runtime.rerun_as}"
         elif self.advice.is_superseded:
             yield "it cannot be retried, because it is debounced and a newer task has had its unique key"
-            yield "purge it to dismiss the failure"
         elif self.advice.failed_workflow:
             yield f"retry its workflow with POST /v1/tasks/{self.advice.failed_workflow}/retry"
         elif self.advice.obstacle:

@@ -139,6 +139,5 @@ _CONFLICT_HINTS = {
     "version_mismatch": "Run `quorate kv get KEY` to see the current version.",
     "not_retryable": "Add --rerun, after checking that it is safe to repeat the calls that have succeeded.",
     "already_rerun": "Inspect the new run with `quorate task show`, and retry that one if it has failed too.",
-    "superseded_task": "To dismiss the failure, run `quorate task bulk purge --id ID`.",
 }
 """Hints for HTTP 409 responses, by problem kind."""

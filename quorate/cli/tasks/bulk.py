@@ -24,7 +24,7 @@ _SELECTION = (
     click.option("--yes", type=click.IntRange(0), metavar="COUNT", help="Confirm a change of up to COUNT tasks."),
 )
 SAMPLE_COLUMNS = ("id", "state", "handler", "namespace", "queue")
-_REMEDIES = {"not_retryable": " with --rerun", "superseded_task": "; purge such tasks to dismiss their failures"}
+_REMEDIES = {"not_retryable": " with --rerun"}
 
 
 @click.group(cls=ClientGroup)
