@@ -43,6 +43,7 @@ REASON_DESCRIPTIONS: Final = {
     "dependency_lost": "a dependency is no longer retained",
     "unique_key_taken": "a task with the same unique key depends on it",
     "namespace_closed": "the namespace is closed",
+    "not_ended": "has not ended; cancel it first",
     "needed": "an unfinished task depends on it",
     "descendant_not_ended": "a descendant of the workflow has not ended",
     "forbidden": "a descendant of the workflow is outside your namespaces",

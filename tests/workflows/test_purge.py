@@ -7,7 +7,7 @@ import pytest
 import quorate
 from quorate.consensus.protocol.commands import PurgeTasks, Unknown
 from quorate.node.http.gateway import PeerGateway
-from quorate.node.http.tasks import purge
+from quorate.node.http.tasks import bulk, purge
 from quorate.testing import Cluster
 
 pytestmark = pytest.mark.sampled
@@ -111,4 +111,41 @@ def test_descendant_is_purged_although_its_parent_is_gone(cluster: Cluster) -> N
     workflow = run(cluster)
     cluster.bulk.purge(handler="purge.spawn")
     assert cluster.bulk.purge(ids=[workflow]).descendants == 4
+    assert list_handlers(cluster) == []
+
+
+@pytest.mark.quorate(peers=1)
+@pytest.mark.parametrize("batch_size", [2, 200])
+def test_purge_reports_the_unfinished_matches(
+    cluster: Cluster, batch_size: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(bulk, "BATCH_SIZE", batch_size)
+    ids = [leaf.options(held=is_held).submit().id for is_held in (True, False, True, True, True, False, False, True)]
+    cluster.run(60)
+    selections: list[dict[str, Any]] = [{"handler": "purge.leaf"}, {"ids": ids}]
+    for selection in selections:
+        preview = cluster.bulk.preview("purge", **selection)
+        assert (preview.matched, preview.done, preview.reasons) == (8, 3, {"not_ended": 5})
+    assert cluster.bulk.preview("purge", ended_before=cluster.wall_time).reasons == {}
+    report = cluster.bulk.purge(handler="purge.leaf")
+    assert (report.done, report.reasons, list_handlers(cluster)) == (3, {"not_ended": 5}, ["leaf"] * 5)
+
+
+@pytest.mark.quorate(peers=1)
+@pytest.mark.parametrize(("filters", "done"), [({"search": "order-1"}, 1), ({"handler": "purge.saga"}, 3)])
+def test_purge_of_a_workflow_includes_its_reruns(cluster: Cluster, filters: dict[str, Any], done: int) -> None:
+    @quorate.workflow("purge.saga")
+    def saga() -> None:
+        with quorate.saga() as undo:
+            undo(leaf)
+            raise ConnectionError
+
+    cluster.register(saga)
+    handle = saga.options(key="order-1").submit()
+    for _ in range(2):
+        handle.exception()
+        handle = handle.retry(rerun=True)
+    handle.exception()
+    preview, report = cluster.bulk.preview("purge", **filters), cluster.bulk.purge(**filters)
+    assert (preview.done, preview.descendants) == (report.done, report.descendants) == (done, 6 - done)
     assert list_handlers(cluster) == []

@@ -291,11 +291,15 @@ class _BulkAction:
 
     async def _find_matches(self, limit: int) -> list[Task]:
         service, task_filter, window, states = self.service, self.filter, self.window, ACTIONS[self.body.action].states
+        is_purge = self.body.action == "purge"
         if task_filter.ids is not None:
             found = filter(None, map(service.peer.find, task_filter.ids))
-            matching = [task for task in found if window.above < task.seq < window.below and task.state in states]
+            matching = [task for task in found if window.above < task.seq < window.below]
+            matching = [task for task in matching if is_purge or task.state in states]
             matching = [task for task in matching if matches_filter(service.peer.machine, task_filter, task)]
             return sorted(matching, key=lambda task: task.seq, reverse=window.order == "newest")[:limit]
+        if is_purge:
+            return await self.purge.find_matches(window, limit)
         if len(states) == 1:
             task_filter = msgspec.structs.replace(task_filter, state=min(states))
         if states <= TERMINAL_STATES:

@@ -1,8 +1,9 @@
-"""The bulk action `purge`, which deletes finished tasks, and with a workflow all of its descendants.
+"""The bulk action `purge`, which deletes finished tasks, and with a workflow its descendants and its reruns.
 
 Invariants:
 - Nothing below a workflow is deleted with it unless all of its descendants have finished and the caller may purge them.
 - A task is deleted after its descendants, so the repetition of an interrupted purge finds all that are left.
+- A rerun has the arguments of the original, and counts as its descendant.
 - A descendant is counted once, and only if the filter does not select it itself.
 """
 
@@ -10,14 +11,14 @@ import asyncio
 from collections.abc import AsyncIterator, Sequence
 from typing import Final
 
-from quorate.consensus.fsm import LAST_SEQ, TaskFilter
+from quorate.consensus.fsm import LAST_SEQ, SeqRange, TaskFilter
 from quorate.consensus.fsm.store.retention import purge_target
 from quorate.consensus.protocol.commands import Done, PurgeTasks, Refused, Unknown
 from quorate.consensus.replica.keys import build_record_purges
 from quorate.node.admission.errors import ProblemError, problem_from_outcome
 from quorate.node.http.service import HttpService
 from quorate.node.http.task_info import matches_filter
-from quorate.node.http.tasks.search import find_tasks
+from quorate.node.http.tasks.search import find_ended_tasks, find_live_tasks, find_tasks
 from quorate.node.security.authorization import Caller
 from quorate.scheduling.model.task import TERMINAL_STATES, Task, TaskId
 
@@ -50,10 +51,30 @@ class Purge:
         self._timeout_s = timeout_s
         self._counted: set[int] = set()
         """The sequence numbers of the counted descendants that may also descend from a workflow yet to come."""
+        self._unfinished: list[Task] = []
+        self._unscanned_below = LAST_SEQ
+        """The unfinished matches down to this sequence number are in `_unfinished`, so that each is searched once."""
         self._slots = asyncio.Semaphore(CONCURRENT_WORKFLOWS)
+
+    async def find_matches(self, window: SeqRange, limit: int) -> list[Task]:
+        """Return the next matching tasks. The unfinished ones are included, so that the caller learns of them."""
+        ended = await find_ended_tasks(self._service, self._filter, window, limit)
+        if self._filter.state is not None or self._filter.selects_failures:
+            return ended
+        self._unfinished = [task for task in self._unfinished if task.seq < window.below]
+        if len(self._unfinished) < limit and self._unscanned_below:
+            found = await find_live_tasks(self._service, self._filter, min(window.below, self._unscanned_below), limit)
+            self._unfinished += found
+            self._unscanned_below = found[-1].seq if len(found) == limit else 0
+        # The list of ended tasks can be cut short, and the cursor must not pass those that it lacks.
+        unfinished = [task for task in self._unfinished if not ended or task.seq > ended[-1].seq]
+        tasks = {task.id: task for task in (*unfinished, *ended)}
+        return sorted(tasks.values(), key=lambda task: task.seq, reverse=True)[:limit]
 
     async def predict(self, task: Task) -> PurgeResult:
         """Return the result that purging a task would have now."""
+        if task.state not in TERMINAL_STATES:
+            return _build_problem("not_ended", task.id)
         if self._service.peer.machine.is_needed(task.id):
             return _build_problem("needed", task.id)
         unselected = []
@@ -67,17 +88,20 @@ class Purge:
             if not matches_filter(self._service.peer.machine, self._filter, descendant):
                 unselected.append(descendant.seq)
         count = sum([seq not in self._counted for seq in unselected])
-        if task.lineage is not None:
+        if task.lineage is not None or (task.runtime is not None and (task.runtime.rerun_as or task.runtime.rerun_of)):
             self._counted.update(unselected)
         return count
 
     async def apply(self, tasks: Sequence[Task], index: int) -> list[PurgeResult]:
         """Purge tasks that were read at a log index, and return their results in the same order."""
         results: dict[TaskId, PurgeResult] = {}
-        if plain := [task for task in tasks if not _is_workflow(task)]:
+        results |= {
+            task.id: _build_problem("not_ended", task.id) for task in tasks if task.state not in TERMINAL_STATES
+        }
+        if plain := [task for task in tasks if task.id not in results and not _is_workflow(task)]:
             results |= await self._purge_plain(plain, index)
         for has_parent in (True, False):
-            workflows = [task for task in tasks if _is_workflow(task) and (task.lineage is not None) is has_parent]
+            workflows = [task for task in tasks if task.id not in results and (task.lineage is not None) is has_parent]
             outcomes = await asyncio.gather(*[self._purge_workflow(workflow, index) for workflow in workflows])
             results |= zip([workflow.id for workflow in workflows], outcomes, strict=True)
         return [results[task.id] for task in tasks]
@@ -149,6 +173,19 @@ class Purge:
         return current is not None and current.ended_stamp == task.ended_stamp
 
     async def _walk(self, task: Task) -> AsyncIterator[Task]:
+        """Yield what is purged with a task. The latest rerun comes first, because only the earlier runs lead to it."""
+        runs = [task]
+        while (runtime := runs[-1].runtime) and runtime.rerun_as:
+            if (rerun := self._service.peer.find(TaskId(runtime.rerun_as))) is None:
+                break
+            runs.append(rerun)
+        for run in reversed(runs):
+            async for descendant in self._walk_run(run):
+                yield descendant
+            if run is not task:
+                yield run
+
+    async def _walk_run(self, task: Task) -> AsyncIterator[Task]:
         """Yield the descendants of a workflow, each after its own descendants. Other tasks are purged alone."""
         if not _is_workflow(task):
             return
