@@ -94,10 +94,6 @@ def _now(_store: Store, _item: object) -> int:
     return 0
 
 
-def _never(_store: Store, _item: object) -> None:
-    return None
-
-
 def _timer(_store: Store, timer: tuple[int, ...] | int) -> int:
     """Return the time of a timer, which is a tuple that begins with it or a task's timer (see `with_seq`)."""
     return timer >> SEQ_BITS if isinstance(timer, int) else timer[0]
@@ -137,15 +133,13 @@ def _expire_history(pool: str, *, is_failure: bool) -> tuple[Job, Job]:
     rows_due, rows_step = partial(retention.next_expiry, is_failure), partial(retention.expire, is_failure)
     return (
         Job(f"blob_index.{pool}.rows.head", blobs_due, blobs_step, is_cleanup=True),
-        # Only new rows need the capacity, so an idle cluster appends no entry to free it. The blocks of failures also
-        # count the dropped signals that health reports, so they must expire on time.
         Job(
             f"history_index.{pool}.expiring.head",
             rows_due,
             rows_step,
             is_cleanup=True,
             is_tracked=True,
-            idle_due=None if is_failure else _never,
+            idle_due=partial(retention.next_idle_expiry, is_failure),
         ),
     )
 

@@ -165,6 +165,8 @@ class ClusterInfo(msgspec.Struct, omit_defaults=True):
         retention_problems: Sentences about the history of the caller's namespaces in this shard, if it is almost
             full or has recently lost tasks before the end of their retention.
         missing_voters: A warning if the cluster tolerates no failure although its file lists further peers, or "".
+        dropped_signals: Number of signals in the caller's namespaces that no run has read, and that wait in failed
+            workflows for a retry.
     """
 
     cluster: str
@@ -197,6 +199,7 @@ class ClusterInfo(msgspec.Struct, omit_defaults=True):
     lost_values: int = 0
     retention_problems: Sequence[str] = ()
     missing_voters: str = ""
+    dropped_signals: int = 0
 
 
 class ClusterEventInfo(msgspec.Struct):

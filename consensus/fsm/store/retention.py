@@ -29,6 +29,8 @@ from quorate.scheduling.model.task import Task, TaskId
 
 BLOCKS = 128
 """A block holds at most about 1/128 of the capacity of its pool, and spans at most 1/128 of the retention period."""
+WARNING_RATIO = 0.8
+"""The usage of a limit from which health warns."""
 MIN_BLOCK_MS = 1_000
 PAGE_BYTES = 4_096
 ROW_BYTES = 228
@@ -129,6 +131,17 @@ def deletion_time(store: Store, ended_age: int, is_failure: bool) -> int:
 
 def next_expiry(is_failure: bool, store: Store, timer: tuple[int, str]) -> int:
     return deletion_time(store, timer[0], is_failure)
+
+
+def next_idle_expiry(is_failure: bool, store: Store, timer: tuple[int, str]) -> int | None:
+    """Return when an idle cluster needs a log entry to expire a block, or None if that can wait for new rows.
+
+    Health reports the dropped signals that the blocks of failures count, and a pool that is almost full.
+    """
+    ordinary, bounds = store.history_index.ordinary, store.bounds
+    has_many_tasks = ordinary.tasks >= WARNING_RATIO * bounds.history_rows
+    is_almost_full = has_many_tasks or ordinary.size_bytes >= WARNING_RATIO * bounds.history_bytes
+    return next_expiry(is_failure, store, timer) if is_failure or is_almost_full else None
 
 
 def expire(is_failure: bool, store: Store, timer: tuple[int, str]) -> None:

@@ -141,7 +141,13 @@ async def get_cluster(service: HttpService, request: HttpRequest, query: Cluster
         shards=shards,
         lost_values=sum(request.caller.allows("read", namespace_of(blob)) for blob in service.peer.blobs.list_lost()),
         retention_problems=describe_retention(service.peer.replica, request.caller.permissions.namespaces),
+        dropped_signals=_count_dropped_signals(service, request),
     )
+
+
+def _count_dropped_signals(service: HttpService, request: HttpRequest) -> int:
+    count, namespaces = service.peer.machine.count_dropped_signals, request.caller.permissions.namespaces
+    return count() if namespaces is None else sum(map(count, namespaces))
 
 
 def _render_member(service: HttpService, member: MemberStatus) -> MemberInfo:

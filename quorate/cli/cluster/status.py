@@ -10,6 +10,7 @@ from quorate.cli.common.output import format_value, to_dict
 STATUS_FIELDS = (
     "cluster", "peer", "role", "leader", "term", "commit_index", "ready", "level", "next_level", "live_tasks",
     "stale_s", "island", "unreachable", "quarantined", "lost_values", "retention_problems", "missing_voters",
+    "dropped_signals",
 )  # fmt: skip
 SHARD_COLUMNS = ("shard", "state", "leader", "peers", "online", "live_tasks", "namespaces")
 
@@ -24,6 +25,7 @@ def status(connection: CliConnection) -> None:
     `unreachable` lists the members that this peer cannot reach. `lost_values` counts the large values of which no peer
     has an intact copy. `retention_problems` appears if the history is almost full or has lost tasks early.
     `missing_voters` appears if the cluster tolerates no failure because peers in the cluster file do not vote.
+    `dropped_signals` counts the signals that no run has read, and that wait in failed workflows for a retry.
 
     In a sharded cluster, these fields describe the peer's own shard, and a table of all shards follows. A shard that is
     unreachable or has no quorum is marked there and does not make the command fail.
@@ -35,6 +37,7 @@ def status(connection: CliConnection) -> None:
     if not output.is_json:
         lost = cluster.get("lost_values")
         cluster["lost_values"] = f"{lost:,} (the dashboard and /v1/health name the affected tasks)" if lost else None
+        cluster["dropped_signals"] = cluster.get("dropped_signals") or None
         cluster["retention_problems"] = " ".join(cluster.get("retention_problems") or ()) or None
         if missing := cluster.get("missing_voters"):
             cluster["missing_voters"] = f"{missing} Add them with `quorate member add`."

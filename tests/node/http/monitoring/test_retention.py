@@ -64,6 +64,16 @@ async def test_health_warns_before_the_first_task_expires_and_reports_the_loss_f
     assert await read_status(site, CALLER) == []
 
 
+async def test_idle_cluster_ends_the_warning_when_the_rows_expire(site: Site) -> None:
+    succeed(site, OWN, 8)
+    site.peer.advance_time(3_600)
+    assert "retention_at_risk" in await problems(site)
+    due_ms, _ = site.peer.machine.next_due()
+    assert due_ms is not None
+    site.peer.advance_time((due_ms - site.peer.machine.elapsed) / 1000)
+    assert "retention_at_risk" not in await problems(site)
+
+
 async def test_failures_are_reported_with_their_own_limit(site: Site) -> None:
     for _ in range(4):
         site.peer.fail(site.peer.put(namespace=OWN))
