@@ -117,6 +117,8 @@ class Handler:
         self._require("version", self.version, VERSION_PATTERN.fullmatch(self.version), VERSION_DESCRIPTION)
         if inspect.isgeneratorfunction(self.function) or inspect.isasyncgenfunction(self.function):
             raise ValueError(f"handler {self.name!r} is a generator, which is not supported; return a list instead")
+        if self.compensates and self.is_workflow:
+            raise ValueError(f"compensates of handler {self.name!r}: a failure handler must be a task, not a workflow")
         interval_s = self.checkpoint_interval_s
         self._require("timeout", self.timeout_s, 0 <= (self.timeout_s or 0) <= MAX_DURATION_S, "seconds, or 0 for none")
         self._require("isolation", self.isolation, self.isolation in ISOLATIONS, f"one of {ISOLATIONS}")

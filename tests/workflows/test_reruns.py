@@ -588,6 +588,9 @@ def test_ignored_child_workflow_keeps_its_journal_for_as_long_as_its_failure(clu
 def test_workflow_is_resumed_unless_its_failure_handler_compensates(
     cluster: Cluster, shop: Shop, refunds: bool, is_child: bool
 ) -> None:
+    with pytest.raises(ValueError, match="must be a task"):
+        quorate.workflow("shop.invalid", compensates=True)(lambda: None)
+
     @quorate.task("shop.give_up", compensates=refunds)
     def give_up() -> None:
         shop.charges[1] -= refunds
@@ -653,7 +656,9 @@ def test_rerun_warns_about_an_approval_that_it_does_not_receive(cluster: Cluster
     run = cluster.retry(failed.id, rerun=True)
     cluster.run(HOUR)
     is_omitted = second is ITEM
-    assert (count_consumed(failed), len(run.warnings), shop.shipped) == ((1, 1, []) if is_omitted else (0, 0, [2]))
+    assert (count_consumed(failed), len(run.warnings or ()), shop.shipped) == (
+        (1, 1, []) if is_omitted else (0, 0, [2])
+    )
 
 
 # --- the retention of children

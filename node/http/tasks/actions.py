@@ -121,9 +121,9 @@ async def retry(service: HttpService, request: HttpRequest, body: TaskRetryReque
     info = service.render_task(request, service.require_task(request, TaskId(run)))
     if workflow:
         info.warnings = (f"this call alone does not continue its failed workflow; retry the workflow {workflow}",)
-    if run != task and failed and failed.runtime and (consumed := failed.runtime.consumed_signals):
+    elif run != task and failed and failed.runtime and (consumed := failed.runtime.consumed_signals):
         omitted = f"the new run does not receive the {consumed:,} of its messages that the original had finished with"
-        info.warnings = (*info.warnings, f"{omitted}; send them again if it needs them")
+        info.warnings = (f"{omitted}; send them again if it needs them",)
     return info
 
 

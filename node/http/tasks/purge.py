@@ -94,10 +94,8 @@ class Purge:
 
     async def apply(self, tasks: Sequence[Task], index: int) -> list[PurgeResult]:
         """Purge tasks that were read at a log index, and return their results in the same order."""
-        results: dict[TaskId, PurgeResult] = {}
-        results |= {
-            task.id: _build_problem("not_ended", task.id) for task in tasks if task.state not in TERMINAL_STATES
-        }
+        unfinished = [task.id for task in tasks if task.state not in TERMINAL_STATES]
+        results: dict[TaskId, PurgeResult] = {task: _build_problem("not_ended", task) for task in unfinished}
         if plain := [task for task in tasks if task.id not in results and not _is_workflow(task)]:
             results |= await self._purge_plain(plain, index)
         for has_parent in (True, False):

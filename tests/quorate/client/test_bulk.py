@@ -162,7 +162,7 @@ async def test_cli_exits_with_conflict_if_some_tasks_are_rejected(
     needed = site.peer.put()
     site.peer.put(after=(needed,), held=True)
     site.peer.succeed(needed)
-    args = ("--endpoints", ADDRESS.format(site.port), "task", "bulk", "purge", "--all", "--yes", "1")
+    args = ("--endpoints", ADDRESS.format(site.port), "task", "bulk", "purge", "--all", "--yes", "2")
     assert await asyncio.to_thread(main, args) == ExitCode.CONFLICT
     assert needed in capsys.readouterr().out
 

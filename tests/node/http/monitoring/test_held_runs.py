@@ -62,7 +62,7 @@ async def test_dropped_signal_is_reported_until_its_run_is_retried(site: Site, n
     assert "1 signal that" in (await problems(site))["signals_dropped"]
     assert ("signals_dropped" in await problems(site, as_tenant=True)) == (namespace == OWN)
     for principal, count in ((CALLER, 1), (OTHER, int(namespace == OWN))):
-        assert (await scene.send("GET", "/v1/cluster", principal=principal))["dropped_signals"] == count
+        assert (await scene.send("GET", "/v1/cluster", principal=principal)).get("dropped_signals", 0) == count
     async with site.http.get("/metrics", headers={"Authorization": f"Bearer {CALLER}"}) as response:
         assert "quorate_dropped_signals 1.0" in await response.text()
     await scene.send("POST", f"/v1/tasks/{run}/retry", {})

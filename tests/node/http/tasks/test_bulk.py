@@ -83,9 +83,10 @@ async def test_bulk_purge_refuses_task_that_an_unfinished_task_depends_on(site: 
     site.peer.succeed(dependency)
     lines, summary = await post_bulk(site, action="purge", all=True)
     assert [(line["id"], line["status"], line["type"]) for line in lines] == [
-        (dependency, 409, "urn:quorate:problem:needed")
+        (dependent, 409, "urn:quorate:problem:not_ended"),
+        (dependency, 409, "urn:quorate:problem:needed"),
     ]
-    assert (summary["refused"], summary["done"]) == (1, 0)
+    assert (summary["refused"], summary["done"]) == (2, 0)
     assert states(site, [dependency, dependent]) == ["succeeded", "held"]
 
 
