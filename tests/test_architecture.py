@@ -71,6 +71,8 @@ VIRTUAL_SLEEPS: dict[str, str] = {
     "tests/workflows/test_branches.py": "handlers of a simulated cluster",
     "tests/workflows/test_cache.py": "handlers of a simulated cluster",
     "tests/workflows/test_closures.py": "handlers of a simulated cluster",
+    "tests/workflows/test_deadlocks.py": "handlers of a simulated cluster",
+    "tests/workflows/test_shared_state.py": "handlers of a simulated cluster",
     "tests/workflows/test_endings.py": "handlers of a simulated cluster",
     "tests/workflows/test_published.py": "handlers of a simulated cluster",
     "tests/workflows/test_races.py": "handlers of a simulated cluster",
