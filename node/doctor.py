@@ -254,16 +254,15 @@ def _check_other_peers(config: ClusterConfig, peer_id: str | None, local: list[P
         follow_ups = {
             "clock": lambda: _check_clock(responses[0], config.timeouts.max_skew_s * 1000),
             "retention": lambda: _check_retention(responses[0]),
-            "voters": lambda: _check_voters(responses[0]),
         }
         if config.is_lone:
-            del follow_ups["clock"], follow_ups["voters"]  # There is no other peer to agree with.
+            del follow_ups["clock"]  # There is no other clock to agree with.
         if shard:
             readiness[shard].append(ready.level)
             follow_ups["shard map"] = partial(_compare_map, prober, peer)
             follow_ups["links to other shards"] = partial(_find_unreachable_shards, prober, peer)
         checked = [_run(f"{name}, {what}", run if responses else _skip) for what, run in follow_ups.items()]
-        return [*raft, ready, *checked]
+        return [*raft, ready, *checked, *chain.from_iterable(_report_voters(name, each) for each in responses)]
 
     with ThreadPoolExecutor(max_workers=MAX_PROBES) as pool:
         yield from chain.from_iterable(pool.map(check_peer, [peer for peer in config.peers if peer.id != peer_id]))
@@ -338,11 +337,12 @@ def _check_retention(response: HttpProbe) -> str:
     return "the history has room, and has lost nothing recently"
 
 
-def _check_voters(response: HttpProbe) -> str:
+def _report_voters(name: str, response: HttpProbe) -> Iterator[Diagnostic]:
+    """Pass on the warning with which a peer qualifies its readiness."""
     if "voters_missing" in dict(response.warnings):
         detail = "the cluster tolerates no failure, because peers in the cluster file are not voters"
-        raise ProbeError(detail, "add them with `quorate member add`; see docs/operations/growing.md", "warning")
-    return "the peer reports no missing voter"
+        fix = "add them with `quorate member add`; see docs/operations/growing.md"
+        yield Diagnostic("warning", f"{name}, voters", detail, fix)
 
 
 def _check_clock(response: HttpProbe, max_skew_ms: float) -> str:

@@ -240,6 +240,8 @@ def matches_filter(machine: StateMachine, task_filter: TaskFilter, task: Task) -
 
     For a ready task, the filter's `reason` is also compared with what prevents the task from starting, such as a quota.
     """
-    if not task_filter.matches(task) or not task_filter.matches_wait(task, machine.workflows.get(task.id)):
+    if not task_filter.matches(task):
+        return False
+    if task_filter.selects_wait and not task_filter.matches_wait(task, machine.workflows.get(task.id)):
         return False
     return task_filter.reason is None or task_filter.reason == current_reason(task, machine)

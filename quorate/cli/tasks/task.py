@@ -212,7 +212,7 @@ def list_tasks(connection: CliConnection, limit: int, state_reason: str | None, 
 @with_options(FILTERS)
 @CONSISTENCY
 def count(connection: CliConnection, state_reason: str | None, **filters: Any) -> None:
-    """Count the unfinished and finished tasks that match the filters."""
+    """Count the tasks that match the filters."""
     filters["reason"] = state_reason
     click.echo(connection.client().count(**filters))
 

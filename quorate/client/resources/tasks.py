@@ -205,7 +205,9 @@ class AsyncTaskMethods(AsyncResource):
         Raises:
             NoQuorumError: The count covers all shards, and one of them is unavailable.
         """
-        page = await self._transport.call(tasks_api.LIST, query={**build_query(filters), "limit": 1, "total": "true"})
+        query = {**build_query(filters), "limit": "1", "total": "true"}
+        # Like a large transfer, a count may take as long as the peer keeps answering other requests.
+        page = await self._transport.call(tasks_api.LIST, query=query, transfer_bytes=HISTORY_BYTES)
         assert page.total is not None
         return page.total
 
