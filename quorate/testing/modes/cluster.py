@@ -152,4 +152,5 @@ class ModeCluster(Cluster):
     def close(self) -> None:
         if self.failures.note_seen in FAILURE_LISTENERS:
             FAILURE_LISTENERS.remove(self.failures.note_seen)
-        super().close()
+        with self._driver.lock_out_other_threads():  # A live server may still be answering a request.
+            super().close()

@@ -1,6 +1,7 @@
 """The inline mode, in which a task runs to completion inside the call that submits it."""
 
 import asyncio
+import contextlib
 import contextvars
 import logging
 import threading
@@ -285,3 +286,33 @@ def test_handlers_log_to_the_test(caplog: pytest.LogCaptureFixture) -> None:
 
     chatty.submit()
     assert caplog.messages == ["once"]
+
+
+def test_retry_waits_for_a_handler_that_ignores_its_timeout() -> None:
+    @quorate.task("modes.deaf", timeout=1, retry=quorate.Retry(schedule=[0]))
+    def deaf() -> None:
+        calls.append("start")
+        try:
+            while quorate.current().attempt == 1:
+                with contextlib.suppress(quorate.Interrupted):
+                    current_cluster().effect("poll")
+        finally:
+            calls.append("end")
+
+    assert deaf.submit().state == "succeeded"
+    assert calls == ["start", "end", "start", "end"]
+
+
+def test_pipelined_tasks_have_run_when_the_block_ends() -> None:
+    with quorate.pipeline():
+        for value in range(3):
+            note.submit(value)
+    assert calls == [0, 1, 2]
+
+
+def test_hook_in_the_module_of_a_task_applies(monkeypatch: pytest.MonkeyPatch) -> None:
+    hook = quorate.on_worker_start(lambda: calls.append("started"))
+    monkeypatch.setitem(globals(), "hook", hook)
+    note.submit(1)
+    note.submit(2)
+    assert calls == ["started", 1, 2]
