@@ -24,7 +24,7 @@ from quorate.client.runner import Run
 from quorate.client.sync import Client
 from quorate.client.threads import call_cancellably, call_in_thread
 from quorate.client.transactional.handles import AsyncTransactionalHandle, ImplicitTransactions, TransactionalHandle
-from quorate.connections.callers import EMBEDDED_PEERS
+from quorate.connections.callers import EMBEDDED_PEERS, TEST_MODES
 from quorate.connections.unix import locate_peer
 from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration
@@ -51,8 +51,6 @@ class ClientOptions(TypedDict, total=False):
 
 
 simulated_clusters: list[Client] = []
-test_modes: list[Callable[[], Client | None]] = []
-"""For each enclosing test mode, a function that returns its simulated cluster, or None if the mode is "off"."""
 _configured: Client | None = None
 _django_finder: ClientFinder | None = None
 transaction_finders: list[Callable[[], ImplicitTransactions | None]] = []
@@ -104,7 +102,7 @@ def find_test_client() -> Client | None:
     """Return the simulated cluster that replaces the application's own during a test, if there is one."""
     if simulated_clusters:
         return simulated_clusters[-1]
-    return test_modes[-1]() if test_modes else None
+    return cast("Client | None", TEST_MODES[-1].get_cluster()) if TEST_MODES else None
 
 
 def list_configured_middleware() -> tuple[Hook, ...]:

@@ -101,6 +101,10 @@ class BlockingRunner:
         """Return a task whose result has the content of its blobs."""
         return self.run(lambda core: load_result(core.transport, info)) if has_blobs(info.result) else info
 
+    def defer_inline_tasks(self) -> contextlib.AbstractContextManager[None]:
+        """Return a block whose operations count as one call, at the end of which the inline test mode runs tasks."""
+        return contextlib.nullcontext()
+
     def prepare_future(self, future: Future[Any]) -> None:
         """Do nothing. The runner of a simulated cluster makes a new future wait in virtual time."""
 

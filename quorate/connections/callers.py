@@ -1,7 +1,7 @@
 """Tell the clients of a process about its handlers and embedded peers, without making them import the server."""
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop
@@ -13,6 +13,14 @@ class EmbeddedPeer(NamedTuple):
     loop: "AbstractEventLoop | None"
     endpoints: tuple[str, ...]
     ca: str | None
+
+
+class ModeScopeProtocol(Protocol):
+    @property
+    def mode(self) -> str: ...
+
+    def get_cluster(self) -> Any:
+        """Return the simulated cluster, which the first call creates, or None if the mode is "off"."""
 
 
 EMBEDDED_PEERS: list[EmbeddedPeer] = []
@@ -34,5 +42,9 @@ def find_calling_task() -> str:
     return ""
 
 
-ACTIVE_TEST_MODES: list[object] = []
-"""The scopes in which the inline or the manual test mode applies. No relay runs in a thread while there is one."""
+TEST_MODES: list[ModeScopeProtocol] = []
+"""The scopes of the enclosing test modes, innermost last. All threads share them, as a live server has its own."""
+
+
+def is_test_mode_active() -> bool:
+    return bool(TEST_MODES) and TEST_MODES[-1].mode != "off"

@@ -8,6 +8,7 @@ import itertools
 import threading
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from concurrent.futures import Future
+from contextlib import AbstractContextManager
 from typing import Any, TypeVar
 
 from quorate.client.core import ClientCore
@@ -97,6 +98,9 @@ class _Runner(BlockingRunner):
         finally:
             del timeouts_s[task]
             task.cancel()
+
+    def defer_inline_tasks(self) -> AbstractContextManager[None]:
+        return self._driver.take_turn()
 
     def prepare_future(self, future: Future[Any]) -> None:
         attach_future(future, self._driver)

@@ -30,7 +30,7 @@ from quorate.client.transactional.problems import is_outage, is_transient
 from quorate.client.transactional.requests import read_task
 from quorate.client.transactional.rows import Row, build_signal_row, build_task_row
 from quorate.client.transactional.table import Claim, Database, MemoryDatabase, Result, SubmissionTable
-from quorate.connections.callers import ACTIVE_TEST_MODES
+from quorate.connections.callers import is_test_mode_active
 from quorate.errors import QuorateError, RequestRejectedError
 from quorate.scheduling.model.addresses import format_submission_id
 from quorate.scheduling.model.hooks import apply_submit_middleware
@@ -153,7 +153,7 @@ class Relay:
 
     def start(self) -> None:
         """Start the thread of this process, unless it exists or is not needed."""
-        if os.getpid() in self._threads or ACTIVE_TEST_MODES:
+        if os.getpid() in self._threads or is_test_mode_active():
             return
         if self.find_table(self.find_runner()) is self._table:
             self._find_thread()
@@ -210,13 +210,14 @@ def run_round(
 
 def _deliver_in_memory(table: SubmissionTable, runner: BlockingRunner, row: Row) -> None:
     """Deliver a row at once. A test must notice a rejection, even if it ignores the handle."""
-    table.insert(row, table.database.execute)
-    while (finished := run_round(table, runner)) is not None:
-        if (error := finished.errors.get(row.id)) is not None and not is_transient(error):
-            table.discard(row.id)
-            raise error
-        if not finished.tasks:
-            break
+    with runner.defer_inline_tasks():
+        table.insert(row, table.database.execute)
+        while (finished := run_round(table, runner)) is not None:
+            if (error := finished.errors.get(row.id)) is not None and not is_transient(error):
+                table.discard(row.id)
+                raise error
+            if not finished.tasks:
+                break
 
 
 class _RelayThread:
@@ -294,7 +295,7 @@ class _RelayThread:
 
     def _deliver_due(self) -> tuple[bool, float]:
         """Run rounds until no row is due. Return whether there were any, and the seconds until the next is due."""
-        if ACTIVE_TEST_MODES or (runner := self._find_runner()).is_simulated:
+        if is_test_mode_active() or (runner := self._find_runner()).is_simulated:
             return False, POLL_S  # A test has begun since the thread started.
         has_worked = False
         now_ms = read_clock_ms(runner)  # It precedes the last search, so that no row becomes due unnoticed.

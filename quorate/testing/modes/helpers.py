@@ -1,10 +1,11 @@
 """The functions with which a test inspects and runs the tasks of its test mode."""
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from quorate.api.tasks import TaskInfo
+from quorate.connections.callers import TEST_MODES, is_test_mode_active
 from quorate.conversion.durations import Duration, to_seconds
-from quorate.testing.modes.selection import ModeScope, scopes
+from quorate.testing.modes.selection import ModeScope
 
 if TYPE_CHECKING:
     from quorate.testing.cluster import Cluster
@@ -73,9 +74,9 @@ def current_cluster() -> "Cluster":
 
 
 def _find_scope() -> ModeScope:
-    if not scopes or scopes[-1].mode == "off":
+    if not is_test_mode_active():
         raise RuntimeError("no test mode is active; select one with `quorate.testing.set_mode` or `override_mode`")
-    return scopes[-1]
+    return cast(ModeScope, TEST_MODES[-1])
 
 
 def _name_handler(handler: object) -> str:

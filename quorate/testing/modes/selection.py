@@ -11,8 +11,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, get_args
 
-from quorate.client import default
-from quorate.connections.callers import ACTIVE_TEST_MODES, HANDLER_LISTENERS
+from quorate.connections.callers import HANDLER_LISTENERS, TEST_MODES
 from quorate.testing.modes import django_connections, unittest_hooks
 
 if TYPE_CHECKING:
@@ -32,8 +31,6 @@ class _SuiteSettings:
 
 
 _suite = _SuiteSettings()
-scopes: list["ModeScope"] = []
-"""The open scopes, innermost last. All threads share them, because a test client or a live server has its own."""
 
 
 class ModeScope:
@@ -48,11 +45,8 @@ class ModeScope:
         if mode != "off" and "freezegun" in sys.modules:
             # A module that is first imported while time is frozen would keep freezegun's classes in its annotations.
             from quorate.testing.modes import cluster  # noqa: F401
-        scopes.append(self)
-        default.test_modes.append(self.get_cluster)
+        TEST_MODES.append(self)
         HANDLER_LISTENERS.append(self._note_handler)
-        if mode != "off":
-            ACTIVE_TEST_MODES.append(self)
 
     def get_cluster(self) -> "ModeCluster | None":
         """Return the cluster, which the first call creates, or None if the mode is "off"."""
@@ -84,11 +78,8 @@ class ModeScope:
         try:
             self.discard_cluster()
         finally:
-            scopes.remove(self)
-            default.test_modes.remove(self.get_cluster)
+            TEST_MODES.remove(self)
             HANDLER_LISTENERS.remove(self._note_handler)
-            if self.mode != "off":
-                ACTIVE_TEST_MODES.remove(self)
 
     def __enter__(self) -> "ModeScope":
         return self

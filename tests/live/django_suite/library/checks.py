@@ -15,9 +15,9 @@ from freezegun import freeze_time
 
 from library import tasks
 from library.models import Book
+from quorate.connections.callers import TEST_MODES
 from quorate.contrib.django import get_client
 from quorate.testing import override_mode, run_tasks, submitted_tasks, take_failures
-from quorate.testing.modes.selection import scopes
 
 
 class BookTestCase(TestCase):
@@ -94,6 +94,11 @@ class InlineTests(BookTestCase):
             self.assertEqual(self.read_pages(), {"Emma": 0})
         self.assertEqual((self.read_pages(), handle.state), ({"Emma": 4}, "succeeded"))
 
+    def test_running_task_can_read_its_own_result(self):
+        result = tasks.read_own_status.enqueue()
+        result.refresh()
+        self.assertEqual(result.return_value, "RUNNING")
+
     def test_project_client_is_simulated(self):
         get_client().submit("library.tasks.count_pages", book_id=self.book.id)
         self.assertEqual(self.read_pages(), {"Emma": 4})
@@ -105,7 +110,7 @@ class InlineTests(BookTestCase):
 
     def test_request_without_a_task_creates_no_cluster(self):
         self.client.get("/")
-        self.assertIsNone(scopes[-1].cluster)
+        self.assertIsNone(TEST_MODES[-1].cluster)
 
     async def test_async_test_shares_its_transaction(self):
         await tasks.count_pages_async.asubmit(self.book.id)

@@ -97,3 +97,8 @@ def rename_later(book_id):
 @task
 async def count_books():
     return await Book.objects.acount()
+
+
+@task(takes_context=True)
+def read_own_status(context):
+    return read_own_status.get_result(context.task_result.id).status
