@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from quorate.testing.journals.files import JournalError
     from quorate.testing.ledger import Ledger, LedgerFenceError
     from quorate.testing.lockstep import HandlerStuckError, PeerDied, WrongThreadError
-    from quorate.testing.modes.helpers import current_cluster, run_tasks, submitted_tasks, take_failures
+    from quorate.testing.modes.controls import current_cluster, run_tasks, submitted_tasks, take_failures
     from quorate.testing.modes.selection import override_mode, set_mode
     from quorate.testing.workflows import NondeterminismError
 
@@ -53,7 +53,7 @@ __all__ = [
 
 _MODE_MODULES = {
     **dict.fromkeys(("override_mode", "set_mode"), "modes.selection"),
-    **dict.fromkeys(("current_cluster", "run_tasks", "submitted_tasks", "take_failures"), "modes.helpers"),
+    **dict.fromkeys(("current_cluster", "run_tasks", "submitted_tasks", "take_failures"), "modes.controls"),
 }
 """The exports that do not load the simulator."""
 _MODULES = (

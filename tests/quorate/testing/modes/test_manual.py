@@ -79,7 +79,7 @@ def test_cluster_fixture_takes_precedence(cluster: Cluster) -> None:
     assert submitted_tasks() == []
 
 
-def test_helpers_need_a_mode() -> None:
+def test_running_tasks_needs_a_valid_mode() -> None:
     with override_mode("off"), pytest.raises(RuntimeError, match="no test mode is active"):
         run_tasks()
     with pytest.raises(ValueError, match="expected one of inline, manual, off"):
