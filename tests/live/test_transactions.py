@@ -85,6 +85,13 @@ def test_command_delivers_its_rows_before_it_exits(site: LiveCluster, program: s
         assert client.task(ran.stdout.strip()).result(60) == "done"
 
 
+@pytest.mark.parametrize("command", [("task", "show"), ("task", "wait")])
+def test_cli_accepts_the_id_of_a_submission(site: LiveCluster, command: tuple[str, ...]) -> None:
+    submission = run_program(site, DJANGO + "print(echo.submit('found').id)").stdout.strip()
+    arguments = [*command, submission, "-o", "json"]
+    assert "found" in run_program(site, f"from quorate.cli import main; raise SystemExit(main({arguments}))").stdout
+
+
 def test_forked_process_starts_its_own_relay(site: LiveCluster) -> None:
     program = """
 assert echo.submit(1).result(60) == 1

@@ -277,3 +277,23 @@ def test_invalid_submission_raises_at_the_call(app: Application) -> None:
 def test_rejection_is_final_only_if_waiting_cannot_help(error: QuorateError, retries: tuple[bool, bool]) -> None:
     row = Row(id="tx", handler="h", body="", size_bytes=0, created_ms=0)
     assert tuple(plan_retry_ms(row, error, now_ms) is not None for now_ms in (1, DEPLOY_GRACE_MS)) == retries
+
+
+def test_workflow_signals_another_by_the_id_of_its_submission(cluster: Cluster, app: Application) -> None:
+    @quorate.workflow("orders.notify")
+    def notify(task: str) -> None:
+        collect.handle(task).signal(number, LAST)
+
+    cluster.register(notify)
+    handle = app.submit(collect.request())
+    app.submit(notify.request(handle.id))
+    assert handle.result() == []
+
+
+def test_handle_from_find_signals_the_run_that_it_has_found(app: Application) -> None:
+    collect.options(unique_key="c").submit()
+    found = collect.find(unique_key="c")
+    app.signal(found, 1)
+    app.signal(found, LAST)
+    app.deliver()
+    assert found.result() == [1]

@@ -4,6 +4,8 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
+from flask import Flask
+from flask_sqlalchemy import SQLAlchemy
 from sqlalchemy import Engine, MetaData, create_engine
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
@@ -90,6 +92,18 @@ def test_test_notices_a_rejection_at_the_commit(cluster: Cluster, engine: Engine
         session.begin(),
     ):
         submissions.submit(session, "orders.missing")
+
+
+def test_flask_session_submits_when_it_commits(cluster: Cluster) -> None:
+    app = Flask(__name__)
+    app.config["SQLALCHEMY_DATABASE_URI"] = "sqlite://"
+    db = SQLAlchemy(app)
+    with app.app_context():
+        handle = TransactionalSubmissions(db.metadata).submit(db.session, confirm, 1)
+        assert list_orders(cluster) == []
+        db.session.commit()
+        db.engine.dispose()
+    assert handle.result() == 1
 
 
 def test_table_has_a_column_for_each_field() -> None:
