@@ -65,6 +65,8 @@ START_S = (0.0001, 0.003)
 """Minimum and maximum virtual seconds between assigning an attempt to a worker and starting its handler."""
 CACHED_WORKFLOWS = 200
 """The number of workflows that a simulated peer keeps in memory. Each has a thread."""
+KILL_CANCELLATIONS = 100
+"""How often an async step of a killed peer is cancelled before it is abandoned."""
 
 
 @dataclass(eq=False)
@@ -382,11 +384,22 @@ class WorkflowRun(TaskRun):
             self._wait(timeout_s)
         except PeerDied:
             self.execution.evict()
+            self._end_killed_steps()
             with contextlib.suppress(PeerDied):
                 self._runner.close()
         self._is_notified = False
         length = self.execution.driver.journal.page.length
         self.execution.driver.forces_replay = self._pool.workflows.should_replay(self._start_length, length)
+
+    def _end_killed_steps(self) -> None:
+        """Cancel the async steps, and cancel them again whenever their cleanup waits, because no more time passes."""
+        for _ in range(KILL_CANCELLATIONS):
+            if not (tasks := list(self._tasks)):
+                return
+            for task in tasks:
+                task.cancel()
+            with contextlib.suppress(PeerDied):
+                self._runner.run(asyncio.wait(tasks))
 
     def _wait(self, timeout_s: float | None) -> None:
         step, self._blocking_step = self._blocking_step, None

@@ -264,6 +264,29 @@ def test_cancelled_step_does_not_delay_the_handlers_of_other_requests(cluster: C
     assert TRACE == ["start 0"]
 
 
+@pytest.mark.filterwarnings("error::pytest.PytestUnhandledThreadExceptionWarning")
+def test_crash_ends_an_async_step_whose_cleanup_waits(cluster: Cluster) -> None:
+    @quorate.step
+    async def migrate() -> None:
+        try:
+            await asyncio.sleep(50)
+        finally:
+            try:
+                await asyncio.sleep(1)
+            finally:
+                TRACE.append("stopped")
+
+    async def flow() -> None:
+        await migrate()
+
+    handle = run(cluster, flow)
+    cluster.run(5)
+    cluster.kill(*cluster.peers, for_s=1)
+    assert TRACE == ["stopped"]
+    handle.result()
+    assert TRACE == ["stopped", "stopped"]
+
+
 def test_step_rejects_a_negative_timeout() -> None:
     with pytest.raises(ValueError, match="timeout"):
         quorate.step(timeout=-1)(lambda: None)
