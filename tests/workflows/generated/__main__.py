@@ -9,6 +9,7 @@ import sys
 import time
 
 from tests.workflows.generated.campaign import check_seeds
+from tests.workflows.generated.features import Coverage
 from tests.workflows.generated.generator import generate
 
 BATCH = 20
@@ -31,10 +32,12 @@ def main() -> int:
     gc.freeze()
     gc.set_threshold(10_000)
     batches = [seeds[start : start + BATCH] for start in range(0, len(seeds), BATCH)]
-    started, failures = time.monotonic(), 0
+    started, failures, coverage = time.monotonic(), 0, Coverage()
     with multiprocessing.Pool(options.jobs) as pool:
         results = pool.imap(functools.partial(check_seeds, shrinks=not options.no_shrink), batches)
-        for batch, reports in zip(batches, results, strict=True):
+        for batch, (reports, features) in zip(batches, results, strict=True):
+            for each in features:
+                coverage.add(each)
             failures += len(reports)
             for report in reports:
                 print(f"{report}\n", flush=True)
@@ -42,6 +45,8 @@ def main() -> int:
             if done % PROGRESS_INTERVAL == 0 or done == len(seeds):
                 elapsed_s = time.monotonic() - started
                 print(f"{done:,} programs from seed {seeds.start}: {failures} failed in {elapsed_s:.0f} s", flush=True)
+    if len(seeds) >= PROGRESS_INTERVAL:
+        print(coverage.describe())
     return 1 if failures else 0
 
 

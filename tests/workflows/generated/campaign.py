@@ -1,25 +1,36 @@
 """Check the programs of a range of seeds, and report each failure as a short program."""
 
-from tests.workflows.generated.comparison import find_failure, silenced
+from typing import NamedTuple
+
+from tests.workflows.generated.comparison import run, silenced
+from tests.workflows.generated.features import Feature
 from tests.workflows.generated.generator import generate
 from tests.workflows.generated.shrinker import shrink
 
 DIFFERENCES_SHOWN = 8
 
 
-def check_seeds(seeds: range, *, shrinks: bool = True) -> list[str]:
-    """Return a report for each seed whose program fails."""
+class Results(NamedTuple):
+    """A report for each seed whose program fails, and the features of each program that has run correctly."""
+
+    reports: list[str]
+    features: list[set[Feature]]
+
+
+def check_seeds(seeds: range, *, shrinks: bool = True) -> Results:
+    results = Results([], [])
     with silenced():
-        return list(filter(None, [_check_seed(seed, shrinks=shrinks) for seed in seeds]))
-
-
-def _check_seed(seed: int, *, shrinks: bool) -> str:
-    failure = find_failure(*generate(seed))
-    if failure is None:
-        return ""
-    program, differences = failure
-    lines = [f"Seed {seed} fails. Run it with: python -m tests.workflows.generated --start {seed} --programs 1"]
-    if shrinks:
-        program, differences = shrink(program, differences)
-        lines += ["", program.describe(), ""]
-    return "\n".join(lines + [f"{kind}: {detail}" for kind, detail in differences[:DIFFERENCES_SHOWN]])
+        for seed in seeds:
+            program, prediction = generate(seed)
+            differences, features = run(program, prediction)
+            if not differences:
+                results.features.extend(features)
+                continue
+            command = f"python -m tests.workflows.generated --start {seed} --programs 1"
+            lines = [f"Seed {seed} fails. Run it with: {command}"]
+            if shrinks:
+                program, differences = shrink(program, differences)
+                lines += ["", program.describe(), ""]
+            lines += [f"{kind}: {detail}" for kind, detail in differences[:DIFFERENCES_SHOWN]]
+            results.reports.append("\n".join(lines))
+    return results

@@ -5,18 +5,15 @@ import gc
 import logging
 import warnings
 from collections.abc import Iterator, Mapping
-from typing import Any, NamedTuple
+from typing import Any
 
-from tests.workflows.generated.observation import Observation, Prediction
+from tests.workflows.generated.application import Application
+from tests.workflows.generated.features import Feature
+from tests.workflows.generated.observation import Difference, Observation, Prediction
 from tests.workflows.generated.oracle import predict
 from tests.workflows.generated.outside import Outside
 from tests.workflows.generated.program import BadDeploy, Program
 from tests.workflows.generated.system import System
-
-
-class Difference(NamedTuple):
-    kind: str
-    detail: str
 
 
 @contextlib.contextmanager
@@ -26,6 +23,7 @@ def silenced() -> Iterator[None]:
     try:
         with warnings.catch_warnings():
             warnings.filterwarnings("ignore", "coroutine .* was never awaited")
+            warnings.filterwarnings("ignore", "step .* changed its argument")
             yield
             gc.collect()
     finally:
@@ -42,17 +40,31 @@ def find_failure(program: Program, prediction: Prediction) -> tuple[Program, lis
 
 def check(program: Program, prediction: Prediction | None = None) -> list[Difference]:
     """Return how the cluster departs from the oracle. Raise `UndefinedError` if the program has no right outcome."""
-    prediction = prediction or predict(program)
-    system = System(program, prediction)
+    return run(program, prediction or predict(program))[0]
+
+
+def run(program: Program, prediction: Prediction) -> tuple[list[Difference], list[set[Feature]]]:
+    """Return the differences, and the features that took effect in the program and in each neighbour.
+
+    The oracle runs each neighbour alone, so any influence of one program on another is a difference.
+    """
+    system = System(program, [prediction, *map(predict, program.neighbours)])
     try:
-        observation = system.run()
+        system.run()
     except Exception as error:  # noqa: BLE001 - the shrinker reduces these failures too
-        return [Difference(type(error).__name__, str(error))]
-    return [
-        *_compare(prediction, observation, has_crashes=bool(program.crashes)),
-        *_check_replays(system.outside),
-        *_check_cache(program, prediction, system.outside),
-    ]
+        return [Difference(type(error).__name__, str(error))], []
+    differences = list(system.hostile.differences)
+    for each in system.applications:
+        prefix = f"{each.name}: " if program.neighbours else ""
+        differences += [Difference(kind, prefix + detail) for kind, detail in _list_differences(each, program)]
+    return differences, [each.features | each.prediction.features for each in system.applications]
+
+
+def _list_differences(application: Application, host: Program) -> Iterator[Difference]:
+    yield from _compare(application.prediction, application.observation, has_crashes=host.has_crashes)
+    yield from application.differences
+    yield from _check_replays(application.outside)
+    yield from _check_cache(host, application.prediction, application.outside)
 
 
 def _compare(prediction: Prediction, actual: Observation, *, has_crashes: bool) -> Iterator[Difference]:
@@ -60,7 +72,7 @@ def _compare(prediction: Prediction, actual: Observation, *, has_crashes: bool) 
     if actual.outcome != expected.outcome:
         yield Difference("outcome", f"got {actual.outcome}, expected {expected.outcome}")
     if actual.rejected != expected.rejected:
-        yield Difference("rejected signals", f"got {actual.rejected}, expected {expected.rejected}")
+        yield Difference("rejected messages", f"got {actual.rejected}, expected {expected.rejected}")
     yield from _compare_items("value", actual.seen, expected.seen)
     yield from _compare_items("published", actual.published, expected.published)
     yield from _compare_items("effect", actual.effects, expected.effects)
@@ -68,9 +80,9 @@ def _compare(prediction: Prediction, actual: Observation, *, has_crashes: bool) 
         return
     if not has_crashes:  # A crash may repeat a call that was running.
         yield from _compare_items("executions", actual.executions, expected.executions)
-    effects = list(actual.effects)
+    positions = {effect: position for position, effect in enumerate(actual.effects)}
     for first, second in sorted(prediction.order):
-        if effects.index(first) > effects.index(second):
+        if positions[first] > positions[second]:
             yield Difference("order", f"{second} took effect before {first}")
 
 
@@ -84,6 +96,8 @@ def _compare_items(kind: str, actual: Mapping[Any, Any], expected: Mapping[Any, 
 def _check_replays(outside: Outside) -> Iterator[Difference]:
     for label in outside.repeated:
         yield Difference("repeated call", f"{label} ran again after the body had seen its outcome")
+    for label in outside.intrusions:
+        yield Difference("context", f"{label} saw a context that other code had changed")
     for key, values in outside.drawn.items():
         if len(values) > 1:
             yield Difference("generated value", f"{key} had {len(values)} different values")
@@ -92,7 +106,7 @@ def _check_replays(outside: Outside) -> Iterator[Difference]:
 def _check_cache(program: Program, prediction: Prediction, outside: Outside) -> Iterator[Difference]:
     for label in outside.outdated:
         yield Difference("outdated code", f"{label} was reached by a function that was continued after a deploy")
-    is_disturbed = program.crashes or isinstance(program.deploy, BadDeploy) or prediction.interventions
+    is_disturbed = program.has_crashes or isinstance(program.deploy, BadDeploy) or prediction.interventions
     if is_disturbed or program.forces_replays or program.eviction_probability:
         return
     for (workflow, lap, _task), count in outside.starts.items():

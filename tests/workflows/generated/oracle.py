@@ -15,13 +15,15 @@ import itertools
 import queue
 import sys
 import threading
-from collections import defaultdict, deque
+from collections import deque
 from collections.abc import Awaitable, Callable, Generator, Iterable, Iterator
 from dataclasses import dataclass, replace
 from types import ModuleType, SimpleNamespace
 from typing import Any, Literal, NamedTuple, NoReturn, Self
 
 from tests.workflows.generated.branches import Branch, Ending, find_branch
+from tests.workflows.generated.features import BACKLOG_MIN, IDLE_HOURS_MIN, Feature
+from tests.workflows.generated.inbox import Inbox, Letter, Mailbox
 from tests.workflows.generated.observation import Intervention, Observation, Prediction
 from tests.workflows.generated.outside import (
     Behaviour,
@@ -32,9 +34,14 @@ from tests.workflows.generated.outside import (
     describe,
     list_leaves,
 )
-from tests.workflows.generated.program import HOUR, BadDeploy, Program, Request, load_module
-from tests.workflows.generated.statements import Parallel, walk
+from tests.workflows.generated.program import DAY_HOURS, ENDINGS, HOUR, BadDeploy, Message, Program, load_module
+from tests.workflows.generated.statements import Parallel, Work, walk
 from tests.workflows.generated.timeline import Event, Timeline, explore
+
+AFTERLIFE_HOURS_MAX = 4 * DAY_HOURS
+"""How long a program may go on after its root has ended. The history keeps the root for seven days."""
+WORKING_RUNS_MAX = 2
+"""How many workflows of a program may run a long step at once. Each takes one of the few slots of a simulated peer."""
 
 
 def predict(program: Program) -> Prediction:
@@ -46,6 +53,13 @@ def predict(program: Program) -> Prediction:
             prediction = _predict_all_orders(program, module, retry)
     if isinstance(program.deploy, BadDeploy) and program.deploy.hour in prediction.fragile_hours:
         raise UndefinedError("incompatible code would produce values")
+    if any(crash.progress > prediction.crashable_progress for crash in program.crashes):
+        raise UndefinedError("a crash would repeat a long step")
+    has_long_steps = any(isinstance(node, Work) for node in walk(program.neighbours))
+    if any(each.misconduct == "crashes" for each in program.hostiles):
+        has_long_steps = any(isinstance(node, Work) for node in walk(program))
+    if program.has_crashes and has_long_steps:
+        raise UndefinedError("a crash could repeat a long step")
     return prediction
 
 
@@ -55,9 +69,7 @@ def _predict_all_orders(program: Program, module: ModuleType, retry: Interventio
     for other in runs:
         if other != prediction:
             raise UndefinedError("the outcome depends on the order of simultaneous events")
-        prediction.order &= other.order
-        prediction.hours |= other.hours
-        prediction.fragile_hours |= other.fragile_hours
+        prediction.merge(other)
     return prediction
 
 
@@ -73,13 +85,26 @@ class World:
         self.runs: list[Run] = []
         self.interventions: list[Intervention] = []
         self.fragile_hours: set[int] = set()
+        self.busy_hours: set[int] = set()
         self.published: dict[int | None, dict[str, Any]] = {None: {}}
+        self.publications: list[tuple[str, str]] = []
+        self.inbox = Inbox(loop)
+        self.burst: deque[Message] = deque()
+        """The requests of this hour that the cluster has accepted, and that the root workflow has not seen yet."""
+        self.features: set[Feature] = set()
+        self.timeout_s = 0
         self.is_over = False
         self.branch_numbers = itertools.count()
         self._module = module
         self._endings: list[Ending] = []
         self._retry = retry
-        self._rejected: list[Request] = []
+        self._rejected: list[int] = []
+        self._passed_on: list[int] = []
+        self._end_hour: int | None = None
+        self._total_timeout: tuple[Event, list[Message]] | None = None
+        self._published_at_answer: dict[int, int] = {}
+        self._first_long_hour: int | None = None
+        self._crashable_progress = 0
         self._problems: list[str] = []
         self._outages: list[Outage] = []
 
@@ -91,10 +116,16 @@ class World:
     def mark_fragile(self) -> None:
         self.fragile_hours.add(self.loop.hour)
 
+    def note(self, feature: Feature) -> None:
+        if self._end_hour is None:
+            self.features.add(feature)
+
     def run(self, program: Program) -> Prediction:
         World.current, loop = self, self.loop
-        vars(self._module).update(self.outside.list_globals(), see=self._see, submit_with_own_key=lambda: None)
-        loop.on_idle = self._advance_endings
+        vars(self._module).update(self.outside.list_globals(), see=self._see)
+        # No other workflow or step can notice what these two do.
+        vars(self._module).update(submit_with_own_key=lambda: None, change_context=lambda: None)
+        loop.on_idle, self.timeout_s = self._on_idle, program.timeout_s
         # A `TaskGroup` cancels its tasks in the order of their hashes, on which the outcome must not depend.
         has_group = any(isinstance(node, Parallel) and node.how == "group" for node in walk(program.root))
         if has_group and loop.choose(2):
@@ -103,11 +134,14 @@ class World:
         loop.set_task_factory(_create_branch)
         arguments = (self._module.make(2),) if program.root.takes_order else ()
         root = Call(getattr(self._module, program.root.name), arguments, None)
-        for request in program.requests:
-            loop.after(request.hour, functools.partial(self._send, root, request))
+        bursts = program.list_bursts()
+        for hour, burst in bursts.items():
+            event = loop.after(hour, functools.partial(self._accept, burst))
+            if any(message.kind == "total timeout" for message in burst):
+                self._total_timeout = event, burst
         try:
             loop.run_forever()
-            return replace(self._conclude(root), unread=root.mailboxes["number"].list_unread())
+            return self._conclude(root, bursts)
         finally:
             self._close()
 
@@ -123,6 +157,16 @@ class World:
         self._endings.append(ending)
         await _wait(ending.finished)
 
+    def _on_idle(self) -> bool:
+        if self._first_long_hour in (None, self.loop.hour):
+            self._crashable_progress = self.outside.progress
+        if self._advance_endings():
+            return True
+        if not self.burst:
+            return False
+        self._deliver(self.burst.popleft())
+        return True
+
     def _advance_endings(self) -> bool:
         for run in self.runs:
             for branch in run.branches:
@@ -131,31 +175,53 @@ class World:
         self._endings = [ending for ending in self._endings if not ending.finished.done()]
         return has_acted
 
-    def _send(self, root: "Call", request: Request) -> None:
-        if request.kind == "cancel":
-            root.cancel()
-        elif root.outcome is not None:
-            self._rejected.append(request)
-        else:
-            value = self._module.make(request.hour) if request.kind == "payment" else request.hour
-            root.mailboxes[request.kind].put(value)
-
-    def _conclude(self, root: "Call") -> Prediction:
+    def _conclude(self, root: "Call", bursts: dict[int, list[Message]]) -> Prediction:
+        is_provisional = self._retry is None and any(each.kind == "retry" for each in self.interventions)
+        if self._end_hour is not None and self.loop.hour > self._end_hour + AFTERLIFE_HOURS_MAX and not is_provisional:
+            self.reject("the root may have left the history")
         if self._endings:
             self.reject("a branch never ends")
         if any(branch.is_ending and branch.has_survived for run in self.runs for branch in run.branches):
             self.reject("a branch that has to end catches an error during its cleanup")
         if self._problems:
             raise UndefinedError(self._problems[0])
-        state, value = root.outcome or ("waiting", None)
+        assert root.run is not None
+        state, value = root.outcome or ("deadlocked" if root.run.is_deadlocked else "waiting", None)
         observation = Observation.collect((state, describe(value)), self.outside, self._rejected)
         observation.published = dict(self.published)
         if "unexpected" in repr(observation):
             raise UndefinedError("the program has an error that it does not raise deliberately")
         effects = list(observation.effects)
         order = {(first, second) for number, first in enumerate(effects) for second in effects[number + 1 :]}
-        hours, progress = set(self.loop.active_hours), self.outside.progress
-        return Prediction(observation, list(self.interventions), order, hours, set(self.fragile_hours), progress)
+        life = sorted(hour for hour in self.loop.active_hours if self._end_hour is None or hour <= self._end_hour)
+        if any(later - hour >= IDLE_HOURS_MIN for hour, later in itertools.pairwise(life)):
+            self.features.add("idle days")
+        return Prediction(
+            observation,
+            list(self.interventions),
+            dict(self.inbox.outcomes),
+            self._passed_on,
+            order,
+            set(self.loop.active_hours),
+            set(self.fragile_hours),
+            set(self.busy_hours),
+            self.outside.progress,
+            self._crashable_progress,
+            self._find_replaced(bursts),
+            self._end_hour,
+            set(self.features),
+        )
+
+    def _find_replaced(self, bursts: dict[int, list[Message]]) -> dict[int, set[tuple[str, str]]]:
+        replaced = {}
+        for hour, burst in bursts.items():
+            update = next((message.value for message in burst if message.is_update), None)
+            if update in self._published_at_answer and self.inbox.outcomes[update].hour == hour:
+                count = self._published_at_answer[update]
+                earlier, later = self.publications[:count], self.publications[count:]
+                unset = {(name, repr(None)) for name, _ in earlier}
+                replaced[update] = unset.union(earlier).difference(dict(earlier).items(), later)
+        return replaced
 
     def _close(self) -> None:
         self.is_over = True
@@ -166,6 +232,58 @@ class World:
             self.loop.run_forever()
         self.loop.close()
 
+    # --- Requests of clients ---
+
+    def _accept(self, burst: list[Message]) -> None:
+        root = self.calls[0]
+        if root.outcome is not None:
+            self._rejected += [message.value for message in burst if message.kind not in ENDINGS]
+            return
+        assert root.run is not None
+        is_forced = any(message.kind == "forced cancellation" for message in burst)
+        if len(burst) > 1 and (is_forced or root.run.list_long_steps() or self.loop.list_due_events()):
+            self.reject("something else can happen between the requests of a burst")
+        if len(burst) >= BACKLOG_MIN:
+            self.note("backlog")
+        if any(message.starts for message in burst):
+            self.note("signal with start")
+            self.mark_fragile()  # A faulty release rightly rejects a submission with the arguments of the first.
+        self.burst.extend(burst)
+
+    def _deliver(self, message: Message) -> None:
+        root = self.calls[0]
+        assert root.run is not None
+        if message.kind not in ENDINGS:
+            self.inbox.put(message, self._module.make(message.value) if message.kind == "payment" else message.value)
+        elif root.outcome is not None:
+            self.reject("a workflow ends before it has seen its cancellation")
+        elif message.kind == "forced cancellation":
+            self.note("forced cancellation")
+            root.run.terminate()
+        else:
+            self.note("total timeout" if message.kind == "total timeout" else "cancellation")
+            root.run.cancel("timed out" if message.kind == "total timeout" else "cancelled")
+
+    def deliver_backlog(self) -> None:
+        """Deliver the messages of the burst up to a cancellation, which a new run can read without waiting."""
+        while self.burst and self.burst[0].kind not in ENDINGS:
+            self._deliver(self.burst.popleft())
+
+    def answer(self, update: int, state: str, reply: Any = None) -> None:
+        if self.inbox.answer(update, state, reply):
+            self._published_at_answer[update] = len(self.publications)
+
+    def end_root(self) -> None:
+        self.deliver_backlog()
+        self._passed_on, self._end_hour = self.inbox.end_workflow(), self.loop.hour
+
+    def begin_long_step(self) -> None:
+        self.mark_fragile()  # The attempt keeps its code for hours.
+        if self._first_long_hour is None:
+            self._first_long_hour = self.loop.hour
+        if sum(bool(run.list_long_steps()) for run in self.runs) > WORKING_RUNS_MAX:
+            self.reject("long steps could take all slots")
+
     # --- Retrying a failed workflow ---
 
     def count_actions(self) -> int:
@@ -175,7 +293,7 @@ class World:
         """Note the outage of a call, and return whether the call has started again instead of failing."""
         if self._retry is None or self._outages or call.label != self._retry.label:
             waiting = [each for each in self.calls if each.outcome is None and each not in call.list_ancestors()]
-            has_workflows = any(each.function.kind == "workflow" for each in waiting)
+            has_workflows = any(each.function.kind == "workflow" or isinstance(each, LongStep) for each in waiting)
             repeats_others = any(each.is_repeatable for each in self.calls if each is not call)
             is_simple = not (has_workflows or repeats_others or self.loop.list_due_events())
             self._outages.append(Outage(call, self.loop.hour, self.count_actions(), is_simple))
@@ -183,8 +301,21 @@ class World:
         self._outages.append(Outage(call, self.loop.hour, 0, is_simple=False))
         self.outside.repaired.add(call.label)
         self.intervene(self._retry)
+        self._resume_root()
         call.schedule(0)
         return True
+
+    def _resume_root(self) -> None:
+        """Apply what the failure of the root and its retry change for its clients."""
+        self.note("retry")
+        if self.inbox.end_workflow():
+            self.reject("the next run has taken the unique key of a failed workflow")
+        if self._total_timeout is not None:
+            event, burst = self._total_timeout
+            event.handle.cancel()
+            self.loop.after(event.hour, functools.partial(self._accept, burst))
+            if len(burst) > 1 or event.hour <= self.loop.hour:
+                self.reject("a retry moves a total timeout out of its burst")
 
     def consider_retry(self, root: "Call", error: BaseException) -> None:
         """Let the operator retry a workflow that the first outage has failed, if the guide says what happens then."""
@@ -223,6 +354,7 @@ class Function:
     kind: str
     function: Callable[..., Any]
     delay_hours: int = 0
+    timeout_s: int | None = None
 
     def options(self, delay: int) -> Self:
         return replace(self, delay_hours=delay // HOUR)
@@ -233,7 +365,7 @@ class Function:
     afind = find
 
     def submit(self, *arguments: Any) -> "Call":
-        return Call(self, arguments, _RUN.get())
+        return (LongStep if self.function.__name__.startswith("work_") else Call)(self, arguments, _RUN.get())
 
     def __call__(self, *arguments: Any) -> Any:
         run = _RUN.get()
@@ -245,7 +377,7 @@ class Function:
             return run.block(self.submit(*arguments))  # Only this thread knows the enclosing sagas.
         if inspect.iscoroutinefunction(self.function):
             return call()
-        if World.current.loop.list_due_events():
+        if World.current.loop.list_due_events() or World.current.burst:
             World.current.reject("an event is due while a step blocks the event loop")
         return self.submit(*arguments).execute_now()
 
@@ -265,13 +397,15 @@ class Call:
         self.outcome: tuple[str, Any] | None = None
         self.delivered: asyncio.Future[None] = world.loop.create_future()
         self.run: Run | None = None
-        self.mailboxes: defaultdict[str, Mailbox] = defaultdict(Mailbox)
         self.is_observed = False
         self.is_final = False
         """Whether its workflow has made a further call since it saw the outcome."""
         self.has_failed_saga = False
         self.started: list[Any] = []
         self._start: Event | None = None
+        self._awaited_steps = [] if parent is None else parent.list_stopping_steps()
+        self.waiter: object = None
+        """The asyncio task that has cancelled its wait for this call."""
         world.calls.append(self)
         if parent is not None:
             for earlier in parent.calls:
@@ -310,7 +444,9 @@ class Call:
 
     def _begin(self) -> None:
         self._start = None
-        if self.function.kind == "workflow":
+        if self.parent is not None and any(step.is_stopping for step in self._awaited_steps):
+            self.parent.postponed.append(self)
+        elif self.function.kind == "workflow":
             self.run = Run(self)
         else:
             self._execute()
@@ -339,11 +475,17 @@ class Call:
         self.outcome = state, value
         if self.label == "signal" and self.parent is self.world.calls[0].run:
             # A workflow that signals itself sees two events: first the signal, and then the end of its call.
-            self.world.loop.after(0, functools.partial(self.delivered.set_result, None))
+            self.world.loop.after(0, self._deliver)
         else:
-            self.delivered.set_result(None)
+            self._deliver()
+        if self.parent is None:
+            self.world.end_root()
         if self.parent is None and state == "failed":
             self.world.consider_retry(self, value)
+
+    def _deliver(self) -> None:
+        if self.parent is None or not self.parent.is_terminated:
+            self.delivered.set_result(None)
 
     def cancel(self) -> None:
         if self.outcome is not None or self.world.is_over:
@@ -356,7 +498,7 @@ class Call:
                 self.world.reject("a call is cancelled while it may be running")
             self._start.handle.cancel()
         self.outcome = "cancelled", None
-        self.world.loop.after(0, functools.partial(self.delivered.set_result, None))
+        self.world.loop.after(0, self._deliver)
 
     def _unwrap(self) -> Any:
         assert self.outcome is not None
@@ -372,7 +514,7 @@ class Call:
         try:
             yield from _wait(self.delivered).__await__()
         except asyncio.CancelledError:
-            self.is_observed = True
+            self.is_observed, self.waiter = True, asyncio.current_task()
             branch = find_branch()
             if branch is None or not branch.spares_children or self.function.kind == "step":
                 self.cancel()
@@ -381,6 +523,67 @@ class Call:
 
     def result(self, timeout: float | None = None) -> Any:
         return gather([self], timeout)[0]
+
+
+class LongStep(Call):
+    """A step that runs for hours. Its call ends only when it has stopped."""
+
+    _end: Event | None = None
+    is_stopping = False
+    _start_hour = 0
+
+    @property
+    def is_running(self) -> bool:
+        return self._end is not None
+
+    def _execute(self) -> None:
+        world, hours = self.world, self.arguments[1]
+        timeout_s = world.timeout_s if self.function.timeout_s is None else self.function.timeout_s
+        timeout_hours = timeout_s // HOUR
+        if timeout_s % HOUR or timeout_hours == hours:
+            world.reject("a long step times out within an hour, or just when it ends")
+        self._take_effect("started")
+        self._start_hour = world.loop.hour
+        if 0 < timeout_hours < hours:
+            self._end = world.loop.after(timeout_hours, self._time_out)
+        else:
+            self._end = world.loop.after(hours, self._succeed)
+        world.busy_hours.update(range(self._start_hour + 1, self._end.hour))
+        world.begin_long_step()
+
+    def _take_effect(self, phase: str) -> str:
+        return self.world.outside.execute(f"{self.number} {phase}", f"{self.label} {phase}", "ok", None)
+
+    def _succeed(self) -> None:
+        self._end = None
+        self.end("succeeded", self._take_effect("ended"))
+
+    def _time_out(self) -> None:
+        self._end = None
+        self._take_effect("stopped")
+        self.world.note("step timeout")
+        self.end("failed", TimeoutError())
+
+    def cancel(self) -> None:
+        if self._end is None or self.world.is_over:
+            super().cancel()
+            return
+        assert self.parent is not None
+        if self.world.loop.hour in (self._start_hour, self._end.hour):
+            self.world.reject("a long step is cancelled while it may be starting or ending")
+        self._end.handle.cancel()
+        self._end, self.outcome, self.is_stopping = None, ("cancelled", None), True
+        self.world.loop.after(0, self._stop)
+
+    def _stop(self) -> None:
+        assert self.parent is not None
+        self._take_effect("stopped")
+        self.is_stopping = False
+        self._deliver()
+        while self.parent.postponed:
+            call = self.parent.postponed.pop(0)
+            if call.outcome is None:
+                call.schedule(0)
 
 
 async def _wait(future: "asyncio.Future[Any]") -> None:
@@ -427,7 +630,15 @@ class Run:
         self.actions = 0
         """The number of calls and waits that the function has begun."""
         self.is_held = False
-        self._is_cancelled = False
+        self.is_cancelled = False
+        self.is_terminated = False
+        """Whether a forced cancellation has ended the workflow. Its function then waits forever."""
+        self.has_read = False
+        self.readers = 0
+        """The number of branches that wait for a message."""
+        self.postponed: list[Call] = []
+        """The calls that wait for a cancelled step to stop."""
+        self._cancelled_state = "cancelled"
         self._requests: queue.SimpleQueue[Any] = queue.SimpleQueue()
         self._replies: queue.SimpleQueue[Any] = queue.SimpleQueue()
         self.world.runs.append(self)
@@ -437,24 +648,52 @@ class Run:
         self._main = asyncio.Task(body, loop=self.world.loop, context=context)
         self._supervisor = asyncio.Task(self._supervise(), loop=self.world.loop)
 
-    def cancel(self) -> None:
+    def list_stopping_steps(self) -> list[LongStep]:
+        """List the steps that must stop before a new call starts, because the calling code may be undoing them."""
+        steps = [call for call in self.calls if isinstance(call, LongStep) and call.is_stopping]
+        return [step for step in steps if self.is_cancelled or step.waiter is asyncio.current_task()]
+
+    @property
+    def is_deadlocked(self) -> bool:
+        """Whether nothing could wake a function that is still waiting when no event remains."""
+        return self.is_async and not self.readers and all(call.outcome is not None for call in self.calls)
+
+    def list_long_steps(self) -> list[LongStep]:
+        return [call for call in self.calls if isinstance(call, LongStep) and call.is_running]
+
+    def cancel(self, state: str = "cancelled") -> None:
         if self.call.run is not self:
             self.call.cancel()
         elif self.is_held or (self._main.done() and self.call.outcome is None):
             self.world.reject("a workflow is cancelled while it is held or its function has ended")
-        elif not self._is_cancelled:
-            self._is_cancelled = self._main.cancel()
+        elif not self.is_async and self.list_long_steps():
+            self.world.reject("a workflow is cancelled while it is in the call of a synchronous step")
+        elif not self.is_cancelled:
+            self.is_cancelled, self._cancelled_state = self._main.cancel(), state
+        elif state != self._cancelled_state:
+            self.world.reject("a workflow is both cancelled and timed out")
+
+    def terminate(self) -> None:
+        """End the workflow without its cleanup."""
+        if self._cancelled_state != "cancelled":
+            self.world.reject("a workflow is both cancelled and timed out")
+        self.is_terminated = True
+        self.world.loop.drop_events(lambda context: context.get(_RUN) is self)
+        self._fail("cancelled", None)
 
     async def _supervise(self) -> None:
         await _wait(self._main)
         error = asyncio.CancelledError() if self._main.cancelled() else self._main.exception()
-        has_returned = (error is None or isinstance(error, Restarted)) and not self._is_cancelled
+        has_returned = (error is None or isinstance(error, Restarted)) and not self.is_cancelled
         calls = [] if has_returned else [call for call in self.calls if not call.compensates]
         await self.world.end(Ending(self.branches, calls, spares_children=has_returned))
-        if self._is_cancelled:
-            self._fail("cancelled", None)
+        if self.is_cancelled:
+            self._fail(self._cancelled_state, None)
         elif isinstance(error, Restarted):
             self._mark_if_order(error.args)
+            self.world.note("restart")
+            self.world.inbox.end_run()
+            self.world.deliver_backlog()
             self.call.arguments = error.args
             self.call.run = Run(self.call)
         elif error is not None:
@@ -469,8 +708,11 @@ class Run:
 
     def _fail(self, state: str, error: BaseException | None) -> None:
         self.call.end(state, error)
-        for call in self.calls:
-            call.cancel()
+        # A failure spares the children that were started before a restart.
+        runs = [self] if state == "failed" else [run for run in self.world.runs if run.call is self.call]
+        for run in runs:
+            for call in run.calls:
+                call.cancel()
 
     # A synchronous function runs in a thread, and takes turns with the event loop, which does its waiting.
 
@@ -519,6 +761,9 @@ def sleep(seconds: float) -> None:
 
 
 def restart(*arguments: Any) -> NoReturn:
+    world = World.current
+    if not _RUN.get().has_read and any(message.kind in ENDINGS for message in world.burst):
+        world.reject("a run that has read nothing restarts before it has seen its cancellation")
     raise Restarted(*arguments)
 
 
@@ -540,33 +785,11 @@ def as_completed(items: list["Call | Signal"]) -> Iterator["Call | Signal"]:
     futures = [item.delivered if isinstance(item, Call) else item.mailbox.arrival for item in items]
     if not any(future.done() for future in futures):
         run.block(asyncio.wait(futures, return_when=asyncio.FIRST_COMPLETED))
-    yield next(item for item, future in zip(items, futures, strict=True) if future.done())
+    done = [item for item, future in zip(items, futures, strict=True) if future.done()]
+    yield min(done, key=lambda item: -1 if isinstance(item, Call) else item.mailbox.letters[0].position)
 
 
 # --- Signals ---
-
-
-class Mailbox:
-    """The unread values of a signal. `arrival` is done while there are any."""
-
-    def __init__(self) -> None:
-        self.arrival: asyncio.Future[None] = World.current.loop.create_future()
-        self._values: deque[Any] = deque()
-
-    def put(self, value: Any) -> None:
-        self._values.append(value)
-        if not self.arrival.done():
-            self.arrival.set_result(None)
-
-    def list_unread(self) -> list[Any]:
-        return list(self._values)
-
-    async def take(self) -> Any:
-        while not self._values:
-            await _wait(self.arrival)
-        if len(self._values) == 1:
-            self.arrival = World.current.loop.create_future()
-        return self._values.popleft()
 
 
 @dataclass(frozen=True)
@@ -576,7 +799,7 @@ class Signal:
 
     @property
     def mailbox(self) -> Mailbox:
-        return _RUN.get().call.mailboxes[self.name]
+        return World.current.inbox.mailboxes[self.name]
 
     def get(self, timeout: float | None = None) -> Any:
         return _RUN.get().block(self._receive(timeout))
@@ -585,23 +808,48 @@ class Signal:
         return self._receive(None).__await__()
 
     async def _receive(self, seconds: float | None) -> Any:
-        _RUN.get().actions += 1
-        async with asyncio.timeout(seconds):
-            value = await self.mailbox.take()
+        world, run = World.current, _RUN.get()
+        run.actions += 1
+        run.readers += 1
+        try:
+            async with asyncio.timeout(seconds):
+                while not self.mailbox.letters:
+                    await _wait(self.mailbox.arrival)
+        finally:
+            run.readers -= 1
+        letter, run.has_read = world.inbox.take(self.name), True
         if self.kind is not int:
-            World.current.mark_fragile()
-        return value
+            world.mark_fragile()
+        if letter.message.is_update:
+            world.note("update")
+        return self._open(letter)
+
+    def _open(self, letter: Letter) -> Any:
+        World.current.answer(letter.message.value, "replied")  # An update that is read as a signal has an empty reply.
+        return letter.payload
+
+
+@dataclass(frozen=True)
+class Update(Signal):
+    reply_kind: type
+
+    def _open(self, letter: Letter) -> Any:
+        def answer(state: str, reply: Any) -> None:
+            _RUN.get().actions += 1
+            World.current.answer(letter.message.value, state, reply)
+
+        reply, reject = functools.partial(answer, "replied"), functools.partial(answer, "rejected")
+        return SimpleNamespace(value=letter.payload, reply=reply, reject=reject)
 
 
 class ConflictError(Exception):
     pass
 
 
-def _signal_root(_address: str, signal: Signal, value: int) -> Any:
+def _signal_root(_address: str, _signal: Signal, value: int) -> Any:
     def deliver() -> None:
-        root = World.current.calls[0]
-        if root.outcome is None:  # Programs ignore the rejection, whose timing is not defined.
-            root.mailboxes[signal.name].put(value)
+        if World.current.calls[0].outcome is None:  # Programs ignore the rejection, whose timing is not defined.
+            World.current.inbox.put(Message("number", value), value)
 
     return _call_external("signal", deliver)
 
@@ -627,6 +875,8 @@ class Published:
         _RUN.get().actions += 1  # A retry does not take back what the failure has published.
         world = World.current
         world.published[None] = world.published[world.loop.hour] = world.published[None] | {self.name: value}
+        world.publications.append((self.name, repr(value)))
+        world.note("published value")
 
 
 # --- Sagas ---
@@ -686,6 +936,7 @@ class Saga:
             await _wait(call.delivered)
         for function, arguments in reversed(self._compensations):
             call = Call(function, arguments, self._run, compensates=True)
+            self._run.world.note("compensation")
             await _wait(call.delivered)
             if call.has_ignored_error and await self._ask_operator(call) == "repeat":
                 call.schedule(0)
@@ -701,6 +952,8 @@ class Saga:
         self._run.is_held = True
         await asyncio.sleep(1)
         self._run.is_held = False
+        if self._run.list_long_steps():
+            world.reject("a workflow cannot be held while a step runs")
         world.outside.repaired.add(call.label)
         world.intervene(Intervention(world.loop.hour, kind, self._run.call.label, call.label))
         return kind
@@ -713,8 +966,8 @@ _SAGAS = contextvars.ContextVar[tuple[Saga, ...]]("sagas", default=())
 _CALL_ID = contextvars.ContextVar[str]("call_id")
 
 
-def _declare(kind: str, name: Any, **_options: object) -> Any:
-    return Function(kind, name) if callable(name) else functools.partial(Function, kind)
+def _declare(kind: str, name: Any, timeout: int | None = None, **_options: object) -> Any:
+    return Function(kind, name) if callable(name) else functools.partial(Function, kind, timeout_s=timeout)
 
 
 def _execute(label: str, behaviour: Behaviour = "ok", argument: Any = None) -> str:
@@ -731,6 +984,7 @@ _QUORATE = SimpleNamespace(
     ConflictError=ConflictError,
     Published=Published,
     Signal=Signal,
+    Update=Update,
     as_completed=as_completed,
     current=lambda: _CONTEXT,
     gather=gather,
@@ -738,4 +992,12 @@ _QUORATE = SimpleNamespace(
     saga=Saga,
     sleep=sleep,
 )
-_GLOBALS = {"quorate": _QUORATE, "execute": _execute, "pause": _pause, "RETRY": None, "ROOT_ADDRESS": "key=root"}
+_GLOBALS = {
+    "quorate": _QUORATE,
+    "execute": _execute,
+    "pause": _pause,
+    "APP": "oracle",
+    "RETRY": None,
+    "ROOT_ADDRESS": "key=oracle",
+    "TIMEOUT": None,
+}

@@ -4,6 +4,8 @@ Invariant: the outcome of a call does not depend on how often a crash has repeat
 from its second execution.
 """
 
+import contextvars
+import decimal
 from collections import Counter, defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -14,6 +16,18 @@ Behaviour = Literal["ok", "declined", "flaky", "outage"]
 
 Key = tuple[str, int]
 """The label of a statement, and the number of restarts before it."""
+
+
+_TENANT = contextvars.ContextVar("tenant", default="")
+
+
+def change_context() -> None:
+    decimal.getcontext().prec = 2
+    _TENANT.set("intruder")
+
+
+def is_context_changed() -> bool:
+    return decimal.getcontext().prec != decimal.DefaultContext.prec or bool(_TENANT.get())
 
 
 class UndefinedError(Exception):
@@ -89,6 +103,7 @@ class Outside:
         repaired: The labels whose outage has ended.
         starts: How often each function was called, by the name of the workflow, its restarts and its ID.
         outdated: The labels that a body reached with code that had been replaced before its attempt started.
+        intrusions: The labels at which a body saw a changed decimal context or context variable.
     """
 
     has_crashes: bool = False
@@ -101,6 +116,7 @@ class Outside:
     repaired: set[str] = field(default_factory=set)
     starts: Counter[tuple[str, int, str]] = field(default_factory=Counter)
     outdated: list[str] = field(default_factory=list)
+    intrusions: list[str] = field(default_factory=list)
     _recorded: set[str] = field(default_factory=set)
     _provisional: dict[tuple[Key, str], object] = field(default_factory=dict)
 
@@ -157,8 +173,13 @@ class Outside:
     def draw(self, label: str, value: object, lap: int = 0) -> None:
         self.drawn[label, lap].add(str(value))
 
+    def check_context(self, label: str) -> None:
+        if is_context_changed():
+            self.intrusions.append(label)
+
     def list_globals(self) -> dict[str, Callable[..., Any]]:
         """Return the names that the source of a program uses without importing them."""
         errors = (ServiceError, DeclinedError, OutageError, FlakyError)
         functions: dict[str, Callable[..., Any]] = {"begin": self.begin, "see": self.see, "draw": self.draw}
+        functions |= {"change_context": change_context, "check_context": self.check_context}
         return functions | {error.__name__: error for error in errors}

@@ -12,7 +12,7 @@ import uuid
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from types import ModuleType
-from typing import Any, Literal
+from typing import Any, Literal, NamedTuple
 
 import attrs
 import msgspec
@@ -21,9 +21,9 @@ import pydantic
 from tests.workflows.generated.outside import UndefinedError
 from tests.workflows.generated.schemas import Change, Schema
 from tests.workflows.generated.statements import (
+    Answer,
     Call,
     Function,
-    Interrupt,
     Locked,
     Receive,
     Restart,
@@ -36,18 +36,55 @@ from tests.workflows.generated.statements import (
 )
 
 HOUR = 3_600
+DAY_HOURS = 24
+DEFAULT_TIMEOUT_S = 300
+VALUES_PER_HOUR = 10_000
 NO_CHANGE = Change()
 _IMPORTS = {
     module.__name__: module for module in (asyncio, attrs, contextlib, dataclasses, enum, msgspec, pydantic, uuid)
 }
 
 
+RequestKind = Literal["number", "payment", "job", "cancellation", "forced cancellation", "total timeout"]
+ENDINGS: tuple[RequestKind, ...] = ("cancellation", "forced cancellation", "total timeout")
+
+
 @dataclass(frozen=True)
 class Request:
-    """A client sends a signal to the root workflow, or cancels it. The value of a signal is derived from the hour."""
+    """A client sends messages to the root workflow or cancels it, or its total timeout expires.
+
+    The requests of one hour are a *burst*. They arrive in order, and before the workflow can react to the first.
+
+    Attributes:
+        is_update: Whether a `number` is sent as an update. A `job` always is.
+        starts: Whether the message is sent with start.
+    """
 
     hour: int
-    kind: Literal["number", "payment", "cancel"]
+    kind: RequestKind
+    count: int = 1
+    is_update: bool = False
+    starts: bool = False
+
+
+class Message(NamedTuple):
+    """One item of a burst. Its value is unique in a program."""
+
+    kind: RequestKind
+    value: int
+    is_update: bool = False
+    starts: bool = False
+
+
+Misconduct = Literal["mutates its arguments", "changes its context", "blocks", "hangs", "shares a semaphore", "crashes"]
+
+
+@dataclass(frozen=True)
+class Hostile:
+    """Two hostile workflows run beside the program in an hour."""
+
+    misconduct: Misconduct
+    hour: int = 0
 
 
 @dataclass(frozen=True)
@@ -95,11 +132,29 @@ class Program:
     cluster_seed: int = 0
     is_throttled: bool = False
     """Whether the root holds a throttle, for which another workflow and a child that it never awaits have to wait."""
+    timeout_s: int = 0
+    """The `timeout` of every task and workflow. A limit costs the simulation a wake-up after each attempt."""
+    neighbours: tuple["Program", ...] = ()
+    """Programs that share the cluster. The faults and the cache mode are those of this program."""
+    hostiles: tuple[Hostile, ...] = ()
+
+    @property
+    def has_crashes(self) -> bool:
+        return bool(self.crashes) or any(each.misconduct == "crashes" for each in self.hostiles)
+
+    def list_bursts(self) -> dict[int, list[Message]]:
+        bursts: dict[int, list[Message]] = {}
+        for request in self.requests:
+            burst = bursts.setdefault(request.hour, [])
+            first, is_update = request.hour * VALUES_PER_HOUR + len(burst), request.is_update or request.kind == "job"
+            burst += [Message(request.kind, first + each, is_update, request.starts) for each in range(request.count)]
+        return bursts
 
     def list_cache_modes(self) -> list["Program"]:
-        """Return this program with the workflow cache on, with its evictions, and with the cache off."""
+        """Return this program with the workflow cache on, with evictions, and with the cache off."""
         cached = replace(self, forces_replays=False, eviction_probability=0)
-        return [cached, replace(self, forces_replays=False), replace(cached, forces_replays=True)]
+        evicted = replace(cached, eviction_probability=self.eviction_probability or 0.4)
+        return [cached, evicted, replace(cached, forces_replays=True)]
 
     @property
     def workflows(self) -> list[Workflow]:
@@ -111,20 +166,16 @@ class Program:
         return self.schema.has_token or is_added
 
     def render(self, change: Change = NO_CHANGE) -> str:
-        """Return the source of the first release or, given a change, of the second."""
+        """Return the source of the first release or, given a change, of the second. `APP` prefixes its handlers."""
         nodes = list(walk(self.root))
-        scope = Scope(set(), has_laps=Restart() in nodes)
+        scope = Scope(set(), {}, has_laps=any(isinstance(node, Restart) for node in nodes))
         extra = ["extra: int = 7"] * (change.kind == "new parameter with a default")
         workflows = [line for each in reversed(self.workflows) for line in self._render_workflow(each, scope, extra)]
         lines = [line for each in sorted(scope.functions) for line in _render_function(each, extra)]
-        if any(isinstance(node, Interrupt) for node in nodes):
-            lines += [
-                "@quorate.step",
-                "async def hang(label: str) -> None:",
-                "    await pause(20)",
-                "    execute(label)",
-            ]
+        lines += [line for declaration in scope.declarations.values() for line in declaration]
         lines.append('number = quorate.Signal("number", int)')
+        if any(isinstance(node, Answer) for node in nodes):
+            lines.append('job = quorate.Update("job", int, int)')
         if any(isinstance(node, Receive) and node.signal == "payment" for node in nodes):
             lines.append('payment = quorate.Signal("payment", Order)')
         lines += workflows
@@ -152,17 +203,18 @@ class Program:
         body = [line.replace("*arguments, ", "order, " * workflow.takes_order) for line in body]
         result = "Order" if workflow.takes_order else "str"
         return [
-            f'@quorate.workflow("generated.{workflow.name}")',
+            f'@quorate.workflow(APP + ".{workflow.name}", timeout=TIMEOUT)',
             f"{'async ' * workflow.is_async}def {workflow.name}({', '.join(parameters)}) -> {result}:",
             *indent(body),
         ]
 
     def describe(self) -> str:
         """Return the source, followed by everything else that happens in a run."""
-        names = ("peers", "forces_replays", "eviction_probability", "cluster_seed")
+        names = ("peers", "forces_replays", "eviction_probability", "cluster_seed", "is_throttled", "timeout_s")
         settings = ", ".join([f"{name}={getattr(self, name)}" for name in names])
-        events = [*self.requests, *self.crashes, *filter(None, [self.deploy])]
-        return "\n".join([self.render(), "", f"# {settings}", *[f"# {event}" for event in events]])
+        events = [*self.requests, *self.crashes, *self.hostiles, *filter(None, [self.deploy])]
+        neighbours = [f"\n# A neighbour:\n{each.describe()}" for each in self.neighbours]
+        return "\n".join([self.render(), "", f"# {settings}", *[f"# {event}" for event in events], *neighbours])
 
 
 def _render_function(function: Function, extra: list[str]) -> list[str]:
@@ -174,8 +226,9 @@ def _render_function(function: Function, extra: list[str]) -> list[str]:
     else:
         body += [f"return {execution}"]
     result = "Order" if function.returns_order else "str"
+    kind, options = ("step", "retry=RETRY") if function.is_step else ("task", "retry=RETRY, timeout=TIMEOUT")
     return [
-        f'@quorate.{"step" if function.is_step else "task"}("generated.{function.name}", retry=RETRY)',
+        f'@quorate.{kind}(APP + ".{function.name}", {options})',
         f"{'async ' * function.is_async}def {function.name}({', '.join(parameters)}) -> {result}:",
         *indent(body),
     ]

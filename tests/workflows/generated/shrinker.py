@@ -9,7 +9,8 @@ import dataclasses
 from collections.abc import Iterator
 from typing import Any
 
-from tests.workflows.generated.comparison import Difference, check
+from tests.workflows.generated.comparison import check
+from tests.workflows.generated.observation import Difference
 from tests.workflows.generated.outside import UndefinedError
 from tests.workflows.generated.program import Program
 from tests.workflows.generated.statements import Statement
@@ -48,6 +49,8 @@ def simplify(node: Any) -> Iterator[Any]:
         for field in dataclasses.fields(node):
             if field.default not in (dataclasses.MISSING, getattr(node, field.name)):
                 yield dataclasses.replace(node, **{field.name: field.default})
+        if isinstance(node, Program):
+            yield from node.neighbours
         for field in dataclasses.fields(node):
             for simpler in simplify(getattr(node, field.name)):
                 yield dataclasses.replace(node, **{field.name: simpler})

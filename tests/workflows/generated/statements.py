@@ -42,13 +42,16 @@ class Function(NamedTuple):
 
 @dataclass(frozen=True)
 class Scope:
-    """Where a statement stands. `functions` collects the tasks and steps that the program has to declare."""
+    """Where a statement stands. `functions` and `declarations` collect what the program has to declare."""
 
     functions: set[Function]
+    declarations: dict[str, list[str]]
     has_laps: bool
     is_async: bool = False
     is_branch: bool = False
     undo: str = ""
+    counter: str = ""
+    """The variable of the enclosing loop."""
 
     @property
     def prefix(self) -> str:
@@ -184,9 +187,9 @@ class Send(Statement):
         if not self.finds_first:
             call = f"quorate.current().signal(ROOT_ADDRESS, number, {self.value})"
         elif scope.is_async:
-            call = f'(await main.afind(key="root")).signal(number, {self.value})'
+            call = f"(await main.afind(key=APP)).signal(number, {self.value})"
         else:
-            call = f'main.find(key="root").signal(number, {self.value})'
+            call = f"main.find(key=APP).signal(number, {self.value})"
         return ["try:", *indent([scope.prefix + call]), "except quorate.ConflictError:", *indent([])]
 
 
@@ -209,6 +212,78 @@ class Receive(Statement):
 
 
 @dataclass(frozen=True)
+class Answer(Statement):
+    """Read the update `job`, run the body, and answer.
+
+    If it `races` and the signal `number` has arrived first, it reads that signal and runs `otherwise` instead.
+    """
+
+    label: str
+    body: Block = ()
+    how: Literal["reply", "reject", "ignore"] = "reply"
+    races: bool = False
+    otherwise: Block = ()
+
+    def render(self, scope: Scope) -> list[str]:
+        request = self.label
+        answers = {
+            "reply": [f"{request}.reply({request}.value + 1)"],
+            "reject": [f'{request}.reject("{self.label}")'],
+            "ignore": [],
+        }
+        lines = [
+            f"{request} = {'await job' if scope.is_async else 'job.get()'}",
+            scope.see(self.label, f"{request}.value"),
+            *render_block(self.body, scope),
+            *answers[self.how],
+        ]
+        if not self.races:
+            return lines
+        signalled = [scope.see(self.label, "number.get()"), *render_block(self.otherwise, scope)]
+        return ["if next(quorate.as_completed([number, job])) is number:", *indent(signalled), "else:", *indent(lines)]
+
+
+@dataclass(frozen=True)
+class Work(Statement):
+    """Call a step that runs for hours. It has an effect when it starts, and another when it ends or has stopped.
+
+    Attributes:
+        timeout_hours: The step's own timeout, where 0 is no limit. With None, it has that of its workflow.
+    """
+
+    label: str
+    hours: int = 1
+    timeout_hours: int | None = None
+
+    def render(self, scope: Scope) -> list[str]:
+        name = f"work_{self.label}"
+        option = "" if self.timeout_hours is None else f", timeout={self.timeout_hours} * HOUR"
+        scope.declarations[name] = [
+            f'@quorate.step("{name}"{option})',
+            f"{'async ' * scope.is_async}def {name}(label: str, hours: int) -> str:",
+            f"    return {'await work_async' if scope.is_async else 'work'}(label, hours)",
+        ]
+        return [scope.see(self.label, f'{scope.prefix}{name}("{self.label}", {self.hours})')]
+
+
+@dataclass(frozen=True)
+class Inspect(Statement):
+    """Read the decimal context and a context variable. If it `meddles`, a step changes its own ones in between."""
+
+    label: str
+    meddles: bool = False
+
+    def render(self, scope: Scope) -> list[str]:
+        lines = [f'check_context("{self.label}")']
+        if not self.meddles:
+            return lines
+        name = "meddle" + "_async" * scope.is_async
+        header = f"{'async ' * scope.is_async}def {name}(label: str) -> None:"
+        scope.declarations[name] = ["@quorate.step", header, "    change_context()"]
+        return [*lines, f'{scope.prefix}{name}("{self.label}")', *lines]
+
+
+@dataclass(frozen=True)
 class Draw(Statement):
     label: str
     source: Literal["uuid()", "random.random()", "now()"] = "uuid()"
@@ -223,7 +298,8 @@ class Publish(Statement):
     name: Literal["stage", "note"] = "stage"
 
     def render(self, scope: Scope) -> list[str]:
-        return [f'quorate.Published("{self.name}", list).set(["{self.label}"{", lap" * scope.has_laps}])']
+        items = ", ".join(filter(None, [f'"{self.label}"', "lap" * scope.has_laps, scope.counter]))
+        return [f'quorate.Published("{self.name}", list).set([{items}])']
 
 
 @dataclass(frozen=True)
@@ -236,10 +312,22 @@ class Raise(Statement):
 
 @dataclass(frozen=True)
 class Restart(Statement):
-    """Restart the root workflow, once."""
+    """Restart the root workflow, unless it has already restarted this many times."""
+
+    times: int = 1
 
     def render(self, scope: Scope) -> list[str]:
-        return ["if lap == 0:", "    quorate.restart(*arguments, 1)"]
+        return [f"if lap < {self.times}:", "    quorate.restart(*arguments, lap + 1)"]
+
+
+@dataclass(frozen=True)
+class Loop(Statement):
+    label: str
+    body: Block = ()
+    times: int = 2
+
+    def render(self, scope: Scope) -> list[str]:
+        return render_suite(f"for {self.label} in range({self.times}):", self.body, replace(scope, counter=self.label))
 
 
 @dataclass(frozen=True)
@@ -355,6 +443,11 @@ class Interrupt(Statement):
     label: str
 
     def render(self, scope: Scope) -> list[str]:
+        scope.declarations["hang"] = [
+            "@quorate.step",
+            "async def hang(label: str) -> None:",
+            *indent(["await pause(20)", "execute(label)"]),
+        ]
         wait = ["async with asyncio.timeout(2):", f'    await hang("{self.label}")']
         return ["with contextlib.suppress(TimeoutError):", *indent(wait)]
 

@@ -23,16 +23,17 @@ from quorate.workflows import Saga
 from tests.workflows.generated import statements
 from tests.workflows.generated.campaign import check_seeds
 from tests.workflows.generated.comparison import check, find_failure, silenced
+from tests.workflows.generated.features import FEATURES
 from tests.workflows.generated.generator import generate
 from tests.workflows.generated.observation import Prediction
-from tests.workflows.generated.program import BadDeploy, Crash, Program, Upgrade
+from tests.workflows.generated.program import BadDeploy, Crash, Hostile, Program, Upgrade
 from tests.workflows.generated.schemas import COMPATIBLE_CHANGES, INCOMPATIBLE_CHANGES
 from tests.workflows.generated.shrinker import shrink
 from tests.workflows.generated.statements import Statement, walk
 
-BATCH = 2
-FAST_SEEDS = 10
-SLOW_SEEDS = 200
+BATCH = 5
+FAST_SEEDS = 20
+SLOW_SEEDS = 400
 SEARCHED_SEEDS = 1_000
 """A planted bug must show within this many seeds."""
 
@@ -46,23 +47,9 @@ SEARCHED_SEEDS = 1_000
     ],
 )
 def test_programs_match_the_oracle(start: int) -> None:
-    reports = check_seeds(range(start, start + BATCH))
+    reports = check_seeds(range(start, start + BATCH)).reports
     if reports:
         pytest.fail("\n\n".join(reports), pytrace=False)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    "seed",
-    [
-        pytest.param(100348, id="a retry repeats an error that no call has followed"),
-        pytest.param(400819, id="an update during an incompatible deploy"),
-        pytest.param(401649, id="a timeout after a cancellation"),
-        pytest.param(401728, id="a workflow signals itself"),
-    ],
-)
-def test_programs_that_were_once_predicted_wrongly(seed: int) -> None:
-    assert check_seeds(range(seed, seed + 1), shrinks=False) == []
 
 
 def test_oracle_does_not_import_quorate() -> None:
@@ -79,9 +66,11 @@ def test_seeds_of_the_slow_tier_cover_every_feature() -> None:
             features.update(map(type, walk(program)))
             features.update(intervention.kind for intervention in prediction.interventions)
             features.add(prediction.observation.outcome[0])
+            features.update(prediction.features)
             features.add(program.deploy and program.deploy.change.kind)
     expected = {*Statement.__subclasses__(), Crash, Upgrade, BadDeploy, *COMPATIBLE_CHANGES, *INCOMPATIBLE_CHANGES}
     expected |= {"repeat", "skip", "retry", "rejected retry", "succeeded", "failed", "cancelled", "waiting"}
+    expected |= {Hostile, "timed out", *FEATURES} - {"throttle", "crash", "deploy", "neighbour", "hostile neighbour"}
     assert expected - features == set()
 
 

@@ -27,6 +27,7 @@ class Event:
     hour: int
     handle: asyncio.Handle
     action: Callable[[], object]
+    context: contextvars.Context
 
 
 class _IdleSelector(selectors.SelectSelector):
@@ -58,12 +59,15 @@ class Timeline(asyncio.SelectorEventLoop):
     def call_at(self, when: float, callback: Any, *args: Any, context: contextvars.Context | None = None) -> Any:  # type: ignore[override]
         handle = asyncio.TimerHandle(when, callback, args, self, context)
         action = functools.partial(self.call_soon, callback, *args, context=context)
-        self._events.append(Event(round(when / HOUR), handle, action))
+        self._events.append(Event(round(when / HOUR), handle, action, context or contextvars.copy_context()))
         return handle
 
     def after(self, hours: int, action: Callable[[], object]) -> Event:
         self.call_later(hours * HOUR, action, context=contextvars.Context())
         return self._events[-1]
+
+    def drop_events(self, is_dropped: Callable[[contextvars.Context], bool]) -> None:
+        self._events = [event for event in self._events if not is_dropped(event.context)]
 
     def list_due_events(self) -> list[Event]:
         return [event for event in self._events if event.hour == self.hour and not event.handle.cancelled()]
