@@ -9,6 +9,7 @@ import inspect
 import re
 import sys
 import warnings
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from inspect import Parameter
@@ -50,7 +51,7 @@ class BadArguments(ConversionError):
     """A task's arguments do not match its handler's signature or annotations."""
 
 
-class SignalDefinition:
+class SignalDefinition(ABC):
     """Base class of signals. A peer finds them by this type. `converter` has the one parameter `value`."""
 
     name: str
@@ -61,9 +62,9 @@ class SignalDefinition:
         """Return the JSON form of a value. Raises `ConversionError` if the value has another type."""
         return self.converter.encode_keyword("value", value)
 
+    @abstractmethod
     def _receive(self, body: Any, position: int, value: Any) -> Any:
         """Return what the body of a workflow gets for the value at a position of its journal."""
-        raise NotImplementedError
 
 
 @dataclass(eq=False)

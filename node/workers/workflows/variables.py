@@ -13,7 +13,7 @@ from quorate.conversion.copying import copy_data
 from quorate.node.workers.invocation import copy_variables
 
 _OPAQUE_PACKAGES = ("quorate", "pydantic_ai")
-"""Their variables refer to the state of a running attempt or agent."""
+"""Their variables refer to the state of a running attempt or model request."""
 
 
 def isolate_variables(source: contextvars.Context | None = None) -> contextvars.Context:

@@ -33,7 +33,7 @@ from tests.workflows.generated.statements import Statement, walk
 
 BATCH = 5
 FAST_SEEDS = 20
-SLOW_SEEDS = 400
+SLOW_SEEDS = 600
 SEARCHED_SEEDS = 1_000
 """A planted bug must show within this many seeds."""
 
