@@ -10,6 +10,7 @@ from decimal import Decimal
 from typing import Any, NamedTuple
 
 import attrs
+import pydantic
 import pytest
 from asgiref.local import Local
 
@@ -75,6 +76,29 @@ def test_record_has_its_own_default_for_an_omitted_field(site: Cluster, kind: An
     fill.__annotations__["cart"] = kind
     site.register(quorate.workflow("shared.fill")(fill))
     assert [site.submit("shared.fill", empty, item).result() for item in (1, 2)] == [[1], [2]]
+
+
+def test_copy_includes_the_subclasses_of_containers_unless_they_guard_their_items() -> None:
+    class Items(list[int]):
+        def __init__(self) -> None:
+            self.lock = threading.Lock()
+
+    class Frozen(dict[str, int]):
+        def __setitem__(self, key: str, value: int) -> None:
+            pass
+
+    items, frozen = Items(), Frozen(a=1)
+    copied = copy_data(items)
+    copied.append(1)
+    assert (items, type(copied), copied.lock) == ([], Items, items.lock)
+    assert copy_data(frozen) is frozen
+
+
+def test_copy_keeps_a_record_without_fields_which_serves_as_a_sentinel() -> None:
+    class Unset(pydantic.BaseModel):
+        pass
+
+    assert copy_data(unset := Unset()) is unset
 
 
 def test_copy_keeps_the_identity_of_objects_that_are_not_data() -> None:
