@@ -1,9 +1,11 @@
 """The retries of requests and tools follow the answer of the server."""
 
 from datetime import timedelta
+from email.message import Message
 from email.utils import format_datetime
 from types import SimpleNamespace
 from typing import Any
+from urllib.error import HTTPError
 
 import pytest
 from pydantic_ai import FallbackExceptionGroup
@@ -70,3 +72,14 @@ def test_retry_waits_for_the_server_and_the_policy(
 ) -> None:
     first, second = list_tries(cluster, place, 429, retry_after, schedule=[10])
     assert second - first == pytest.approx(delay_s, abs=1.5)
+
+
+def test_permanent_error_of_urllib_is_not_retried(cluster: Cluster) -> None:
+    def fetch() -> None:
+        cluster.effect("fetch")
+        raise HTTPError("https://example.com", 403, "Forbidden", Message(), None)
+
+    capabilities = [QuorateDurability(tool_retry=quorate.Retry(max=1))]
+    with pytest.raises(quorate.TaskFailedError):
+        submit_run(cluster, create_agent(cluster, [("fetch", {})], tools=[fetch], capabilities=capabilities)).result()
+    assert len(cluster.effects("fetch")) == 1

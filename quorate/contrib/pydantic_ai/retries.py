@@ -34,7 +34,7 @@ def _read_response(error: Exception, name: str) -> Any:
 def _is_permanent(error: Exception) -> bool:
     if isinstance(error, FallbackExceptionGroup):
         return all(map(_is_permanent, error.exceptions))
-    status = _read_response(error, "status_code")
+    status = _read_response(error, "status_code") or _read_response(error, "status")  # As in aiohttp and urllib.
     if isinstance(status, int) and status >= HTTPStatus.BAD_REQUEST:
         return status < HTTPStatus.INTERNAL_SERVER_ERROR and status not in TEMPORARY_CLIENT_ERRORS
     return isinstance(error, ModelRequestRejectedError) or durable_exec.is_non_retryable(error)
