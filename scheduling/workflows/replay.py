@@ -356,6 +356,16 @@ class Replay:
             self.now_ms = at_ms
 
     @property
+    def has_just_fired_timer(self) -> bool:
+        """Whether the latest event was a timer, or an entry that `start` has postponed."""
+        return self._timers_fired > 0
+
+    @property
+    def is_cancellation_requested(self) -> bool:
+        """Whether the journal has a cancellation, even if the code has not seen it."""
+        return any(isinstance(entry.event, CancelRequested) for entry in self.entries)
+
+    @property
     def moment(self) -> str:
         """A name for the latest event, which is the same in every replay."""
         return f"{self.cursor}.{self._timers_fired}"
@@ -600,7 +610,7 @@ class Replay:
         self.external_calls.popleft()
 
     def drop_attached_children(self) -> None:
-        """Keep only the detached tasks in `children`, because the function has failed or restarted."""
+        """Keep only the detached tasks in `children`, because the workflow fails or is cancelled."""
         self.children = deque(call for call in self.children if call.record.kind == "detached")
 
     def drop_unwritten_calls(self) -> None:

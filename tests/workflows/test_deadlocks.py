@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import functools
 import math
 from collections.abc import Awaitable, Callable
 from types import SimpleNamespace
@@ -76,7 +77,7 @@ def test_wait_for_a_global_is_held_beside_a_signal_and_continues_after_a_fix(clu
         return beside
 
     handle = deploy(False).submit()
-    assert "the Event in `NEVER`" in read_hold(cluster, handle)
+    assert "which it shares with the rest of its process" in read_hold(cluster, handle)
     deploy(True)
     cluster.ready(handle.id)
     handle.signal(go, 7)
@@ -99,8 +100,43 @@ def test_every_waiter_for_a_shared_semaphore_is_held_and_none_fails(cluster: Clu
     assert sorted(handle.state.value for handle in handles) == ["held", "held", "succeeded"]
 
 
+@pytest.mark.parametrize("is_cached", [False, True])
+def test_shared_semaphore_is_recognized_wherever_it_is_stored(cluster: Cluster, is_cached: bool) -> None:
+    find_limit = functools.cache(asyncio.Semaphore)
+
+    @quorate.workflow("deadlock.listen")
+    async def listen() -> None:
+        listener = asyncio.ensure_future(go)
+        async with find_limit(1):
+            await work(5)
+        listener.cancel()
+
+    cluster.force_replays = not is_cached
+    cluster.register(listen)
+    first, second = listen.submit(), listen.options(delay=2).submit()
+    assert "an asyncio Semaphore at test_deadlocks.py:" in read_hold(cluster, second)
+    assert first.state == "succeeded"
+
+
+@pytest.mark.parametrize(("is_shared", "state"), [(True, "held"), (False, "succeeded")])
+def test_timeout_of_a_wait_for_a_shared_lock_holds_the_workflow(cluster: Cluster, is_shared: bool, state: str) -> None:
+    shared = asyncio.Semaphore(0)
+
+    @quorate.workflow("deadlock.impatient")
+    async def impatient() -> None:
+        background = asyncio.create_task(work(100))  # The workflow is not suspended while this step runs.
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for((shared if is_shared else asyncio.Semaphore(0)).acquire(), 10)
+        background.cancel()
+
+    cluster.register(impatient)
+    handle = impatient.submit()
+    cluster.run(DAY)
+    assert handle.state == state
+
+
 def test_wait_that_a_neighbour_ends_holds_the_waiter_and_spares_the_neighbour(cluster: Cluster) -> None:
-    shared = SimpleNamespace(events=[asyncio.Event()])  # It is nested too deeply to be recognized at the wait.
+    shared = SimpleNamespace(events=[])
 
     @quorate.step
     async def release() -> None:
@@ -112,6 +148,7 @@ def test_wait_that_a_neighbour_ends_holds_the_waiter_and_spares_the_neighbour(cl
 
     @quorate.workflow("deadlock.wait")
     async def waiter() -> None:
+        shared.events.append(asyncio.Event())
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(shared.events[0].wait(), 60)
 

@@ -263,3 +263,39 @@ def test_no_reply_overtakes_a_published_value_in_a_long_outbox(cluster: Cluster,
     for key in (0, 200, 399):
         assert handle.update(add, 1, key=str(key)) == key + 1
         assert (handle.read(total).value or 0) > key
+
+
+@pytest.mark.parametrize("ending", ["restart", "return"])
+@pytest.mark.parametrize(("total_timeout", "state"), [(0, "cancelled"), (30, "failed")])
+def test_cancellation_does_not_wait_for_room_for_the_last_children(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, ending: str, total_timeout: int, state: str
+) -> None:
+    monkeypatch.setattr("quorate.node.workers.workflows.children.MAX_UNFINISHED_CHILDREN", 2)
+
+    @quorate.task("restarts.remind")
+    def remind(number: int) -> None:
+        cluster.effect("remind", number=number)
+
+    @quorate.workflow("restarts.fan_out")
+    def fan_out(count: int) -> None:
+        for number in range(count):
+            remind.options(delay=1_000).submit(number)
+        if not count:
+            quorate.sleep(1)
+        elif ending == "restart":
+            quorate.restart(0)
+
+    cluster.register(fan_out, remind)
+    handle = fan_out.options(total_timeout=total_timeout).submit(3)
+    cluster.run(10)
+    if not total_timeout:
+        handle.cancel()
+    cluster.run(60)
+    assert handle.state == state
+    cluster.run(3_000)
+    assert not cluster.effects("remind")
+    if (ending, state) == ("return", "failed"):
+        monkeypatch.undo()
+        handle.retry()
+        cluster.run(3_000)
+        assert (handle.state, len(cluster.effects("remind"))) == ("succeeded", 3)

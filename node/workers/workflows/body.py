@@ -40,7 +40,7 @@ from quorate.node.workers.workflows.actions import Wait
 from quorate.node.workers.workflows.branches import Branch
 from quorate.node.workers.workflows.children import ChildPayload
 from quorate.node.workers.workflows.closures import find_variables
-from quorate.node.workers.workflows.deadlocks import WaitWatch, describe_rejected_wait
+from quorate.node.workers.workflows.deadlocks import describe_rejected_wait
 from quorate.node.workers.workflows.execution import Execution
 from quorate.node.workers.workflows.external import ExternalPayload, restore_rejection
 from quorate.node.workers.workflows.loop import SAGAS, WorkflowLoop, reject_step
@@ -302,7 +302,7 @@ class Body:
 
     def create_loop(self) -> None:
         """Make the body async. Under a regular decorator, only calling the function shows that it is."""
-        self.loop = WorkflowLoop(self.replay, self._start_timer, self, WaitWatch(self.handler.function))
+        self.loop = WorkflowLoop(self.replay, self._start_timer, self, self._hold_deadlocked)
         self.execution.report.loop = self.loop
 
     def check_active(self) -> None:

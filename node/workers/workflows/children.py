@@ -42,6 +42,11 @@ class ChildSubmitter:
         self._journal = journal
         self._batch_size = BATCH_RECORDS
 
+    @property
+    def is_waiting(self) -> bool:
+        """Whether a limit keeps the queued children from being submitted."""
+        return self.delayed_until_ms is not None or len(self._replay.unfinished_children) >= MAX_UNFINISHED_CHILDREN
+
     def submit(self, room: int) -> Action | None:
         """Stage as many of the queued children as the limits allow, if any. The journal has `room` for more calls."""
         if not self._replay.children or (self.delayed_until_ms or 0) > self._journal.now_ms:

@@ -4,43 +4,56 @@ The journal wakes a branch only through a call, a timer or a signal. Any other w
 known to be beyond the journal's control in these cases:
 
 - The workflow has no call, timer or signal left to wait for. The driver detects this.
-- The wait is for a lock, event or queue that outlives the body, because it is a global or a variable of the
-  workflow's closure, or an attribute or item of one.
+- The wait is for a lock, event or queue that this run of the body has not created.
 - Code outside the workflow has ended the wait.
 - asyncio has rejected the wait, because its object belongs to another event loop.
 """
 
 import asyncio
-import inspect
+import functools
 import traceback
 import weakref
-from collections.abc import Callable, Iterable, Iterator
-from types import FrameType, FunctionType
+from collections.abc import Iterable, Iterator
+from types import FrameType
 from typing import Any
 
+from quorate.node.handlers.context import current_or_none
 from quorate.node.workers.errors import flatten_group
-from quorate.node.workers.workflows.closures import Variable
-from quorate.node.workers.workflows.source_lines import (
-    describe_innermost,
-    find_source_line,
-    is_application,
-    walk_body_stack,
-)
+from quorate.node.workers.workflows.source_lines import describe_innermost, find_source_line
 
 PLACES_MAX = 3
+_PRIMITIVE_CLASSES = (asyncio.Lock, asyncio.Event, asyncio.Condition, asyncio.Semaphore, asyncio.Queue)
+_CREATOR = "_quorate_creator"
+"""The attribute in which a primitive has a weak reference to the body that has created it."""
 _PRIMITIVE_MODULES = ("asyncio.locks", "asyncio.queues")
 _OTHER_LOOP_MESSAGES = ("is bound to a different event loop", "attached to a different loop")
+
+
+def track_primitives() -> None:
+    """Make asyncio's locks, events and queues record the body that creates them. Other callers are not affected."""
+    for cls in _PRIMITIVE_CLASSES:
+        _track_instances(cls)
+
+
+def _track_instances(cls: Any) -> None:
+    initialize = cls.__init__
+
+    @functools.wraps(initialize)
+    def initialize_and_track(primitive: object, *args: Any, **kwargs: Any) -> None:
+        initialize(primitive, *args, **kwargs)
+        if (context := current_or_none()) is not None and context.workflow is not None:
+            vars(primitive)[_CREATOR] = weakref.ref(context.workflow)
+
+    cls.__init__ = initialize_and_track
 
 
 class WaitWatch:
     """Watches the futures of one body's event loop. Each description is the reason for holding the workflow."""
 
-    def __init__(self, function: Callable[..., Any]) -> None:
+    def __init__(self, body: object) -> None:
         self.interference = ""
         """Describes the first wait that code outside the workflow has ended. The body must not run again."""
-        self._function = inspect.unwrap(function)
-        self._names = weakref.WeakKeyDictionary[object, str]()
-        """The name under which each primitive is shared, or "" if it has none."""
+        self._body = body
         self._subjects = weakref.WeakKeyDictionary[asyncio.Future[Any], str]()
         self._shared: dict[asyncio.Future[Any], None] = {}
 
@@ -51,30 +64,10 @@ class WaitWatch:
         primitive = creator.f_locals["self"]
         # asyncio has just bound the primitive to this loop, after which other waiters in the process would fail.
         vars(primitive).pop("_loop", None)
-        if primitive not in self._names:
-            self._names[primitive] = self._find_shared_name(primitive)
-        name, kind = self._names[primitive], type(primitive).__name__
-        subject = f"the {kind} in `{name}`" if name else f"an asyncio {kind}"
-        self._subjects[future] = _locate(subject, find_source_line())
-        if name:
+        self._subjects[future] = _locate(f"an asyncio {type(primitive).__name__}", find_source_line())
+        owner = vars(primitive).get(_CREATOR)
+        if owner is None or owner() is not self._body:
             self._shared[future] = None
-
-    def _find_shared_name(self, primitive: object) -> str:
-        """Return the name by which the code reaches a primitive that outlives the body, or "" if it has none."""
-        for name, value in self._list_outer_variables().items():
-            if any(_is_or_uses(each, primitive) for each in (value, *_list_members(value))):
-                return name
-        return ""
-
-    def _list_outer_variables(self) -> dict[str, object]:
-        """List the workflow's closure, and the globals that it and the functions on the stack mention."""
-        variables: dict[str, object] = {}
-        scopes = [(frame.f_code, frame.f_globals) for frame, _ in walk_body_stack() if is_application(frame)]
-        if isinstance(function := self._function, FunctionType):
-            scopes.append((function.__code__, function.__globals__))
-            cells = map(Variable, function.__code__.co_freevars, function.__closure__ or ())
-            variables |= {variable.name: variable.read() for variable in cells}
-        return variables | {name: scope[name] for code, scope in scopes for name in code.co_names if name in scope}
 
     def on_interference(self, future: asyncio.Future[Any]) -> None:
         """Note that code outside the workflow has completed one of its futures. Any thread may call this method."""
@@ -84,9 +77,12 @@ class WaitWatch:
     def describe_shared(self) -> str:
         """Describe a current wait for a primitive that the process shares, or return "" if there is none."""
         self._shared = {future: None for future in self._shared if not future.done()}
-        for future in self._shared:
-            return f"the body waits for {self._subjects[future]}, which it shares with the rest of its process"
-        return ""
+        return next(map(self.describe_if_shared, self._shared), "")
+
+    def describe_if_shared(self, future: asyncio.Future[Any]) -> str:
+        if future not in self._shared:
+            return ""
+        return f"the body waits for {self._subjects[future]}, which it shares with the rest of its process"
 
     def describe_idle(self, branches: Iterable[asyncio.Task[Any]]) -> str:
         """Describe the waits of a body that has nothing else to wait for. The newest branches come first."""
@@ -106,20 +102,6 @@ def describe_rejected_wait(error: BaseException) -> str:
             place = describe_innermost(reversed(list(traceback.walk_tb(leaf.__traceback__))))
             return f"the body waits for {_locate('an asyncio object', place)}, which belongs to another event loop"
     return ""
-
-
-def _list_members(value: Any) -> list[object]:
-    """List the values of a dictionary, or the attributes of a module, class or object. No lazy proxy is evaluated."""
-    if issubclass(type(value), dict):
-        return list(dict.values(value))
-    try:
-        return list(object.__getattribute__(value, "__dict__").values())
-    except AttributeError:
-        return []
-
-
-def _is_or_uses(value: object, primitive: object) -> bool:
-    return value is primitive or (type(value) is asyncio.Condition and vars(value)["_lock"] is primitive)
 
 
 def _locate(subject: str, line: str) -> str:

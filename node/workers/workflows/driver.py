@@ -108,6 +108,8 @@ class Driver:
         """What the function has left to be written together with its result."""
         self.missing_child: Ended | None = None
         """The rejected child because of which the function must fail, although it has returned or restarted."""
+        self.has_dropped_children = False
+        """Whether a cancellation has removed children that the function had requested before it ended."""
         self._replay = replay
         self._context = context
         self._report = report
@@ -183,6 +185,9 @@ class Driver:
             return Wait(LEASE_POLL_S)
         if self._final_records is not None:
             replay.finish("")
+            self._drop_waiting_children()
+            if self.has_dropped_children and self._has_result:
+                return Proceed()  # The workflow cannot succeed without them.
             if replay.children:
                 return self._start_work()
             if not self._final_records and not self._has_sent_final_records:
@@ -198,6 +203,14 @@ class Driver:
         if replay.has_undelivered:
             return Proceed()
         return self.steps.stop_unwanted() or self._start_work()
+
+    def _drop_waiting_children(self) -> None:
+        """Remove the children for which a cancellation would wait after the function has returned or restarted."""
+        replay = self._replay
+        queued = len(replay.children)
+        if queued and self.children.is_waiting and replay.is_cancellation_requested:
+            replay.drop_attached_children()
+            self.has_dropped_children |= len(replay.children) < queued
 
     def _start_work(self) -> Action:
         """Do the most urgent thing for a function that has seen every entry."""

@@ -24,7 +24,7 @@ from typing import Any, NoReturn, cast
 
 from quorate.node.handlers.context import current_or_none
 from quorate.node.workers.workflows.branches import Branch, Branches
-from quorate.node.workers.workflows.deadlocks import WaitWatch
+from quorate.node.workers.workflows.deadlocks import WaitWatch, track_primitives
 from quorate.node.workers.workflows.source_lines import find_package, is_application
 from quorate.node.workers.workflows.unwinding import Unwind, release_frames
 from quorate.scheduling.workflows.replay import Call, Replay
@@ -56,8 +56,9 @@ class _Future(asyncio.Future[Any]):
         try:
             return (yield from super().__await__())
         except asyncio.CancelledError as error:
-            if cast("_Loop", self.get_loop()).is_closing:
+            if (loop := cast("_Loop", self.get_loop())).is_closing:
                 raise Unwind from None  # A `TaskGroup` would replace a cancellation with the errors that it has so far.
+            loop.check_cancelled_wait(self)
             if branch is not None:
                 branch.on_cancelled(error)
             raise
@@ -66,8 +67,11 @@ class _Future(asyncio.Future[Any]):
 class _Loop:
     """The methods of an event loop that asyncio's tasks, timeouts and synchronization primitives use."""
 
-    def __init__(self, replay: Replay, start_timer: Callable[[int], Call], workflow: object, waits: WaitWatch) -> None:
-        self.waits = waits
+    def __init__(
+        self, replay: Replay, start_timer: Callable[[int], Call], workflow: object, hold: Callable[[str], NoReturn]
+    ) -> None:
+        self.waits = WaitWatch(workflow)
+        self._hold = hold
         self.workflow = workflow
         """The body, for `quorate.as_completed`, which has no other way to find it from a list of coroutines."""
         self.ready: deque[asyncio.Handle] = deque()
@@ -132,6 +136,12 @@ class _Loop:
         future = _Future(self._loop, self.branches, next(self._numbers))
         self.waits.on_future(future, sys._getframe(1))
         return future
+
+    def check_cancelled_wait(self, future: asyncio.Future[Any]) -> None:
+        """Hold the workflow if a timeout has ended a wait for a shared object, because a neighbour may be the cause."""
+        is_timeout = self._replay.has_just_fired_timer and not self._replay.cancellation.has_fired
+        if is_timeout and (deadlock := self.waits.describe_if_shared(future)):
+            self._hold(deadlock)
 
     def describe_deadlock(self, *, is_idle: bool) -> str:
         """Describe a wait that no entry can end, or return "". An idle workflow has no call, timer or signal left."""
@@ -273,6 +283,7 @@ def _report_unawaited(warn: Callable[[Any], None], coroutine: Any) -> None:
 def install_guards() -> None:
     """Change the process so that natural code in a body is deterministic or fails. Other code is not affected."""
     sys.addaudithook(_reject_io)
+    track_primitives()
     # `asyncio.as_completed` puts its coroutines into a set, and would start them in the order of their addresses.
     vars(asyncio.tasks)["set"] = _create_set
     # Python only warns of a missing `await`, after which a workflow would skip a sleep or a part of its work.

@@ -206,8 +206,7 @@ def _conclude(body: Body, context: Context, value: Any, exception: BaseException
     if body.has_seen_cancellation:
         if error is not None and not all(isinstance(leaf, Cancelled | asyncio.CancelledError) for leaf in leaves):
             log_failure(context, error, exception)
-        yield from execution.end_function([body.replay.describe_failure(())])
-        return AcceptCancel()
+        return (yield from _accept_cancellation(body))
     if exception is not None and (restart := find_restart(exception)):
         limit = context.settings.limits.args_bytes
         args, size = context.open_values().dump(decode_exact(restart.arguments), limit, is_arguments=True)
@@ -223,9 +222,16 @@ def _conclude(body: Body, context: Context, value: Any, exception: BaseException
     if isinstance(result := encode_result(value, body.handler, context), TaskError):
         return (yield from _fail(body, context, result))
     yield from execution.end_function(has_result=True)
+    if execution.driver.has_dropped_children:
+        return (yield from _accept_cancellation(body))
     if missing := _describe_missing_child(body):
         return (yield from _fail(body, context, missing))
     return Succeeded(result, ran_ms=context.elapsed_ms, final_write=execution.driver.final_write)
+
+
+def _accept_cancellation(body: Body) -> Main:
+    yield from body.execution.end_function([body.replay.describe_failure(())])
+    return AcceptCancel()
 
 
 def _describe_missing_child(body: Body) -> TaskError | None:
