@@ -1,7 +1,7 @@
 """One round of a relay: it sends the rows that it has claimed, and records their outcomes.
 
 Invariants:
-- A row leaves the state `pending` only after the cluster has answered, and every attempt has the same idempotency key.
+- A row counts as delivered only after the cluster has answered, and every attempt has the same idempotency key.
 - A row is not sent again if the cluster may have accepted it and then forgotten its key.
 - A row is sent only after the earlier rows of its stream, and the rows that it depends on, have been answered.
 """
@@ -18,12 +18,14 @@ from quorate.client.protocol.messages import namespace_of
 from quorate.client.runner import Run
 from quorate.client.transactional import requests
 from quorate.client.transactional.problems import (
-    REQUEST_ERRORS,
+    ROW_ERRORS,
+    SEND_ERRORS,
     encode_problem,
     is_outage,
     is_transient,
     make_problem,
     plan_retry_ms,
+    to_request_error,
 )
 from quorate.client.transactional.rows import Row
 from quorate.client.transactional.table import Claim, SubmissionTable
@@ -82,7 +84,10 @@ class Round:
         for number, row in enumerate(self._table.claim(ids, self._claim)):
             if self.outage is not None or (number and self._now_ms() > halfway_ms):
                 break
-            self._add(_Outgoing(row, decode_exact(row.body)))
+            try:
+                self._add(_Outgoing(row, decode_exact(row.body)))
+            except ROW_ERRORS as error:
+                self._fail(row, to_request_error(error))
         self._send_batch()
         self._record(ids)
 
@@ -107,8 +112,8 @@ class Round:
             else:
                 self._batch.append(_Outgoing(row, self._complete(outgoing)))
                 self._names_in_batch |= names
-        except REQUEST_ERRORS as error:
-            self._fail(row, error)
+        except SEND_ERRORS as error:
+            self._fail(row, to_request_error(error))
         if goes_alone:
             self._send_batch()
 
@@ -155,17 +160,18 @@ class Round:
     def _send_tasks(self, batch: list[_Outgoing]) -> None:
         try:
             answers = self._run(lambda core: requests.send_tasks(core, [each.request for each in batch]))
-        except REQUEST_ERRORS as error:
-            if len(batch) > 1 and not is_transient(error):  # A proxy may accept the tasks one at a time.
+        except SEND_ERRORS as error:
+            problem = to_request_error(error)
+            if len(batch) > 1 and not is_transient(problem):  # Only one row, or the batch's size, may be at fault.
                 for outgoing in batch:
                     self._send_tasks([outgoing])
                 return
-            answers = requests.Answers([error] * len(batch))
+            answers = requests.Answers([problem] * len(batch))
         for outgoing, outcome in zip(batch, answers.outcomes, strict=True):
             try:
                 self._succeed(outgoing, outcome if isinstance(outcome, str) else self._find_original(outgoing, outcome))
-            except REQUEST_ERRORS as error:
-                self._fail(outgoing.row, error, is_in_doubt=answers.is_in_doubt)
+            except SEND_ERRORS as error:
+                self._fail(outgoing.row, to_request_error(error), is_in_doubt=answers.is_in_doubt)
 
     def _find_original(self, outgoing: _Outgoing, error: QuorateError) -> str:
         """Return the task if the cluster has only failed to recognize a repeated request. Otherwise, raise `error`.

@@ -2,6 +2,8 @@
 
 from http import HTTPStatus
 
+import msgspec
+
 from quorate.api.endpoint import PROBLEM_TYPE_PREFIX
 from quorate.client.protocol.failover import TRANSIENT_STATUSES
 from quorate.client.transactional.rows import Row
@@ -9,6 +11,9 @@ from quorate.conversion.plain import encode_json
 from quorate.errors import ConnectError, OutcomeUnknownError, QuorateError, RequestRejectedError, make_rejection_error
 
 REQUEST_ERRORS = (ConnectError, OutcomeUnknownError, RequestRejectedError)
+ROW_ERRORS = (ValueError, TypeError, LookupError, RecursionError, msgspec.DecodeError)
+"""What this process raises for a row that it cannot decode or encode, such as a damaged one."""
+SEND_ERRORS = (*REQUEST_ERRORS, *ROW_ERRORS)
 FIRST_PAUSE_MS = 100
 MAX_PAUSE_MS = 30_000
 DEPLOY_GRACE_MS = 3_600_000
@@ -17,6 +22,14 @@ DEPLOY_GRACE_MS = 3_600_000
 
 def make_problem(status: int, kind: str, field: str, detail: str) -> RequestRejectedError:
     return make_rejection_error(status, {"type": PROBLEM_TYPE_PREFIX + kind, "field": field, "detail": detail})
+
+
+def to_request_error(error: Exception) -> QuorateError:
+    """Treat a row that cannot be sent like one that the peers do not accept, so that it blocks no other rows."""
+    if isinstance(error, REQUEST_ERRORS):
+        return error
+    detail = f"the relay cannot send the submission: {error!r:.200}"
+    return make_problem(HTTPStatus.BAD_REQUEST, "malformed", "", detail)
 
 
 def encode_problem(error: QuorateError) -> str:

@@ -3,6 +3,7 @@
 Invariants:
 - Each statement of a relay commits by itself, so no lock outlasts it.
 - No statement assumes that rows become visible in the order of `ordinal`, because transactions commit in any order.
+- Rows that keep failing never hold back a new row, except in their own stream.
 - A relay writes only after a read has found work, so an idle one never takes SQLite's write lock.
 """
 
@@ -131,19 +132,31 @@ class SubmissionTable:
     # --- The relay ---
 
     def list_due(self, now_ms: int) -> list[str]:
-        """Return the IDs of the oldest rows that a round can send now."""
-        statement = (
-            f"SELECT id, size_bytes FROM {self._name} t WHERE state = 'pending' AND backend = :backend "
-            f"AND due_ms <= :now_ms AND {self._is_in_order('e.due_ms > :now_ms')} "
-            f"ORDER BY ordinal LIMIT {MAX_ROUND_ROWS}"
-        )
+        """Return the IDs of the oldest rows that a round can send now.
+
+        If some of them keep failing, half of the round is for the other rows. Otherwise, a large number of failing
+        rows would become due again before a relay has reached the end of the table.
+        """
+        due = self._select_due(now_ms, MAX_ROUND_ROWS)
+        if any(attempts > 1 for *_, attempts in due):
+            due = [*self._select_due(now_ms, MAX_ROUND_ROWS // 2, skips_failing=True), *due]
+        sizes = {submission_id: size_bytes for submission_id, size_bytes, _ in due}
         ids, total_bytes = list[str](), 0
-        for submission_id, size_bytes in self._run(statement, now_ms=now_ms, token="").rows:
+        for submission_id, size_bytes in sizes.items():
             total_bytes += size_bytes
-            if ids and total_bytes > MAX_ROUND_BYTES:
+            if len(ids) == MAX_ROUND_ROWS or (ids and total_bytes > MAX_ROUND_BYTES):
                 break
             ids.append(submission_id)
         return ids
+
+    def _select_due(self, now_ms: int, limit: int, *, skips_failing: bool = False) -> Sequence[Sequence[Any]]:
+        is_ready = "{0}.due_ms <= :now_ms AND {0}.attempts <= 1" if skips_failing else "{0}.due_ms <= :now_ms"
+        is_in_order = self._is_in_order(f"NOT ({is_ready.format('e')})")
+        statement = (
+            f"SELECT id, size_bytes, attempts FROM {self._name} t WHERE state = 'pending' AND backend = :backend "
+            f"AND {is_ready.format('t')} AND {is_in_order} ORDER BY ordinal LIMIT {limit}"
+        )
+        return self._run(statement, now_ms=now_ms, token="").rows
 
     def claim(self, ids: Sequence[str], claim: Claim) -> list[Row]:
         """Claim those rows that are still due, and return the ones that no row of another round must precede."""

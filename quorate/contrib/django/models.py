@@ -30,5 +30,5 @@ class Submission(models.Model):
         default_permissions = ()
         indexes = (
             models.Index(fields=["state", "ordinal"], name="quorate_submission_state"),
-            models.Index(fields=["stream", "ordinal"], name="quorate_submission_stream"),
+            models.Index(fields=["stream", "state", "ordinal"], name="quorate_submission_stream"),
         )

@@ -5,6 +5,7 @@ Invariant: the relay shares no connection and no event loop with the application
 
 import asyncio
 import os
+import socket
 import threading
 from collections.abc import Callable, Mapping
 from typing import Any, TypeVar
@@ -23,12 +24,19 @@ def execute_on(connection: Connection, statement: str, parameters: Mapping[str, 
     return Result(result.all(), 0) if result.returns_rows else Result([], result.rowcount)
 
 
+class _PrivateLoop(asyncio.SelectorEventLoop):
+    """Resolves host names in its own thread, because executors accept no work while the process is exiting."""
+
+    async def getaddrinfo(self, host: bytes | str | None, port: bytes | str | int | None, **options: int) -> Any:
+        return socket.getaddrinfo(host, port, **options)
+
+
 class _PrivateEngine:
     """A copy of an engine with an empty pool. If the driver is async, it runs on an event loop of its own."""
 
     def __init__(self, source: Engine) -> None:
         self.engine = Engine(source.pool.recreate(), source.dialect, source.url)
-        self._loop = asyncio.new_event_loop() if source.dialect.is_async else None
+        self._loop = _PrivateLoop() if source.dialect.is_async else None
         if self._loop is not None:
             threading.Thread(target=self._loop.run_forever, name="quorate-relay-database", daemon=True).start()
 

@@ -57,7 +57,8 @@ def _define_table(metadata: MetaData) -> Table:
         Column("error", Text, nullable=False),
         Index("quorate_submission_id", "id", unique=True),
         Index("quorate_submission_state", "state", "ordinal"),
-        Index("quorate_submission_stream", "stream", "ordinal"),
+        # Without `state`, SQLite may prefer the other index, and then needs quadratic time to order the streams.
+        Index("quorate_submission_stream", "stream", "state", "ordinal"),
     )
 
 

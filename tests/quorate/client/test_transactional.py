@@ -15,7 +15,7 @@ from quorate.client.transactional.handles import TransactionalHandle, write_sign
 from quorate.client.transactional.problems import DEPLOY_GRACE_MS, MAX_PAUSE_MS, make_problem, plan_retry_ms
 from quorate.client.transactional.relay import CLAIM_MS, Commit, Relay, read_clock_ms, run_round
 from quorate.client.transactional.rows import Row
-from quorate.client.transactional.table import RECEIPT_RETENTION_MS, Claim, MemoryDatabase, Result
+from quorate.client.transactional.table import MAX_ROUND_ROWS, RECEIPT_RETENTION_MS, Claim, MemoryDatabase, Result
 from quorate.errors import QuorateError, RequestRejectedError
 from quorate.testing import Cluster
 from tests.live import transaction_handlers
@@ -172,6 +172,32 @@ def test_rejected_row_is_kept_and_blocks_only_its_dependents(
     assert app.backlog.retry(rejected.id)
     assert app.backlog.retry(dependent.id)
     assert dependent.result() == 2
+
+
+@pytest.mark.parametrize("body", ["{", "[]", "{}", '{"key": "k", "delay": [1]}'])
+def test_damaged_row_is_rejected_and_blocks_no_others(cluster: Cluster, app: Application, body: str) -> None:
+    before, damaged, after = (app.submit(confirm.request(order)) for order in range(3))
+    damage = f"UPDATE quorate_submission SET body = :body, created_ms = -{DEPLOY_GRACE_MS} WHERE id = :id"  # noqa: S608
+    app.table.database.execute(damage, {"body": body, "id": damaged.id})
+    app.deliver()
+    (rejected,) = app.backlog.list()
+    assert (rejected.id, rejected.state, before.result(), after.result()) == (damaged.id, "rejected", 0, 2)
+    assert app.backlog.discard(damaged.id)
+
+
+def test_rows_that_keep_failing_hold_back_only_their_own_streams(cluster: Cluster, app: Application) -> None:
+    failing = [app.submit({"handler": "orders.later", "unique_key": "u"})]
+    failing += [app.submit({"handler": "orders.later"}) for _ in range(MAX_ROUND_ROWS)]
+    for _ in range(2):
+        app.deliver()
+        cluster.run(1)
+    behind = app.submit({"handler": "orders.later", "unique_key": "u"})
+    new = [app.submit(confirm.request(1)), app.submit(confirm.options(unique_key="u").request(2))]
+    due = app.table.list_due(app.now_ms)
+    assert behind.id not in due
+    assert due == [handle.id for handle in [*new, *failing]][:MAX_ROUND_ROWS]
+    run_round(app.table, app.runner)
+    assert len(list(cluster.tasks())) == len(new)
 
 
 def test_signal_through_a_handle_reaches_only_a_task_of_its_handler(app: Application) -> None:

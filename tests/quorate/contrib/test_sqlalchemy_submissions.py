@@ -1,6 +1,10 @@
 """Which SQLAlchemy transactions deliver their submissions. `tests/live/test_transactions.py` has real peers."""
 
+import sqlite3
+import subprocess
+import sys
 from collections.abc import Iterator
+from contextlib import closing
 from typing import Any
 
 import pytest
@@ -9,9 +13,11 @@ from flask_sqlalchemy import SQLAlchemy
 from sqlalchemy import Engine, MetaData, create_engine
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
+from sqlalchemy.schema import CreateIndex, CreateTable
 
 import quorate
 from quorate.client.transactional.rows import Row
+from quorate.client.transactional.table import MemoryDatabase, SubmissionTable
 from quorate.contrib.sqlalchemy import TransactionalSubmissions
 from quorate.testing import Cluster, override_mode, submitted_tasks
 from tests.live import transaction_handlers
@@ -108,6 +114,40 @@ def test_flask_session_submits_when_it_commits(cluster: Cluster) -> None:
 
 def test_table_has_a_column_for_each_field() -> None:
     assert set(submissions.table.columns.keys()) == {"ordinal", "backend", *Row.__struct_fields__}
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+def test_search_among_held_streams_is_linear_in_any_order_of_the_indexes(engine: Engine, reverse: bool) -> None:
+    streams, steps = 300, list[None]()
+    with closing(MemoryDatabase()) as database:
+        connection: sqlite3.Connection = database._connection
+        connection.execute("DROP TABLE quorate_submission")
+        indexes = sorted(submissions.table.indexes, key=lambda index: str(index.name), reverse=reverse)
+        connection.execute(str(CreateTable(submissions.table).compile(engine)))
+        for index in indexes:
+            connection.execute(str(CreateIndex(index).compile(engine)))
+        table = SubmissionTable(database, "")
+        for n in range(2 * streams):
+            stream, due_ms = str(n % streams), 2 if n < streams else 0
+            row = Row(id=str(n), handler="h", stream=stream, body="", size_bytes=0, created_ms=0, due_ms=due_ms)
+            table.insert(row, database.execute)
+        connection.set_progress_handler(lambda: steps.append(None), 100)
+        assert table.list_due(1) == []
+    assert len(steps) < streams
+
+
+def test_async_driver_can_resolve_a_host_name_while_the_process_exits() -> None:
+    pytest.importorskip("psycopg")
+    program = """
+import atexit, concurrent.futures.thread
+from sqlalchemy import MetaData, Table
+from sqlalchemy.ext.asyncio import create_async_engine
+from quorate.contrib.sqlalchemy.database import EngineDatabase
+engine = create_async_engine("postgresql+psycopg://localhost:1/none").sync_engine
+atexit.register(EngineDatabase(engine, Table("t", MetaData())).execute, "SELECT 1", {})
+"""
+    ran = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
+    assert "OperationalError" in ran.stderr  # The driver has tried to connect.
 
 
 def test_inline_task_runs_when_a_session_in_an_external_transaction_commits(engine: Engine) -> None:
