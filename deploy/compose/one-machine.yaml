@@ -14,8 +14,14 @@ x-container: &container
 services:
   peer:
     <<: *container
-    # The port is for the dashboard, and requires a token. Remove --http and `ports` if you do not need it.
-    command: [peer, --module, shop.tasks, --socket, /run/quorate/quorate.sock, --http, "0.0.0.0:8101"]
+    command:
+      - peer
+      - --module=shop.tasks
+      - --socket=/run/quorate/quorate.sock
+      # The port is for the dashboard. It requires a token but has no TLS, so it is published only on 127.0.0.1.
+      # Remove these two options and `ports` if you do not need it.
+      - --http=0.0.0.0:8101
+      - --set=insecure=true
     environment: {QUORATE_DATA: /var/lib/quorate/a}
     ports: ["127.0.0.1:8101:8101"]
     volumes:

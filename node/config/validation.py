@@ -25,6 +25,10 @@ TLS_REQUIRED_FIX = (
     "add a `tls` section as in cluster.example.yaml and run `quorate certs create FILE`, or "
     "set `insecure: true` on a fully trusted network"
 )
+LONE_TLS_REQUIRED_FIX = (
+    "listen on 127.0.0.1 behind a reverse proxy with TLS, or set `insecure: true` (`--set insecure=true`) on a fully "
+    "trusted network, such as that of a container"
+)
 
 
 def check_config(config: ClusterConfig) -> tuple[list[ConfigProblem], list[ConfigProblem]]:
@@ -92,8 +96,7 @@ def _check_addresses(config: ClusterConfig) -> Iterator[Finding]:
             elif config.shards or not config.is_lone:
                 fix = f"add `{name}: HOST:PORT`; only a lone peer needs no address"
                 yield f"peers[{index}].{name}", "required key is missing", fix
-        # A container can publish only a port that it binds on all interfaces. Without a Raft port, tokens protect it.
-        if peer.bind and (bound := peer.raft or peer.http) and not (config.is_lone and config.tokens):
+        if peer.bind and (bound := peer.raft or peer.http):
             binds[f"peers[{index}].bind"] = peer.bind_address(bound)
     ports = {key: f"{_host_of(address)}:{address.port}" for key, address in addresses.items()}
     yield from _check_unique(config, ports, "address and port", "use a unique port for each raft and http address")
@@ -104,7 +107,8 @@ def _check_addresses(config: ClusterConfig) -> Iterator[Finding]:
     # Other hosts can reach a non-loopback address, so it needs TLS, which in turn enables HTTP authentication.
     for key, address in (addresses | binds).items():
         if not address.is_loopback and config.tls is None and not config.insecure:
-            yield key, f"cannot use the non-loopback address {address} without `tls`", TLS_REQUIRED_FIX
+            fix = LONE_TLS_REQUIRED_FIX if config.is_lone else TLS_REQUIRED_FIX
+            yield key, f"cannot use the non-loopback address {address} without `tls`", fix
 
 
 def _check_scheduling(config: ClusterConfig) -> Iterator[Finding]:
@@ -159,7 +163,10 @@ def _find_risks(config: ClusterConfig) -> Iterator[Finding]:
     if timeouts.election_min_ms < timeouts.election_max_ms < 1.5 * timeouts.election_min_ms:
         message = f"{timeouts.election_max_ms} is too close to election_min_ms ({timeouts.election_min_ms})"
         yield "timeouts.election_max_ms", message, f"raise it to {2 * timeouts.election_min_ms} to avoid split votes"
-    if config.insecure:
+    if config.insecure and config.is_lone and config.tokens is not None and config.tls is None:
+        message = "the port requires a token, but tokens and tasks cross the network unencrypted"
+        yield "insecure", message, "let only this machine or a reverse proxy with TLS reach the port"
+    elif config.insecure:
         message = "any host that can reach a peer has full access and can run handlers"
         yield "insecure", message, "set up `tls` and remove the line"
     if config.builtin_shell:

@@ -74,4 +74,5 @@ def test_containers_share_the_socket_and_the_port_requires_a_token(host: Host, t
     (create_token,) = re.findall(r"exec peer (.*)", PAGE)
     token = host.run(script("peer", create_token.split())).strip()
     host.wait_for(f"{backup} --oauth2-bearer {token}")
-    assert "config_warning" not in host.log()
+    (warning,) = re.findall("config_warning.*", host.log())
+    assert "unencrypted" in warning

@@ -169,7 +169,7 @@ def test_peer_restarts_after_sigkill_under_another_host_name_and_is_restored_fro
 
 def test_port_requires_a_token_while_the_socket_needs_none(machine: Machine) -> None:
     (port,) = free_ports(1)
-    machine.start("--http", f"0.0.0.0:{port}", "--socket", "web.sock")
+    machine.start("--http", f"127.0.0.1:{port}", "--socket", "web.sock")
     url = f"http://127.0.0.1:{port}"
     for path in ("/v1/snapshot", "/v1/tasks", "/metrics"):
         assert fetch(url + path)[0] == 401

@@ -11,12 +11,24 @@ LONE = "cluster: web\npeers:\n  - {id: a, data: data}\n"
 
 def test_options_set_keys_of_the_cluster_and_of_the_peer(tmp_path: Path) -> None:
     settings = {"workers.max": "4", "host_names": "[tasks.example]", "resources.licences": "2"}
-    config = lone_peer.configure(tmp_path, ["shop"], settings, http="0.0.0.0:8101")
+    config = lone_peer.configure(tmp_path, ["shop"], settings, http="127.0.0.1:8101")
     (peer,) = config.peers
     assert (config.workers.max, config.host_names, peer.resources) == (4, ("tasks.example",), {"licences": 2})
-    assert (str(peer.http), peer.bind, peer.raft) == ("127.0.0.1:8101", "0.0.0.0", None)
+    assert (str(peer.http), peer.raft) == ("127.0.0.1:8101", None)
     assert config.http_requires_auth
     assert config.warnings == ()
+
+
+@pytest.mark.parametrize("host", ["0.0.0.0", "[::]", "192.0.2.1"])
+def test_port_beyond_loopback_needs_insecure_and_still_requires_a_token(tmp_path: Path, host: str) -> None:
+    with pytest.raises(ConfigError, match=r"non-loopback .*--set insecure=true"):
+        lone_peer.configure(tmp_path, http=f"{host}:8101")
+    config = lone_peer.configure(tmp_path, settings={"insecure": "true"}, http=f"{host}:8101")
+    (peer,), (warning,) = config.peers, config.warnings
+    assert peer.http is not None
+    assert str(peer.bind_address(peer.http)) == f"{host}:8101"
+    assert config.http_requires_auth
+    assert "unencrypted" in str(warning)
 
 
 @pytest.mark.parametrize(
