@@ -7,7 +7,10 @@ Invariants:
 """
 
 import asyncio
+import contextvars
+import errno
 import io
+import os
 import ssl
 from collections.abc import AsyncIterable, Awaitable, Callable, Mapping, MutableMapping
 from typing import Any, cast
@@ -57,25 +60,17 @@ class AsyncExchange:
             transport.abort()  # An orderly close would first send the rest of the request.
 
 
-class _Connector(aiohttp.TCPConnector):
+class _Connector(aiohttp.BaseConnector):
     """Shows each connection to its exchange before aiohttp writes the request."""
 
-    def __init__(self, limit: int, socket_path: str) -> None:
-        super().__init__(limit=limit, keepalive_timeout=IDLE_CONNECTION_S)
-        self._socket_path = socket_path
+    def __init__(self, limit: int, **options: Any) -> None:
+        super().__init__(limit=limit, keepalive_timeout=IDLE_CONNECTION_S, **options)
         self.exchanges: dict[aiohttp.ClientRequest, AsyncExchange] = {}
         self.is_aborted = False
 
     def check_open(self) -> None:
         if self.is_aborted:
             raise UnreachableError("the client is closed")
-
-    async def _create_connection(self, *args: Any, **kwargs: Any) -> Any:
-        # `UnixConnector` cannot use a long path, and takes a full backlog for an established connection.
-        if not self._socket_path:
-            return await super()._create_connection(*args, **kwargs)
-        _, protocol = await self._loop.create_unix_connection(self._factory, sock=unix.connect(self._socket_path))
-        return protocol
 
     async def connect(self, req: aiohttp.ClientRequest, *args: Any, **kwargs: Any) -> aiohttp.connector.Connection:
         connection, exchange = await super().connect(req, *args, **kwargs), self.exchanges[req]
@@ -92,6 +87,40 @@ class _Connector(aiohttp.TCPConnector):
         return connection
 
 
+class _TcpConnector(_Connector, aiohttp.TCPConnector):
+    pass
+
+
+class _ShortAddress(os.PathLike[str]):
+    """The short path to the socket to which the calling task is connecting. It is valid only during that call."""
+
+    current = contextvars.ContextVar[str]("quorate.socket_address")
+
+    def __fspath__(self) -> str:
+        return self.current.get()
+
+
+class _SocketConnector(aiohttp.UnixConnector):
+    """Adds support for long paths, and for a full backlog, which asyncio takes for an established connection."""
+
+    def __init__(self, socket_path: str, **options: Any) -> None:
+        super().__init__(cast(str, _ShortAddress()), **options)
+        self._socket_path = socket_path
+
+    async def connect(self, *args: Any, **kwargs: Any) -> aiohttp.connector.Connection:
+        with unix.shorten(self._socket_path) as address:
+            _ShortAddress.current.set(address)
+            connection = await super().connect(*args, **kwargs)
+        if connection.transport is not None and connection.transport.get_extra_info("peername") is None:
+            connection.close()
+            raise BlockingIOError(errno.EAGAIN, os.strerror(errno.EAGAIN))
+        return connection
+
+
+class _UnixConnector(_Connector, _SocketConnector):
+    pass
+
+
 class AsyncPool:
     """Keep-alive connections on the current event loop. It sets no deadline, so callers use `asyncio.timeout`."""
 
@@ -100,7 +129,7 @@ class AsyncPool:
 
         With a `socket_path`, it sends all requests to that Unix socket, whatever host their URL names.
         """
-        self._connector = _Connector(limit, socket_path)
+        self._connector = _UnixConnector(limit, socket_path=socket_path) if socket_path else _TcpConnector(limit)
         self._in_progress: set[AsyncExchange] = set()
         self._session = aiohttp.ClientSession(
             connector=self._connector,

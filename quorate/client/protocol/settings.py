@@ -56,6 +56,8 @@ class ConnectionSettings:
         """
         if url in self.endpoints:
             return ""
+        if unix.find_socket_path(url) and not any(map(unix.find_socket_path, self.endpoints)):
+            return f"{url} is a socket on this machine, but the configured endpoints are not"
         uses_tls = [endpoint.startswith("https:") for endpoint in self.endpoints]
         if any(uses_tls) and not url.startswith("https:"):
             return f"{url} does not use TLS, but the configured endpoints do"
