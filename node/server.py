@@ -12,6 +12,7 @@ Invariants:
 
 import asyncio
 import gc
+import math
 import os
 import sys
 from collections.abc import Callable, Mapping, Sequence
@@ -273,6 +274,7 @@ class Node:
         self.peer.outbox.on_delivery = self.pool.report_outbox_delivery
         self.pool.request_listener = self._on_handler_request
         self.pool.manifest_listener = self._advertise_handlers
+        self.pool.find_next_schedule_s = self._find_next_schedule_s
         self._advertise_handlers()
         self._update_slots()
         self.metrics.register(UsageMetrics(self.peer, self.history, self.pool.supervisor, self._tls))
@@ -451,6 +453,10 @@ class Node:
     def _on_handler_request(self, request: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
         self.peer.handler_rpc.handle(request, reply)
         self.driver.wake()
+
+    def _find_next_schedule_s(self) -> float:
+        due_ms = self.peer.machine.schedules.next_ms()
+        return math.inf if due_ms is None else (due_ms - self.peer.replica.scheduling_ms()) / 1000
 
     def _update_slots(self) -> None:
         slots = self._slot_filter.update(min(self.pool.slots, MAX_SLOTS))

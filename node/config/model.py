@@ -328,8 +328,8 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
     small_device: bool = False
     """Use less memory and CPU while idle, at the cost of a slower failover and a slower first task.
 
-    The peer stops its last worker after 30 seconds without work. The heartbeat, election and session settings in
-    `timeouts` get slower defaults. All peers must have the same value.
+    The peer stops its last worker after 30 seconds without work, unless a schedule is due within five minutes. The
+    heartbeat, election and session settings in `timeouts` get slower defaults. All peers must have the same value.
     """
     placement: PlacementConfig = PlacementConfig()
     """Default task placement."""

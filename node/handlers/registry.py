@@ -33,6 +33,7 @@ T = TypeVar("T")
 Definition = Handler | HandlerDefinition | Hook
 """An object that can be registered: a handler or a hook."""
 
+DJANGO_MODULE = "quorate.contrib.django"
 _PACKAGE_ROOT = str(Path(__file__).parents[2])
 """Traceback frames under this directory belong to Quorate, not to user code."""
 
@@ -76,11 +77,13 @@ class HandlerManifest(msgspec.Struct, frozen=True):
         declarations: The options that the peer advertises, sorted by handler name.
         traits: The traits of each handler, by name and then by version.
         has_outbox_hooks: Whether there is an `on_outbox_delivery` hook.
+        has_start_hooks: Whether there is an `on_worker_start` hook.
     """
 
     declarations: tuple[Declaration, ...] = ()
     traits: dict[str, dict[str, HandlerTraits]] = {}
     has_outbox_hooks: bool = False
+    has_start_hooks: bool = False
 
     def find(self, name: str, version: str = "") -> HandlerTraits | None:
         """Look up a handler. An empty `version` selects the oldest version."""
@@ -217,7 +220,12 @@ class HandlerRegistry:
         for each in self:
             isolated = each.isolation == "process"
             traits[each.name][each.version] = HandlerTraits(each.is_async, isolated, each.is_workflow)
-        return HandlerManifest(self.declarations(), traits, bool(self.hooks.on_outbox_delivery))
+        return HandlerManifest(
+            self.declarations(),
+            traits,
+            has_outbox_hooks=bool(self.hooks.on_outbox_delivery),
+            has_start_hooks=bool(self.hooks.on_worker_start),
+        )
 
     def __iter__(self) -> Iterator[Handler]:
         return (handler for versions in self._handlers.values() for handler in versions.values())
@@ -261,6 +269,8 @@ def _import(module: str, read: Callable[[ModuleType], T]) -> T:
 def _describe_error(module: str, error: BaseException) -> str:
     if isinstance(error, ModuleNotFoundError) and error.name is not None and f"{module}.".startswith(f"{error.name}."):
         return f"no module {error.name!r} on the import path; put it next to the cluster file or add it to PYTHONPATH"
+    if type(error).__name__ == "AppRegistryNotReady" and module != DJANGO_MODULE:
+        return f"Django has not been set up; list the module {DJANGO_MODULE!r} first, which finds the project's tasks"
     # Point to the last frame in user code, skipping Quorate and importlib.
     own = (_PACKAGE_ROOT, importlib.__file__, "<frozen importlib")
     frames = [frame for frame in traceback.extract_tb(error.__traceback__) if not frame.filename.startswith(own)]

@@ -178,6 +178,8 @@ class WorkerPool:
         """Called when a worker has created or extended the log of an attempt."""
         self.activity_listener: Callable[[], None] = lambda: None
         """Called when the pool stops being idle."""
+        self.find_next_schedule_s: Callable[[], float] = lambda: math.inf
+        """Returns the seconds until a schedule of the cluster is next due."""
         self.clock = RunningClock()
         """Measures the time that handlers and workers have to stop."""
         self.supervisor = WorkerSupervisor(self)

@@ -8,7 +8,7 @@ cores, it merely gives this peer a larger share of the CPU, which pays off only 
 
 Invariants:
 - There is always one shared worker that serves or is starting, except while the peer waits to retry a failed start.
-  With `stops_last_worker`, that holds only while there is work.
+  With `stops_last_worker`, that holds only while there is work, and at least every `REST_S` if there are start hooks.
 - A worker process that crashes, hangs during startup, stops responding or has a handler interrupted is replaced.
 - A worker is never killed because of a stopping handler while it runs a healthy attempt.
 - The number of workers is bounded.
@@ -90,6 +90,13 @@ EXIT_WAIT_S = 1.0
 """Time that a killed worker has to exit."""
 NAMESPACE_IDLE_TIMEOUT_S = 600.0
 """The idle timeout of a worker that was started for a namespace, whose next task would have to wait for another."""
+SCHEDULE_SOON_S = 300.0
+"""The last worker stays if a schedule is due this soon, because importing the application costs more than idling."""
+REST_S = 900.0
+"""How long a peer with start hooks stays without a worker.
+
+The hooks may start background work, such as the relay that delivers the submissions of a killed web process.
+"""
 STOP_TIMEOUT_S = 10.0
 """Time allowed for the stop hooks of a worker that is replaced or no longer needed."""
 START_TIMEOUT_S = (20.0, 600.0)
@@ -262,10 +269,14 @@ class WorkerSupervisor:
             self._spawn(isolated=True)
 
     def _ensure_shared(self) -> None:
-        if self._is_resting and not (self._pool.has_work or self.problem):
+        if self._is_resting and not (self._pool.has_work or self.problem or self._are_start_hooks_due):
             return
         if not self.serving(isolated=False) and not self._count_starting(isolated=False):
             self._spawn(isolated=False)
+
+    @property
+    def _are_start_hooks_due(self) -> bool:
+        return self._pool.manifest.has_start_hooks and time.monotonic() - self._served_at >= REST_S
 
     def _add_shared(self, now: float, elapsed_s: float, waiting: int) -> None:
         """Add shared workers if all are CPU-bound and have attempts to share, and `ScaleUpTimer` agrees."""
@@ -328,12 +339,16 @@ class WorkerSupervisor:
             if worker.has_idled(now):
                 worker.retired = True
         may_rest = self._settings.stops_last_worker and len(shared) == 1 and shared[0].is_process
-        if may_rest and shared[0].has_idled(now) and not self._pool.has_work:
+        if may_rest and shared[0].has_idled(now) and not self._expects_work:
             shared[0].retired = self._is_resting = True
         self._ensure_shared()
         if not self.can_isolate or (shared and self._installation_problem):
             self.request_isolated(1)  # The peer claims no task that would ask for one.
         self._add_shared(now, elapsed_s, waiting_for_core)
+
+    @property
+    def _expects_work(self) -> bool:
+        return self._pool.has_work or self._pool.find_next_schedule_s() <= SCHEDULE_SOON_S
 
     def _check_start(self, worker: Worker, now: float, elapsed_s: float) -> None:
         worker.sample_start(elapsed_s)

@@ -96,6 +96,13 @@ def test_handler_in_an_indirectly_imported_module_is_registered(
     assert [(each.name, len(each.schedules)) for each in registry.declarations()] == [("x.unbound", 1)]
 
 
+def test_module_that_needs_django_to_be_set_up_names_the_integration(write: Write) -> None:
+    pytest.importorskip("django")
+    write("modelsx", "from django.apps.registry import AppRegistryNotReady\nraise AppRegistryNotReady\n")
+    with pytest.raises(HandlerModuleError, match=r"'modelsx': Django has not .* 'quorate\.contrib\.django' first"):
+        HandlerRegistry().load("modelsx")
+
+
 def test_module_that_another_has_imported_first_is_found_through_the_source(write: Write) -> None:
     importlib.import_module(write("earlyx", ONE.format(name="x.early")))
     importlib.import_module(write("lazyx", ONE.format(name="x.lazy")))
