@@ -71,6 +71,7 @@ class InstallationCheck:
         self.is_untested = not has_data
         self._previous = self._read_previous() if has_data else ""
         if has_data and self._previous != self._current:
+            log.info("self_test_started", hint="the installation has changed, so the peer checks it before it starts")
             await self.run_self_test()
 
     async def run_self_test(self) -> None:

@@ -188,6 +188,7 @@ def test_rollback_releases_a_workflow_that_an_undetected_change_has_held(site: S
     site.install("scheduling/workflows/arguments.py", change)
     site.start()
     eventually(lambda: "installation_changed" in site.cluster.log("a"), PATIENCE_S, "the upgrade is recorded")
+    assert "self_test_started" in site.cluster.log("a")
     workflow.signal("go")
     eventually(lambda: workflow.info().state == "held", PATIENCE_S, "the workflow is held")
     site.stop()

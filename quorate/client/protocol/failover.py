@@ -187,7 +187,8 @@ class Failover:
         """Record a failure to connect. The request was definitely not sent."""
         if self._last_error is None or isinstance(self._last_error, ConnectError):
             advice = CONFIGURATION_ADVICE if (known := self.pool.endpoints) == DEFAULT_ENDPOINTS else ""
-            self._last_error = ConnectError(f"cannot connect to {', '.join(known)} ({endpoint}: {reason}){advice}")
+            detail = reason if len(known) == 1 else f"{endpoint}: {reason}"
+            self._last_error = ConnectError(f"cannot connect to {', '.join(known)} ({detail}){advice}")
         self._back_off(endpoint, now, 0.0)
 
     def on_no_response(self, endpoint: str, reason: str, now: float) -> None:

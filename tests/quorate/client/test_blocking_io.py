@@ -145,7 +145,7 @@ def test_connection_is_reused_until_peer_closes_it() -> None:
         client.outbox.delete(1)
         client.outbox.delete(2)
         eventually(lambda: served == [2], within_s=5)
-    with client, pytest.raises(quorate.ConnectError, match="cannot connect"):
+    with client, pytest.raises(quorate.ConnectError, match=r"cannot connect to \S+ \([^:]+\)$"):
         client.outbox.delete(3)
 
 
