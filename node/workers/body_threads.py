@@ -20,7 +20,7 @@ PATIENCE_S = 0.02
 IDLE_TIMEOUT_S = 10.0
 MAX_IDLE_THREADS = 16
 
-Turn = Callable[[], None]
+TurnFunction = Callable[[], None]
 
 
 class BodyThreads:
@@ -31,7 +31,7 @@ class BodyThreads:
         self._lock = threading.Lock()
         self._idle = threading.Condition(self._lock)
         self._standby = threading.Condition(self._lock)
-        self._queue: deque[Turn] = deque()
+        self._queue: deque[TurnFunction] = deque()
         """At most one turn for each workflow in memory."""
         self._idle_count = 0
         self._has_standby = False
@@ -45,7 +45,7 @@ class BodyThreads:
     def has_queued(self) -> bool:
         return bool(self._queue)
 
-    def put(self, turn: Turn) -> None:
+    def put(self, turn: TurnFunction) -> None:
         with self._lock:
             self._queue.append(turn)
             if self._latest is None:  # A thread may still be standing by for a turn that has ended since.
@@ -83,11 +83,15 @@ class BodyThreads:
         turn = self._await_turn()
         while turn is not None:
             self.ensure_standby()
-            turn()
+            try:
+                turn()
+            except BaseException:
+                self.hand_over()  # The thread exits, and asking for the clock of such a thread can crash the process.
+                raise
             del turn  # It refers to the workflow's memory.
             turn = self._take_next() or self._await_turn()
 
-    def _take_next(self) -> Turn | None:
+    def _take_next(self) -> TurnFunction | None:
         """Take the next turn if no other thread has taken over. Otherwise count the calling thread as idle."""
         with self._lock:
             self._end_turn()
@@ -96,7 +100,7 @@ class BodyThreads:
             self._idle_count += 1
             return None
 
-    def _await_turn(self) -> Turn | None:
+    def _await_turn(self) -> TurnFunction | None:
         """Wait as an idle thread until there is a turn for it. Return None if the thread should exit."""
         with self._lock:
             try:
@@ -132,7 +136,7 @@ class BodyThreads:
             return dict.fromkeys(self._running, time.process_time() // (PATIENCE_S / 2))
         return {thread: time.clock_gettime(time.pthread_getcpuclockid(thread)) for thread in self._running}
 
-    def _begin_turn(self) -> Turn:
+    def _begin_turn(self) -> TurnFunction:
         self._running.add(threading.get_ident())
         self._latest = threading.get_ident(), time.monotonic()
         return self._queue.popleft()

@@ -96,6 +96,19 @@ def test_long_turns_get_their_threads_ever_more_slowly_only_if_they_compute(
     assert [starts.get(timeout=20) for _ in range(5)] == expected
 
 
+def test_thread_of_a_turn_that_raises_no_longer_counts_as_running(
+    threads: BodyThreads, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail() -> None:
+        raise MemoryError
+
+    errors = SimpleQueue[object]()
+    monkeypatch.setattr(threading, "excepthook", errors.put)
+    threads.put(fail)
+    errors.get(timeout=20)
+    assert not threads._running
+
+
 def test_refused_threads_are_started_later(
     threads: BodyThreads, pool: ThreadPool[Callable[[], None]], jobs: Jobs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
