@@ -3,13 +3,14 @@
 import dis
 import inspect
 from collections.abc import Callable, Iterator
-from types import CodeType, ModuleType
+from types import BuiltinFunctionType, ClassMethodDescriptorType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any
 
+_FUNCTION_TYPES = (FunctionType, BuiltinFunctionType, MethodType, ClassMethodDescriptorType)
 _NOW, _RANDOM, _UUID = "quorate.current().now()", "quorate.current().random", "quorate.current().uuid()"
 _REPLACEMENTS = {
     **dict.fromkeys(("time.time", "time.time_ns", "time.monotonic", "time.perf_counter"), _NOW),
-    **dict.fromkeys(("datetime.now", "datetime.utcnow", "datetime.today", "date.today"), _NOW),
+    **dict.fromkeys(("datetime.now", "datetime.utcnow", "date.today"), _NOW),
     "django.utils.timezone.now": _NOW,
     **dict.fromkeys(("uuid.uuid1", "uuid.uuid4", "uuid.uuid7"), _UUID),
 }
@@ -29,16 +30,19 @@ def describe_changing_call(function: Callable[..., Any]) -> str:
 
 
 def _list_used_names(code: CodeType, scope: dict[str, Any]) -> Iterator[str]:
-    """Yield the qualified names of the functions that code reaches through its globals."""
+    """Yield the qualified names of the functions that code reaches through its globals.
+
+    No lazy object or property is evaluated, because its error would fail a workflow that must be held.
+    """
     value: Any = None
     for instruction in dis.get_instructions(code):
         if instruction.opname == "LOAD_GLOBAL":
             value = scope.get(instruction.argval)
         elif instruction.opname in ("LOAD_ATTR", "LOAD_METHOD") and issubclass(type(value), ModuleType | type):
-            value = getattr(value, instruction.argval, None)
+            value = inspect.getattr_static(value, instruction.argval, None)
         else:
             value = None
-        if inspect.isroutine(value):
+        if type(value) in _FUNCTION_TYPES:
             name = getattr(value, "__qualname__", "")
             yield name if "." in name else f"{value.__module__}.{name}"
     for constant in code.co_consts:

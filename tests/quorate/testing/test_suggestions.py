@@ -59,3 +59,26 @@ def test_changing_calls_are_recognized_however_they_are_imported() -> None:
     assert "`random.randint()`" in describe_changing_call(lambda: randint(1, 6))
     assert "`uuid.uuid4()`" in describe_changing_call(lambda: str(uuid.uuid4()))
     assert describe_changing_call(lambda: quorate.current().now().time()) == ""
+
+
+class Unreachable:
+    """Stands for a lazy proxy or a class property whose service is down."""
+
+    def __get__(self, instance: object, owner: type) -> None:
+        raise ConnectionError
+
+    def __getattribute__(self, name: str) -> None:
+        raise ConnectionError
+
+
+class Services:
+    mailer: object = None
+
+
+GATEWAY: object = None
+
+
+def test_search_for_changing_calls_evaluates_no_lazy_object(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(globals(), "GATEWAY", Unreachable())
+    monkeypatch.setattr(Services, "mailer", Unreachable())
+    assert "`time.time()`" in describe_changing_call(lambda: (GATEWAY, Services.mailer, time.time()))
