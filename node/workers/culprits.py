@@ -138,8 +138,11 @@ class SuspectedHandlers:
 
 def find_jobs(worker: "Worker", activities: Iterable[Activity]) -> "dict[WorkerJob, Activity]":
     """Return the attempts that the activities belong to, including those that are stopping."""
-    jobs = {activity: worker.jobs.get(activity.slot) or worker.stopping.get(activity.slot) for activity in activities}
-    return {job: activity for activity, job in jobs.items() if job is not None}
+    jobs = {}
+    for activity in activities:
+        if (job := worker.jobs.get(activity.slot) or worker.stopping.get(activity.slot)) is not None:
+            jobs[job] = activity
+    return jobs
 
 
 def find_crashed(worker: "Worker") -> "dict[WorkerJob, Activity]":

@@ -346,8 +346,8 @@ class WorkerPool:
 
     def _dispatch(self) -> None:
         self._dispatch_scheduled = False
-        workers = self.supervisor.workers
-        free_threads = max(0, self._max_threads - sum([worker.thread_limit for worker in workers]))
+        workers, max_threads = self.supervisor.workers, self._max_threads
+        free_threads = max(0, max_threads - sum([worker.thread_limit for worker in workers]))
         for worker in workers:
             # Prefetched attempts have waited longer than those in the queue.
             granted = min(free_threads, worker.thread_jobs - worker.thread_limit)
@@ -362,7 +362,7 @@ class WorkerPool:
         if self._failures:
             self._send_failures()
         hosts = [worker for worker in workers if worker.async_workflows and not worker.isolated]
-        spare_threads = self._max_threads - sum([worker.thread_limit for worker in workers]) if hosts else 0
+        spare_threads = max_threads - sum([worker.thread_limit for worker in workers]) if hosts else 0
         for worker in hosts:
             worker.step_limit = max(1, worker.thread_limit + spare_threads // len(hosts))
         for worker in workers:

@@ -155,3 +155,13 @@ def test_locals_of_asgiref_follow_a_body_to_another_thread() -> None:
     thread.start()
     thread.join()
     assert seen == ["Asia/Tokyo", None]
+
+
+@pytest.mark.parametrize("name", ["_Storage", "_rehome"])
+def test_asgiref_without_a_private_name_raises_no_error(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+    zone, variables = Local(), contextvars.Context()
+    variables.run(setattr, zone, "value", "Asia/Tokyo")
+    before = dict(variables)
+    monkeypatch.delattr(f"asgiref.local.{name}")
+    variables.run(adopt_locals)
+    assert dict(variables) == before

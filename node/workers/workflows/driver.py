@@ -66,7 +66,7 @@ DECIDED_KINDS = ("argument", "result", "signal", "encoding")
 """The kinds of `Observed` records whose value a replay of the same code could decide differently."""
 IGNORED_PER_WRITE = 32
 """The peer adds the whole record of each failed child to the command."""
-TURN_MS = 30_000
+HANDOVER_AFTER_MS = 30_000
 """An older attempt hands over to a new one when no step is running, so that its slot and its worker can be freed."""
 HANDOVER = "continuing in a new attempt"
 
@@ -214,9 +214,10 @@ class Driver:
 
     def _start_work(self) -> Action:
         """Do the most urgent thing for a function that has seen every entry."""
-        blocker = self._find_blocker()
-        may_submit = blocker is None and not self.steps.must_wait(self._replay.children)
-        if may_submit and (action := self.children.submit(self._room)):
+        room, children = self._room, self._replay.children
+        blocker = self._find_blocker(room)
+        may_submit = blocker is None and not self.steps.must_wait(children)
+        if may_submit and (action := self.children.submit(room)):
             return action
         if self._must_write(blocker):
             return self.journal.write()
@@ -228,17 +229,17 @@ class Driver:
 
     # --- What may start ---
 
-    def _find_blocker(self) -> Blocker | None:
+    def _find_blocker(self, room: int) -> Blocker | None:
         """Return why no call may start now, or None if they may."""
         replay = self._replay
-        if self._room < (1 if self._has_queued_calls else 0) or (replay.steps and not self.journal.page.room):
+        if room < (1 if self._has_queued_calls else 0) or (replay.steps and not self.journal.page.room):
             return Blocker.JOURNAL_FULL
         if self.journal.page.is_draining:
             return Blocker.HANDOVER  # The end of the drain's grace period would interrupt a new step.
         if self.steps.running:
             return Blocker.CANCELLED_STEPS if replay.cancellation.has_fired and self.steps.has_cancelled else None
-        has_had_turn = self.journal.writes > 0 and self._context.elapsed_ms > TURN_MS
-        return Blocker.HANDOVER if has_had_turn or self.steps.has_withdrawn else None
+        is_old = self.journal.writes > 0 and self._context.elapsed_ms > HANDOVER_AFTER_MS
+        return Blocker.HANDOVER if is_old or self.steps.has_withdrawn else None
 
     @property
     def _room(self) -> int:

@@ -5,6 +5,7 @@ from collections.abc import Iterable, Iterator
 from types import FrameType
 
 _LIBRARY_PACKAGES = ("quorate", "asyncio", "contextlib", "anyio", "pydantic_ai", "pydantic_graph")
+_BODY_CALLER = "call_interruptibly"
 
 
 def find_package(frame: FrameType) -> str:
@@ -18,7 +19,7 @@ def is_application(frame: FrameType) -> bool:
 def walk_body_stack() -> Iterator[tuple[FrameType, int]]:
     """Yield the frames of the running body or branch with their line numbers, innermost first."""
     frame: FrameType | None = sys._getframe(1)
-    while frame is not None and frame.f_code.co_name != "call_interruptibly":
+    while frame is not None and frame.f_code.co_name != _BODY_CALLER:
         yield frame, frame.f_lineno
         frame = frame.f_back
 
@@ -27,11 +28,21 @@ def describe_innermost(stack: Iterable[tuple[FrameType, int]]) -> str:
     """Return the first place in the application's code, as `file:line`, or "" if there is none."""
     for frame, line in stack:
         if is_application(frame):
-            file = frame.f_code.co_filename.replace("\\", "/").rpartition("/")[2]
-            return f"{file.encode(errors='replace').decode()}:{line}"
+            return _describe(frame, line)
     return ""
 
 
 def find_source_line() -> str:
     """Return the innermost place in the application's code on the caller's stack."""
-    return describe_innermost(walk_body_stack())
+    # Every call of a body comes here. The functions above would add three Python calls for each frame.
+    frame: FrameType | None = sys._getframe(1)
+    while frame is not None and frame.f_code.co_name != _BODY_CALLER:
+        if str(frame.f_globals.get("__name__")).partition(".")[0] not in _LIBRARY_PACKAGES:
+            return _describe(frame, frame.f_lineno)
+        frame = frame.f_back
+    return ""
+
+
+def _describe(frame: FrameType, line: int) -> str:
+    file = frame.f_code.co_filename.replace("\\", "/").rpartition("/")[2]
+    return f"{file.encode(errors='replace').decode()}:{line}"

@@ -93,10 +93,12 @@ class StepScheduler:
     @property
     def has_cancelled(self) -> bool:
         """Whether a step that the function has cancelled is still running."""
-        return any(call.is_cancelled for call in self._cancelled)
+        return bool(self._cancelled) and any(call.is_cancelled for call in self._cancelled)
 
     def must_wait(self, calls: Iterable[Call]) -> bool:
         """Return whether one of these calls follows a cancelled step that is still running."""
+        if not self._cancelled:
+            return False
         stopping = [step for step in self._cancelled if step.is_cancelled]
         return bool(stopping) and any(
             call.number > step.number and follows(call.origin, step.origin, step.number)
@@ -135,7 +137,9 @@ class StepScheduler:
 
     def start(self) -> Action | None:
         """Start all requested async steps, and the first synchronous one."""
-        requested = (call for call in self._replay.steps.values() if not self.must_wait([call]))
+        requested: Iterable[Call] = self._replay.steps.values()
+        if self._cancelled:
+            requested = (call for call in requested if not self.must_wait([call]))
         calls = list(itertools.islice(requested, MAX_RUNNING_STEPS - len(self.running)))
         for call in calls:
             if (outcome := call.payload.delayed_outcome) is not None:

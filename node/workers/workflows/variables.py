@@ -7,6 +7,7 @@ Invariants:
 """
 
 import contextvars
+import decimal
 import sys
 
 from quorate.conversion.copying import copy_data
@@ -20,7 +21,9 @@ def isolate_variables(source: contextvars.Context | None = None) -> contextvars.
     """Copy the variables of `source`, or by default those of the caller, together with the data in them."""
     variables = copy_variables(source)
     for variable, value in list(variables.items()):
-        if not variable.name.startswith(_OPAQUE_PACKAGES) and (own := copy_data(value, _OPAQUE_PACKAGES)) is not value:
+        if variable.name.startswith(_OPAQUE_PACKAGES) or type(value) is decimal.Context:  # It has just been copied.
+            continue
+        if (own := copy_data(value, _OPAQUE_PACKAGES)) is not value:
             variables.run(variable.set, own)
     return variables
 
@@ -30,9 +33,11 @@ def adopt_locals() -> None:
 
     They are context variables, but asgiref hides them from every thread except the one that has set them. Those that
     are declared as `thread_critical`, such as database connections, have another class and stay hidden.
+
+    asgiref has no public function for this. With a release that lacks these private names, its values stay as they are.
     """
     module = sys.modules.get("asgiref.local")
-    if module is None or not hasattr(module, "_rehome"):
+    if module is None or not (hasattr(module, "_Storage") and hasattr(module, "_rehome")):
         return
     for variable, value in contextvars.copy_context().items():
         if type(value) is module._Storage:
