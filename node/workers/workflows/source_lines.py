@@ -1,11 +1,10 @@
 """Find the place in the application's code at which a body makes a call or waits."""
 
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from types import FrameType
 
 _LIBRARY_PACKAGES = ("quorate", "asyncio", "contextlib", "anyio", "pydantic_ai", "pydantic_graph")
-_BODY_CALLER = "call_interruptibly"
 
 
 def find_package(frame: FrameType) -> str:
@@ -14,14 +13,6 @@ def find_package(frame: FrameType) -> str:
 
 def is_application(frame: FrameType) -> bool:
     return find_package(frame) not in _LIBRARY_PACKAGES
-
-
-def walk_body_stack() -> Iterator[tuple[FrameType, int]]:
-    """Yield the frames of the running body or branch with their line numbers, innermost first."""
-    frame: FrameType | None = sys._getframe(1)
-    while frame is not None and frame.f_code.co_name != _BODY_CALLER:
-        yield frame, frame.f_lineno
-        frame = frame.f_back
 
 
 def describe_innermost(stack: Iterable[tuple[FrameType, int]]) -> str:
@@ -34,9 +25,9 @@ def describe_innermost(stack: Iterable[tuple[FrameType, int]]) -> str:
 
 def find_source_line() -> str:
     """Return the innermost place in the application's code on the caller's stack."""
-    # Every call of a body comes here. The functions above would add three Python calls for each frame.
+    # Every call of a body comes here. `is_application` is inlined to save two Python calls for each frame.
     frame: FrameType | None = sys._getframe(1)
-    while frame is not None and frame.f_code.co_name != _BODY_CALLER:
+    while frame is not None and frame.f_code.co_name != "call_interruptibly":
         if str(frame.f_globals.get("__name__")).partition(".")[0] not in _LIBRARY_PACKAGES:
             return _describe(frame, frame.f_lineno)
         frame = frame.f_back
