@@ -33,6 +33,7 @@ EXEMPT_NAMES = re.compile(
             *(re.escape(kind.group) for kind in KINDS),
             r"quorate\.(example\.com|quorate\b.*)",  # Host names.
             r"quorate\.E\d+",  # Django system checks.
+            r"quorate\.sock",  # A file name.
             r"quorate\.(handler|worker)",  # Loggers.
             r"quorate\.(attempt|namespace|outbox\.entry|outcome|peer|phase|stop_reason)",  # Span attributes.
             r"quorate\.scheduling\.model\.breaker\.BreakerRule",  # The reference shows this class as `Breaker`.
