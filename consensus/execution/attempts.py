@@ -163,7 +163,7 @@ FINISH_DEADLINE_S = 3_600.0
 A proposal that times out is sent again, because the task stays in the running state until `Finish` is applied.
 """
 TRANSIENT_REJECTIONS = frozenset({"no_quorum", "overloaded"})
-"""Rejection codes meaning that the command never reached the log."""
+"""Rejection codes meaning that the command has had no effect, and can be proposed again."""
 BLOB_REJECTIONS = frozenset({"unknown_blob", "blob_lost", "blobs_full", "quota"})
 """Rejection codes meaning that a large value in the outcome of an attempt was not stored."""
 CLAIM_DEADLINE_S = 5.0
@@ -523,7 +523,7 @@ class AttemptManager(Tickable):
         if self.island.on_work_done(task, fence, result):
             self._finishing.add((task, fence))
         elif isinstance(result, Succeeded) and result.staged:
-            batches = StagedBatches(result, self._settings.atomic_tasks, self._replica.machine.id_key)
+            batches = StagedBatches(result, self._settings.atomic_tasks)
             self._finish_with_staged(task, fence, batches)
         elif isinstance(result, Restart):
             self._finish(task, fence, (result,), partial(self._fail_if_too_large, task, fence))
@@ -537,19 +537,14 @@ class AttemptManager(Tickable):
             self._report_if_stopped(task, fence)
 
     def _finish_with_staged(self, task: TaskId, fence: int, batches: StagedBatches) -> None:
-        """Propose the next batch of the tasks that a handler submitted, and the attempt's result with the last one.
+        """Propose the next batch of the tasks that a handler submitted, or else the attempt's result.
 
         The idempotency keys and dependencies of those tasks are first looked up in the task history.
         """
         self._finishing.add((task, fence))
-        replica, record = self._replica, self._replica.machine.tasks.get(task)
-        is_repeated = record is not None and record.runtime is not None and record.runtime.has_staged_batches
-        if is_repeated and not replica.history_complete:
-            self._retry_finish(partial(self._finish_with_staged, task, fence, batches))
-            return
-        staged = self._annotator.annotate(batches.prepare(replica.find if is_repeated else None))
+        staged, deadline = self._annotator.annotate(batches.prepare()), self._replica.now() + FINISH_DEADLINE_S
         then = partial(self._finish_looked_up, task, fence, batches)
-        look_up_current(replica, staged, replica.now() + FINISH_DEADLINE_S, then)
+        look_up_current(self._replica, staged, deadline, then, batches.namespaces)
 
     def _finish_looked_up(
         self, task: TaskId, fence: int, batches: StagedBatches, lookup: SubmissionLookup | Refused
@@ -568,7 +563,7 @@ class AttemptManager(Tickable):
 
         # Missing dependencies need no check here, because the state machine rejects them.
         stage = StageTasks(lookup.new_tasks, self._replica.machine.index, lookup.found)
-        if not batches.is_last:
+        if not batches.is_stored:
             self._commit(StageBatch(task, fence, stage), partial(self._on_batch, task, fence, batches, lookup))
             return
         self._finish(task, fence, (stage, *self._operations(task, batches.result)), on_outcome)
@@ -578,11 +573,9 @@ class AttemptManager(Tickable):
         self, task: TaskId, fence: int, batches: StagedBatches, lookup: SubmissionLookup, outcome: Outcome
     ) -> None:
         if isinstance(outcome, Done):
-            batches.on_committed(lookup, outcome)
+            batches.on_stored(lookup)
         elif isinstance(outcome, Refused) and outcome.reason != "stale_lookup":
-            progress = f"{batches.committed:,} of the {len(batches.result.staged):,} tasks exist"
-            detail = f"{outcome.detail}; {progress}, and a retry creates only the others"
-            self._fail_staged(task, fence, Refused(outcome.reason, detail))
+            self._fail_staged(task, fence, outcome)
             return
         self._finish_with_staged(task, fence, batches)
 

@@ -1,22 +1,17 @@
 """Divide the tasks that an attempt has staged into batches, if they are too many for one command.
 
-Invariants:
-- The result of the attempt commits with the last batch, so a task that has succeeded has created all of its tasks.
-- A task that an earlier attempt has created with the same ID, handler and arguments is not created again.
-- A task is never mistaken for a different one that an earlier attempt has created under its ID.
+Invariant: the result of the attempt is proposed only after the cluster has stored every batch. The state machine
+creates their tasks only if that result commits (`fsm/tasks/staging.py`).
 """
 
 import itertools
-from collections.abc import Callable, Sequence
 
 import msgspec
 
-from quorate.consensus.protocol.commands import Done
 from quorate.consensus.replica.batch import ENTRY_WORK
 from quorate.consensus.replica.lookup import SubmissionLookup, redirect_dependencies
-from quorate.scheduling.model import ulid
 from quorate.scheduling.model.effects import ATOMIC_MAX_BYTES
-from quorate.scheduling.model.task import NewTask, Succeeded, Task, TaskId
+from quorate.scheduling.model.task import NewTask, Succeeded, TaskId
 
 BATCH_BYTES = 1024 * 1024
 """A batch ends with the task at which it exceeds this size."""
@@ -25,63 +20,43 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class StagedBatches:
-    """The progress of committing the tasks that one attempt has staged.
+    """The progress of sending the tasks that one attempt has staged.
 
     Args:
         result: The outcome of the attempt.
-        atomic_tasks: The largest number of tasks that commit in one command.
-        id_key: The cluster's secret, from which the IDs of staged tasks derive.
+        atomic_tasks: The largest number of tasks that are sent in one command with the result.
     """
 
-    def __init__(self, result: Succeeded, atomic_tasks: int, id_key: bytes) -> None:
+    def __init__(self, result: Succeeded, atomic_tasks: int) -> None:
         self.result = result
-        self.committed = 0
-        """How many of the staged tasks the cluster has accepted."""
-        self._id_key = id_key
+        self.namespaces: dict[TaskId, str] = {}
+        """The namespace of each task that the cluster has stored."""
+        self._originals: dict[TaskId, TaskId] = {}
+        """The existing task for each one whose idempotency key was found in the history."""
         self._batch_tasks = min(atomic_tasks, ENTRY_WORK)
-        self._end = 0
-        self._aliases: dict[TaskId, TaskId] = {}
-        """The actual ID of each task that does not have the ID which the handler has seen."""
-        self._is_atomic = len(result.staged) <= atomic_tasks and len(_encode(result.staged)) <= ATOMIC_MAX_BYTES
+        self._start = self._end = 0
+        fits = len(result.staged) <= atomic_tasks and len(_encode(result.staged)) <= ATOMIC_MAX_BYTES
+        # Only the result itself can carry a signal with start, because it needs room in a journal.
+        self._in_batches = [] if fits else [task for task in result.staged if task.signal is None]
+        self._with_result = [task for task in result.staged if fits or task.signal is not None]
 
     @property
-    def is_last(self) -> bool:
-        """Whether the current batch commits with the result."""
-        return self._end == len(self.result.staged)
+    def is_stored(self) -> bool:
+        """Whether the cluster has stored all batches, so that the result is next."""
+        return self._start == len(self._in_batches)
 
-    def prepare(self, find_earlier: Callable[[TaskId], Task | None] | None) -> list[NewTask]:
-        """Return the first batch that is not committed. `find_earlier` looks up the tasks of earlier attempts."""
-        staged = self.result.staged
-        self._end = len(staged) if self._is_atomic else self._find_end(staged)
-        batch = []
-        for each in staged[self.committed : self._end]:
-            task = redirect_dependencies(each, self._aliases) if each.after else each
-            if (new := task if find_earlier is None else self._unless_created(task, find_earlier)) is not None:
-                batch.append(new)
-        return batch
-
-    def _find_end(self, staged: Sequence[NewTask]) -> int:
-        candidates = staged[self.committed : self.committed + self._batch_tasks]
+    def prepare(self) -> list[NewTask]:
+        """Return the first batch that is not stored, or else the tasks to send with the result."""
+        if self.is_stored:
+            return self._with_result
+        candidates = self._in_batches[self._start : self._start + self._batch_tasks]
         sizes = itertools.accumulate(len(_encode(task)) for task in candidates)
         count = next((count for count, size in enumerate(sizes, start=1) if size > BATCH_BYTES), len(candidates))
-        return self.committed + count
+        self._end = self._start + count
+        return [redirect_dependencies(task, self._originals) for task in candidates[:count]]
 
-    def _unless_created(self, task: NewTask, find_earlier: Callable[[TaskId], Task | None]) -> NewTask | None:
-        """Return the task with an unused ID, or None if an earlier attempt has created it."""
-        task_id = task.id
-        while (earlier := find_earlier(task_id)) is not None and not _is_same_call(earlier, task):
-            task_id = self._aliases[task.id] = ulid.derive(task_id, "other", self._id_key)
-        return msgspec.structs.replace(task, id=task_id) if earlier is None else None
-
-    def on_committed(self, lookup: SubmissionLookup, outcome: Done) -> None:
-        """Advance to the next batch, whose tasks may depend on one that has turned out to be a duplicate."""
-        actual = zip(lookup.new_tasks, map(TaskId, outcome.value), strict=True)
-        duplicates = lookup.duplicates | {task.id: task_id for task, task_id in actual if task.id != task_id}
-        for task in self.result.staged[self.committed : self._end] if duplicates else ():
-            if (original := duplicates.get(self._aliases.get(task.id, task.id))) is not None:
-                self._aliases[task.id] = original
-        self.committed = self._end
-
-
-def _is_same_call(earlier: Task, task: NewTask) -> bool:
-    return (earlier.namespace, earlier.handler, earlier.args) == (task.namespace, task.handler, task.args)
+    def on_stored(self, lookup: SubmissionLookup) -> None:
+        """Advance to the next batch, whose tasks may depend on those of this one."""
+        self.namespaces.update((task.id, task.namespace) for task in lookup.new_tasks)
+        self._originals.update(lookup.duplicates)
+        self._start = self._end

@@ -17,7 +17,16 @@ from quorate.consensus.fsm.records.sort_keys import SEQ_BITS, seq_in
 from quorate.consensus.fsm.resources import blobs, breakers, kv
 from quorate.consensus.fsm.store import archive, retention, row_renewals
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks import deadlines, dependencies, failures, schedules, tombstones, transitions, workflows
+from quorate.consensus.fsm.tasks import (
+    deadlines,
+    dependencies,
+    failures,
+    schedules,
+    staging,
+    tombstones,
+    transitions,
+    workflows,
+)
 from quorate.scheduling.model.task import Task
 
 BUDGET = 1_000
@@ -169,6 +178,7 @@ JOBS: tuple[Job, ...] = (
     ),
     Job("timers.delays.head", _by_age, _for_task(partial(transitions.make_ready, by_timer=True))),
     Job("timers.starts.head", _timer, _for_task(transitions.make_ready), by_wall=True),
+    Job("staging_index.due.head", _now, _for_timer("stagings", staging.settle_next)),
     _remove_recent("tombstone_expiry", tombstones.next_expiry, tombstones.expire),
     _remove_recent("recent_expiry.head", tombstones.next_removal, archive.expire_recent),
     _remove_recent("copy_expiry.head", tombstones.next_removal, archive.expire_copy),

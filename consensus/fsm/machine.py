@@ -229,7 +229,8 @@ class StateMachine:
     def approximate_bytes(self) -> int:
         """A rough estimate of the size of a snapshot."""
         store = self._store
-        records = TASK_RECORD_BYTES * (len(self.tasks) + len(self.tombstones) + len(store.updates.records))
+        unfinished = len(self.tasks) + len(store.staged_tasks.records)
+        records = TASK_RECORD_BYTES * (unfinished + len(self.tombstones) + len(store.updates.records))
         payload = max(store.live_bytes, store.tombstone_bytes)  # The two overlap.
         return records + payload + self.kv_bytes + self.checkpoint_bytes
 
@@ -301,6 +302,15 @@ class StateMachine:
     def running_on(self, peer: str) -> Collection[Task]:
         """Return the tasks that are running on a peer."""
         return self._store.running.get(peer, {}).values()
+
+    def list_committed_stagings(self) -> set[int]:
+        """Return the fencing tokens of the attempts that have committed, but whose tasks do not all exist yet."""
+        return {record.fence for record in self._store.stagings.records.values() if record.state == "committed"}
+
+    def is_being_created(self, task: TaskId) -> bool:
+        """Return whether a staged task has been committed, but does not exist yet."""
+        staged = self._store.staged_tasks.records.get(task)
+        return staged is not None and self._store.stagings.records[staged.parent].state == "committed"
 
     def by_key(self, namespace: str, key: str) -> TaskId | None:
         """Return the ID of the unfinished or recently ended task that has this idempotency key, or None."""

@@ -4,9 +4,10 @@ Invariant: the state machine never reads the history database. The peer that rec
 instead. It adds the results to the proposed command, together with the log index at which they were valid.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import accumulate, pairwise
+from types import MappingProxyType
 from typing import NamedTuple
 
 import msgspec
@@ -30,6 +31,7 @@ MAX_FOUND_BYTES = 512 * 1024
 """Above this total size, the results of finished dependencies are passed in blobs instead of in the command."""
 REFERENCE_BYTES = 200
 RESULTS_PER_BLOB = 100
+NOTHING_STAGED: Mapping[TaskId, str] = MappingProxyType({})
 
 HISTORY_INCOMPLETE = Refused(
     "history_incomplete", "this peer is still checking or fetching the task history; retry shortly or use another peer"
@@ -63,7 +65,13 @@ def _is_debounced(task: Task | NewTask) -> bool:
     return task.options is not None and task.options.debounce_ms > 0
 
 
-def look_up_current(replica: Replica, tasks: Sequence[NewTask], deadline: float, then: LookupReply) -> None:
+def look_up_current(
+    replica: Replica,
+    tasks: Sequence[NewTask],
+    deadline: float,
+    then: LookupReply,
+    staged: Mapping[TaskId, str] = NOTHING_STAGED,
+) -> None:
     """Pass the lookup of `tasks` to `then`, or `HISTORY_INCOMPLETE` or `READ_FAILED` if it must be repeated later.
 
     A rejection, a duplicate or a missing dependency may be based on outdated data, such as the idempotency key of a
@@ -73,7 +81,9 @@ def look_up_current(replica: Replica, tasks: Sequence[NewTask], deadline: float,
     def look_up() -> SubmissionLookup | Refused:
         if not replica.history_complete and any(map(needs_lookup, tasks)):
             return HISTORY_INCOMPLETE
-        return look_up_submission(replica, tasks)
+        if any(replica.machine.is_being_created(dependency) for task in tasks for dependency in task.after):
+            return HISTORY_INCOMPLETE
+        return look_up_submission(replica, tasks, staged)
 
     lookup = look_up()
     if lookup is not HISTORY_INCOMPLETE and (isinstance(lookup, Refused) or lookup.missing or lookup.duplicates):
@@ -82,10 +92,13 @@ def look_up_current(replica: Replica, tasks: Sequence[NewTask], deadline: float,
         then(lookup)
 
 
-def look_up_submission(replica: Replica, tasks: Sequence[NewTask]) -> SubmissionLookup | Refused:
+def look_up_submission(
+    replica: Replica, tasks: Sequence[NewTask], staged: Mapping[TaskId, str] = NOTHING_STAGED
+) -> SubmissionLookup | Refused:
     """Look up the idempotency keys and dependencies of tasks. Reject a key that was used for a different request.
 
     Every submission with dependencies passes through this function, so it also enforces `NewTask.dependency_scope`.
+    `staged` has the namespace of each task that the submitting attempt has staged in earlier batches.
     """
     shard_map = replica.settings.shard_map
     if shard_map is not None and (rejection := check_dependency_shards(shard_map, replica.settings.shard, tasks)):
@@ -106,10 +119,11 @@ def look_up_submission(replica: Replica, tasks: Sequence[NewTask]) -> Submission
     tasks = new_tasks = tuple([_note_superseded(replica, task) if _is_debounced(task) else task for task in tasks])
     if duplicates:
         new_tasks = tuple(redirect_dependencies(task, duplicates) for task in tasks if task.id not in duplicates)
-    if (rejection := check_dependency_scopes(replica, new_tasks)) is not None:
+    if (rejection := check_dependency_scopes(replica, new_tasks, staged=staged)) is not None:
         return rejection
     submitted = {task.id for task in new_tasks}
-    found, missing = look_up_ended(replica, [d for task in new_tasks for d in task.after if d not in submitted])
+    others = [each for task in new_tasks for each in task.after if each not in submitted and each not in staged]
+    found, missing = look_up_ended(replica, others)
     return SubmissionLookup(new_tasks, duplicates, found, missing)
 
 
@@ -122,7 +136,11 @@ def _note_superseded(replica: Replica, task: NewTask) -> NewTask:
 
 
 def check_dependency_scopes(
-    replica: Replica, tasks: Sequence[NewTask], *, allow_unknown: bool = False
+    replica: Replica,
+    tasks: Sequence[NewTask],
+    *,
+    allow_unknown: bool = False,
+    staged: Mapping[TaskId, str] = NOTHING_STAGED,
 ) -> Refused | None:
     """Reject tasks that depend on a task outside the namespaces that their submitter may read.
 
@@ -131,7 +149,9 @@ def check_dependency_scopes(
     namespaces = {task.id: task.namespace for task in tasks}
     for task in tasks:
         for dependency in () if task.dependency_scope is None else task.after:
-            if dependency not in namespaces:
+            if dependency in staged:
+                namespaces[dependency] = staged[dependency]
+            elif dependency not in namespaces:
                 found = replica.find(dependency)
                 if found is None and allow_unknown:
                     continue

@@ -86,7 +86,7 @@ class PeerSettings(RaftSettings, frozen=True, kw_only=True):
         return max(self.session_ttl_s / 2, 2 * self.election_max_s)
 
     atomic_tasks: int = ATOMIC_MAX
-    """The number of staged tasks above which they are committed in batches."""
+    """The number of staged tasks above which they are sent in batches before the result."""
     pending_ops: int = 6_000
     """The maximum number of unanswered proposals. Further ones are rejected as `overloaded`."""
     pending_reads: int = 16_384

@@ -6,7 +6,7 @@ from quorate.consensus.protocol.commands import AppendJournal, Finish, FinishOp,
 from quorate.consensus.protocol.events import TaskEvent
 from quorate.netsim.checkers.core.checker import LedgerChecker, TaskEventChecker
 from quorate.netsim.checkers.core.ledger import LedgerEntry
-from quorate.netsim.world.workers import HANDLER, count_staged, fences_in, is_result_of, result_of, value_key
+from quorate.netsim.world.workers import HANDLER, fences_in, is_result_of, result_of, value_key
 from quorate.scheduling.model.effects import CustomEvent, PutValue
 from quorate.scheduling.model.task import TERMINAL_STATES, Lineage, State, Task, TaskId, unique_key_of
 
@@ -115,8 +115,8 @@ class AtomicEffects(LedgerChecker):
     Invariants:
     - A log entry that commits a success creates all staged tasks and emits all staged events. Any other entry does
       neither.
-    - Tasks that commit in batches are created only once. All of them exist when their
-      parent succeeds.
+    - A task that was staged in a batch is created only after that very attempt has succeeded, and only once. At the
+      end, all such tasks of the successful attempts exist.
     - At the end, every peer stores the value written by a task's last successful attempt, and no value from a task that
       never succeeded.
     """
@@ -125,8 +125,11 @@ class AtomicEffects(LedgerChecker):
 
     _expected_values: dict[tuple[str, str], bytes | None] = {}
     """The expected value for each (namespace, key)."""
-    _children: dict[TaskId, list[TaskId]] = {}
-    """The tasks that each parent with batches has created."""
+    _batches: dict[tuple[TaskId, int], set[TaskId]] = {}
+    """The tasks that each attempt, given by its task and fencing token, has sent in batches."""
+    _in_batches: set[TaskId] = set()
+    _owed: set[TaskId] = set()
+    """The tasks from the batches of successful attempts that have not been created yet."""
 
     def read(self, entry: LedgerEntry) -> None:
         self._check_batches(entry)
@@ -135,20 +138,23 @@ class AtomicEffects(LedgerChecker):
                 self._check_finish(entry, command)
 
     def _check_batches(self, entry: LedgerEntry) -> None:
+        sent_whole: set[TaskId] = set()
         for command in entry.commands:
             if isinstance(command, StageBatch):
-                self._children.setdefault(command.task, [])
+                # A task with a key may be a duplicate, which a success does not create.
+                staged = {task.id for task in command.tasks.tasks if not (task.key or unique_key_of(task))}
+                self._batches.setdefault((command.task, command.fence), set()).update(staged)
+                self._in_batches.update(staged)
+            elif isinstance(command, Reconcile):  # A later attempt on an island stages the same IDs.
+                stages = [op for result in command.results for op in result.ops if isinstance(op, StageTasks)]
+                sent_whole.update(task.id for stage in stages for task in stage.tasks)
         for event in entry.tasks:
-            lineage = event.record.lineage
-            if event.kind == "submitted" and lineage is not None and lineage.parent in self._children:
-                self._children[lineage.parent].append(event.task)
-        for event in entry.tasks:
-            if event.state is State.SUCCEEDED and event.task in self._children and event.handler == HANDLER:
-                children, staged = self._children.pop(event.task), count_staged(event.record.args)
-                purged = self.record.purge_requested.intersection(children)  # A later attempt creates these again.
-                created = len(purged) + sum(child not in purged for child in children)
-                if created != staged:
-                    raise self.bad_entry(f"ends task {event.task}, which has created {created} of {staged} child tasks")
+            if _is_success(event):
+                self._owed.update(self._batches.pop((event.task, event.fence), ()))
+            elif event.kind == "submitted" and event.task in self._in_batches:
+                if event.task not in self._owed and event.task not in sent_whole:
+                    raise self.bad_entry(f"is not atomic: it creates task {event.task} without its parent's success")
+                self._owed.discard(event.task)
 
     def _check_finish(self, entry: LedgerEntry, finish: Finish) -> None:
         succeeded = any(
@@ -179,6 +185,8 @@ class AtomicEffects(LedgerChecker):
             )
 
     def end(self) -> None:
+        if self._owed:
+            raise self.violation(f"task {min(self._owed)} was never created, although its attempt has succeeded")
         for host in self.world.live():
             for (namespace, key), value in self._expected_values.items():
                 found = host.live_peer.machine.kv.value(namespace, key)

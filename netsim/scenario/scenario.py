@@ -64,7 +64,7 @@ class Conditions(StrictSpec, frozen=True):
     keep_entries: Size = 100
     pending_ops: Size = 6_000
     atomic_tasks: Size = 10_000
-    """Number of staged tasks above which an attempt commits them in batches."""
+    """Number of staged tasks above which an attempt sends them in batches before its result."""
     segment_bytes: Size = 65_536
     events_kept: Size = 10_000
     """Number of events that each peer buffers for subscribers that resume."""

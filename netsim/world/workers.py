@@ -167,11 +167,6 @@ def _success_with_effects(attempt: Attempt, behavior: HandlerBehavior) -> Succee
     return Succeeded(result_of(attempt.fence), tuple(tasks), effects=(put, CustomEvent(CUSTOM_EVENT)))
 
 
-def count_staged(args: bytes) -> int:
-    """Return how many tasks a simulated handler with these arguments stages when it succeeds."""
-    return _BEHAVIOR_DECODER.decode(args).stages
-
-
 class WorkObserver(Protocol):
     """Observes simulated handlers and forwards their requests to the peer."""
 

@@ -157,7 +157,7 @@ class EffectBuffer:
     middleware: Sequence[Hook]
     values: ValueStore
     allows_batches: bool = False
-    """Whether the tasks may be too many for one command, so that the peer has to commit them in batches."""
+    """Whether the tasks may be too many for one command, so that the peer has to send them in batches."""
 
     def __post_init__(self) -> None:
         attempt = self.attempt
@@ -203,7 +203,7 @@ class EffectBuffer:
             body = {"namespace": self.attempt.namespace, **normalize_request(request)}
             _check_ready_made(body)
             if body.get("args") and IDENTIFIER_PATTERN.fullmatch(str(body["namespace"])):
-                # As the buffer fills, smaller arguments move out of it too, for as long as that keeps it atomic.
+                # As the buffer fills, smaller arguments move out of it too, for as long as that avoids batches.
                 is_filling = ATOMIC_MAX_BYTES // 2 <= self.size_bytes <= ATOMIC_MAX_BYTES
                 is_tight = is_filling or self.size_bytes >= STAGED_TASKS_MAX_BYTES // 2
                 inline_bytes = PART_MIN_BYTES if is_tight else INLINE_BYTES

@@ -123,6 +123,8 @@ def _bind(endpoint: Endpoint[Any], handler: Handler[Any]) -> RouteHandler:
         elif request.address is not None and request.query.get("consistency") != "stale":
             await service.gateway.read_index(request.timeout_s())
         if request.address is not None:
+            if request.query.get("consistency") != "stale":
+                await service.wait_for_staged_tasks(request)
             resolve_address(service, request)
         result = await handler(service, request, **arguments)
         if isinstance(result, web.StreamResponse):

@@ -36,6 +36,12 @@ if TYPE_CHECKING:  # These packages also contain handlers, which receive the ser
 
 STACK_WAIT_S = 1.0
 STACK_POLL_S = 0.01
+STAGING_POLL_S = 0.02
+
+
+def _still_being_created() -> ProblemError:
+    detail = "the cluster is still creating the tasks that a handler has submitted; retry shortly"
+    return ProblemError(503, "history_incomplete", detail, retry_after_s=1)
 
 
 @dataclass(slots=True)
@@ -99,13 +105,27 @@ class HttpService:
                 return
             await asyncio.sleep(STACK_POLL_S)
 
+    async def wait_for_staged_tasks(self, request: HttpRequest, ids: Iterable[TaskId] | None = None) -> None:
+        """Wait until the staged tasks that have committed so far exist, so that a read sees all of them or none.
+
+        A request that concerns only some `ids` waits only if one of them is affected. Raise 503 at its timeout.
+        """
+        committed = self.peer.machine.list_committed_stagings()
+        if not committed or (ids is not None and not any(map(self.peer.machine.is_being_created, ids))):
+            return
+        deadline = self.peer.now() + request.timeout_s()
+        while committed & self.peer.machine.list_committed_stagings():
+            if self.peer.now() >= deadline:
+                raise _still_being_created()
+            await asyncio.sleep(STAGING_POLL_S)
+
     def require_task(self, request: HttpRequest, task: TaskId | None = None) -> Task:
         """Return the task in the request's path, or `task`, if the caller may access it. Raise 404 if it is unknown."""
         task = task or request.task_id
         found = self.peer.find(task)
         if found is None:
             self.require_history()
-            raise no_such_task(task)
+            raise _still_being_created() if self.peer.machine.is_being_created(task) else no_such_task(task)
         request.authorize_object(found.namespace)
         return found
 

@@ -293,8 +293,6 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False, forbid_unknown_f
     """Whether the task is a child that undoes an earlier call of a saga."""
     caller_reruns: Count = 0
     """The `reruns` of the workflow when it called the task."""
-    has_staged_batches: bool = False
-    """Whether an attempt has created some of its staged tasks before its result, so that the next must skip them."""
     consumed_signals: Count = 0
     """How many signals and updates the failed workflow had finished with. A rerun does not receive them."""
 

@@ -106,6 +106,7 @@ def _script_rare_commands() -> LogHarness:
     _script_workflows(log)
     _script_backlog(log)
     _script_renewal(log)
+    _script_staging(log)
     return log
 
 
@@ -152,6 +153,16 @@ def _script_renewal(log: WorkflowHarness) -> None:
     log.raise_error(21)
     log.done(commands.RenewRow(id_of(22), encode(log.row(22)), log.machine.index))
     log.done(commands.FinishRenewal(id_of(21), log.machine.row_renewals[id_of(21)].number))
+
+
+def _script_staging(log: WorkflowHarness) -> None:
+    """Stage a batch in an attempt that commits, in one that fails and in one that is still running."""
+    for number in (31, 33, 35):
+        log.submit(new(number))
+        batch = commands.StageTasks((new(number + 1, key=f"staged-{number}"),), log.machine.index)
+        log.done(commands.StageBatch(id_of(number), log.claim(number), batch))
+    log.succeed(31)
+    log.fail(33)
 
 
 def _script_blobs(log: LogHarness) -> None:

@@ -1,8 +1,8 @@
 """Namespace quotas, submission rate limits and fair-share weights.
 
 Invariant: quotas are checked for all tasks of a request before any task is created. A quota is therefore never
-exceeded, and a rejected request uses up none of it. Quota usage is computed from the task table; only the token bucket
-of the rate limit is stored.
+exceeded, and a rejected request uses up none of it. Quota usage is computed from the unfinished and staged tasks; only
+the token bucket of the rate limit is stored.
 """
 
 from collections import Counter
@@ -77,6 +77,7 @@ def _check_quota(store: Store, namespace: NamespaceRecord, count: int, is_only_c
         raise Rejection("quota_burst.live", field="namespace", count=count, limit=namespace.live, namespace=name)
     throttled = store.throttle_index.held_back.get(name, 0)
     is_exempt = is_only_child and live and store.namespace_counts[name].workflows + throttled >= namespace.live
+    live += store.staging_index.namespaces.get(name, 0)
     if namespace.live and live + count > namespace.live and not is_exempt:
         raise Rejection("quota", field="namespace", namespace=name, live=live, count=count, limit=namespace.live)
     if namespace.rate and count > namespace.burst:

@@ -77,7 +77,7 @@ def _take_over(store: Store, local: ShardRecord, recovery_ms: int) -> ShardRecor
 
 def find_data(store: Store, namespace: str) -> str:
     """Return a kind of data that the namespace holds, or "" if it has none outside the task history."""
-    if store.live_in(namespace):
+    if store.live_in(namespace) or namespace in store.staging_index.namespaces:
         return "tasks"
     if namespace in store.value_index.keys:
         return "keys"

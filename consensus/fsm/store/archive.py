@@ -75,6 +75,10 @@ def find_recent(store: Store, name: str) -> ArchivedRecord | None:
 
 
 def expire_recent(store: Store, timer: tuple[int, int]) -> None:
+    recent = store.recent_records.records[timer[1]]
+    if recent.row.name in store.staging_index.keys:  # A staged task has this key, and cannot search the history.
+        store.recent_records.put(msgspec.structs.replace(recent, until_elapsed=removal_time(store)))
+        return
     store.now.lookup_floor = max(store.now.lookup_floor, store.recent_records.drop(timer[1]).index)
 
 

@@ -64,6 +64,7 @@ from quorate.consensus.fsm.records.resources import (
 )
 from quorate.consensus.fsm.records.schedules import ScheduleIndex, ScheduleRecord
 from quorate.consensus.fsm.records.sorted_index import Counts, Groups, LargeGroups, Lookup, SortedIndex
+from quorate.consensus.fsm.records.staging import StagedTask, StagingIndex, StagingRecord, StagingState
 from quorate.consensus.fsm.records.updates import UPDATE_BYTES, UpdateIndex, UpdateRecord
 from quorate.consensus.fsm.records.workflows import AbandonedChildren, JournalChunk, NextRun, WorkflowRecord
 from quorate.consensus.fsm.store.indexes import ResourceUsage, TaskTimers
@@ -218,6 +219,7 @@ class Store(Tables):
         """(number, task ID) of the others."""
         self.abandoning: SortedIndex[TaskId] = SortedIndex()
         """The keys of the `abandoned` records that have children to cancel."""
+        self.staging_index = StagingIndex()
         self.update_index = UpdateIndex()
         self.backlog_index = BacklogIndex()
         self.lock_index = LockIndex()
@@ -282,6 +284,10 @@ class Store(Tables):
         self.archive_copies = StateTable[TaskId, ArchiveCopy](ArchiveCopy, "task", index=self._index_copy)
         self.restored_parts = StateTable[ChunkKey, RestoredPart](RestoredPart, "task", "number")
         self.row_renewals = StateTable[TaskId, RowRenewal](RowRenewal, "task", index=self._index_renewal)
+        self.stagings = StateTable[TaskId, StagingRecord](
+            StagingRecord, "parent", index=self.staging_index.adjust_attempt
+        )
+        self.staged_tasks = StateTable[TaskId, StagedTask](StagedTask, "task.id", index=self._index_staged)
         super().__init__()
 
         self.now = StateCounters()
@@ -296,7 +302,13 @@ class Store(Tables):
         self.throttle_index = ThrottleIndex(self.throttles, self.ready, self.by_seq)
         self.attach, self.detach = partial(self._index_task, 1), partial(self._index_task, -1)
         self.enter, self.leave = partial(self._index_state, 1), partial(self._index_state, -1)
-        self._busiest: list[AnyTable] = [self.tasks, self.tombstones, self.proposal_results, self.journal_chunks]
+        self._busiest: list[AnyTable] = [
+            self.tasks,
+            self.tombstones,
+            self.proposal_results,
+            self.journal_chunks,
+            self.staged_tasks,
+        ]
 
         # State of the entry being applied.
         self.level: int = OLDEST
@@ -426,6 +438,13 @@ class Store(Tables):
             self._index_unique_key(task, -1)
             task.runtime.key_turn = 0
             self._index_unique_key(task, 1)
+
+    def close_staging(self, task: TaskId, state: StagingState) -> None:
+        """Decide about the tasks that the running attempt has staged in batches, unless that is already decided."""
+        record = self.stagings.records.get(task)
+        if record is not None and record.state == "open":
+            with self.stagings.edit(record):
+                record.state = state
 
     @contextmanager
     def reorder(self, task: Task) -> Iterator[None]:
@@ -708,6 +727,12 @@ class Store(Tables):
         for stored in (waiting.signal.value, waiting.signal.start):
             if REFERENCE_MARKER in stored:
                 self.blob_index.count(waiting.task, stored, change)
+
+    def _index_staged(self, staged: StagedTask, change: int) -> None:
+        self.staging_index.adjust_task(staged, change)
+        self.live_bytes += change * live_bytes_of(staged.task)
+        if REFERENCE_MARKER in (arguments := all_arguments(staged.task)):
+            self.blob_index.count(staged.task.id, arguments, change)
 
     def _index_update(self, update: UpdateRecord, change: int) -> None:
         self.update_index.adjust(update, change)

@@ -74,11 +74,12 @@ class ThrottleIndex:
         """The tasks and throttles whose waits the current log entry has changed."""
         self._loading = False
 
-    def check_capacity(self, tasks: Sequence[NewTask]) -> None:
-        """Reject tasks that would exceed the maximum number of throttles."""
+    def check_capacity(self, tasks: Sequence[NewTask], reserved: Collection[ThrottleKey] = ()) -> None:
+        """Reject tasks that would exceed the maximum number of throttles, together with those of staged tasks."""
         named = {(new.namespace, new.options.throttle.key) for new in tasks if new.options and new.options.throttle}
-        new_count = sum([key not in self._table.records for key in named])
-        if new_count and len(self._table.records) + new_count > THROTTLES_MAX:
+        known = self._table.records
+        new_count = sum([key not in known and key not in reserved for key in named])
+        if new_count and len(known) + sum([key not in known for key in reserved]) + new_count > THROTTLES_MAX:
             raise Rejection("too_many_throttles", field="throttle", count=new_count, limit=THROTTLES_MAX)
 
     def adjust(self, task: Task, change: int) -> None:

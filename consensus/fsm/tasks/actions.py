@@ -38,9 +38,10 @@ def _clear_conflicts(store: Store, purged: set[TaskId]) -> None:
 
 
 def is_needed(store: Store, task: TaskId) -> bool:
-    """Return whether an unfinished task depends on an ended one, which therefore cannot be purged."""
+    """Return whether an unfinished or staged task depends on an ended one, which therefore cannot be purged."""
     tombstone = store.tombstones.records.get(task)
-    return tombstone is not None and (task in store.dependents or tombstone.notify_state is not NotifyState.COMPLETE)
+    has_dependents = task in store.dependents or task in store.staging_index.needed
+    return tombstone is not None and (has_dependents or tombstone.notify_state is not NotifyState.COMPLETE)
 
 
 def _purge_one(store: Store, target: PurgedTask) -> str:

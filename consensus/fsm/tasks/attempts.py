@@ -51,6 +51,7 @@ def finish(store: Store, command: Finish) -> Done | None:
     if isinstance(outcome, SetResult):
         if outcome.final_write is not None:
             workflows.record_final_write(store, task, outcome.final_write)
+        store.close_staging(task.id, "committed")
         failures.succeed(store, task, outcome.result)
     elif isinstance(outcome, SetError):
         failures.fail_attempt(store, task, outcome.error, outcome.retry_ms, outcome.plan)

@@ -17,12 +17,11 @@ from quorate.consensus.fsm.coordination.wait_queues import find_holder, remove_t
 from quorate.consensus.fsm.records.conflicts import NO_TASK
 from quorate.consensus.fsm.records.coordination import LockTicket, attempt_lease
 from quorate.consensus.fsm.resources import kv
-from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import record_from
 from quorate.consensus.fsm.tasks import checkpoints, transitions
 from quorate.consensus.fsm.tasks.submit import SubmissionPlan, apply_submission, plan_submission
-from quorate.consensus.protocol.commands import Arrive, Done, Refused, Rejection, StageBatch, StageTasks
+from quorate.consensus.protocol.commands import Arrive, Refused, Rejection, StageTasks
 from quorate.scheduling.messages import coded
 from quorate.scheduling.model.effects import (
     Checkpoint,
@@ -120,16 +119,6 @@ def commit(store: Store, task: Task, staged: list[Operation]) -> TaskError | Non
         return error_of(effects.kind, rejection.outcome)
     effects.apply(task)
     return None
-
-
-def stage_batch(store: Store, command: StageBatch) -> Done:
-    """Create the tasks of one batch, unless the attempt that staged them has lost its task."""
-    task, stage = transitions.check_fence(store, command), command.tasks
-    plan = plan_submission(store, stage.tasks, stage.lookup_index, stage.found, ending=task.id)
-    store.tasks.touch(task.id)
-    runtime_of(task).has_staged_batches = True
-    apply_submission(store, plan, lineage_below(task))
-    return Done(plan.ids)
 
 
 def error_of(kind: str, rejection: Refused) -> TaskError:

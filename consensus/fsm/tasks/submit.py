@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from quorate.consensus.fsm.idempotency import find_key_use, record_duplicate
 from quorate.consensus.fsm.records.conflicts import NO_TASK
 from quorate.consensus.fsm.records.core import NotifyState, Tombstone, unpack_task
-from quorate.consensus.fsm.records.keys import KeyUse, name_superseded
+from quorate.consensus.fsm.records.keys import KeyUse, name_submission, name_superseded
 from quorate.consensus.fsm.resources import namespaces
 from quorate.consensus.fsm.resources.configs import validate_config_reference
 from quorate.consensus.fsm.resources.priority import propagate_urgency, update_boost
@@ -95,6 +95,8 @@ class SubmissionPlan(msgspec.Struct):
     """Whether the workflows in `repeated` that cannot be resumed run again from the start."""
     rerun_of: Task | None = None
     """The failed workflow that the new task runs again."""
+    is_charged: bool = False
+    """Whether the tasks were already charged to the rate limits of their namespaces, when they were staged."""
 
 
 def submit(store: Store, command: Submit) -> Done:
@@ -122,11 +124,43 @@ def plan_submission(
         check_owned(store, [task.namespace for task in tasks])
     _deduplicate(store, plan, tasks, lookup_index, ending)
     _resolve_dependencies(store, plan, found, lookup_index)
+    _check_admission(store, plan, tasks)
+    return plan
+
+
+def check_staged_submission(store: Store, plan: SubmissionPlan, lookup_index: int) -> None:
+    """Validate tasks that are created later. The caller has resolved their dependencies."""
+    tasks = tuple(plan.new.values())
+    check_owned(store, [task.namespace for task in tasks])
+    _deduplicate(store, SubmissionPlan(), tasks, lookup_index, NO_TASK)
+    _check_admission(store, plan, tasks)
+
+
+def plan_staged_task(store: Store, task: NewTask, aliases: dict[TaskId, TaskId]) -> SubmissionPlan:
+    """Plan the creation of a staged task. No limit applies, because it has counted against them since it was staged."""
+    plan = SubmissionPlan(aliases=aliases, is_charged=True)
+    _deduplicate(store, plan, (task,), store.now.index, NO_TASK)
+    if task.after or plan.with_options:
+        _resolve_dependencies(store, plan, (), store.now.index)
+    return plan
+
+
+def _check_admission(store: Store, plan: SubmissionPlan, tasks: tuple[NewTask, ...]) -> None:
+    if store.staging_index.keys:
+        _check_staged_keys(store, tasks)
     check_limits(store, plan)
     for task in plan.with_options:
         if task.options is not None and task.options.config:
             validate_config_reference(store, task.options.config)
-    return plan
+
+
+def _check_staged_keys(store: Store, tasks: tuple[NewTask, ...]) -> None:
+    """Reject a task whose idempotency key a staged task has for a different request."""
+    for task in tasks:
+        uses = store.staging_index.keys.get(name_submission(task.namespace, task.key), ()) if task.key else ()
+        for parent, digest in uses:
+            if digest != task.digest and store.stagings.records[parent].state != "discarded":
+                raise Rejection("key_reused", field="key")
 
 
 def _deduplicate(
@@ -260,7 +294,7 @@ def resolve_dependency(
 
 
 def check_limits(store: Store, plan: SubmissionPlan) -> None:
-    bounds, count = store.bounds, len(store.tasks.records) + len(plan.new)
+    bounds, count = store.bounds, len(store.tasks.records) + len(store.staged_tasks.records) + len(plan.new)
     if count > bounds.live_tasks and plan.new:
         raise Rejection("too_many_tasks", count=len(plan.new), limit=bounds.live_tasks)
     size = sum([live_bytes_of(task) if task.options or task.labels else len(task.args) for task in plan.new.values()])
@@ -278,14 +312,14 @@ def check_limits(store: Store, plan: SubmissionPlan) -> None:
     if uses_reserve and plan.repeated is None and any(store.is_workflow(task.handler) for task in plan.new.values()):
         raise Rejection("too_many_bytes.workflows", limit=bounds.live_bytes, tasks=bounds.live_tasks)
     if plan.with_options:
-        store.throttle_index.check_capacity(plan.with_options)
+        store.throttle_index.check_capacity(plan.with_options, store.staging_index.throttles)
     if store.namespaces.records:
         namespaces.check_quotas(store, plan.new.values(), is_only_child=plan.is_only_child)
 
 
 def apply_submission(store: Store, plan: SubmissionPlan, lineage: Lineage | None = None) -> None:
     """Create the tasks of a validated submission. They have a `lineage` if another task creates them."""
-    if store.namespaces.records:
+    if store.namespaces.records and not plan.is_charged:
         namespaces.consume_tokens(store, plan.new.values())
     for found in plan.found.values():
         restore_tombstone(store, found)

@@ -2,9 +2,9 @@
 
 A tombstone keeps an ended task in the replicated state for commands whose history lookup preceded the task's end.
 
-Invariant: a tombstone is deleted only when it has expired, no unfinished task depends on it, and all dependents have
-been notified. A peer that searched its history before the task ended would then miss the task entirely, so the deletion
-raises `lookup_floor`, and commands based on such a search are rejected.
+Invariant: a tombstone is deleted only when it has expired, no unfinished or staged task needs it, and all dependents
+have been notified. A peer that searched its history before the task ended would then miss the task entirely, so the
+deletion raises `lookup_floor`, and commands based on such a search are rejected.
 """
 
 from collections.abc import Callable
@@ -84,7 +84,10 @@ def drop_if_unused(store: Store, task: TaskId) -> None:
 
 def is_unused(store: Store, tombstone: Tombstone) -> bool:
     is_needed = tombstone.notify_state is NotifyState.PENDING or tombstone.id in store.dependents
-    return not is_needed and tombstone.until_elapsed <= store.now.elapsed
+    staging = store.staging_index
+    if is_needed or tombstone.id in staging.needed or staging.has_key(tombstone.namespace, tombstone.key):
+        return False
+    return tombstone.until_elapsed <= store.now.elapsed
 
 
 def drop(store: Store, tombstone: Tombstone) -> None:

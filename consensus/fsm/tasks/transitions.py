@@ -224,12 +224,14 @@ def stop(store: Store, task: Task) -> None:
     """Prepare a task for a state change by removing it from the indexes of its current state.
 
     If it is running, also release its worker slot and, unless the attempt is stopping, its locks.
-    `task.peer` is not cleared.
+    The tasks that it has staged in batches are discarded unless they are committed. `task.peer` is not cleared.
     """
     store.tasks.touch(task.id)
     store.leave(task)
     if task.state is RUNNING:
         adjust_running(store, task.peer, -1)
+        if store.stagings.records:
+            store.close_staging(task.id, "discarded")
         if store.breaker_index.tripped:
             end_probe(store, task)
         if (store.lock_index.by_lease or store.value_index.by_lease) and task.id not in store.stopping.records:

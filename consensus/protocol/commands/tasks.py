@@ -152,9 +152,9 @@ class StageTasks(Submission, frozen=True, tag="stage"):
 
 
 class StageBatch(AttemptCommand, frozen=True, tag="stage_batch"):
-    """Create a part of the tasks that a handler submitted, if they are too many to commit with its result.
+    """Store a part of the tasks that a handler submitted, if they are too many to be sent with its result.
 
-    The handler has returned, and its `Finish` follows with the last part. Result: as for `Submit`.
+    The handler has returned, and its `Finish` follows. The tasks are created only if that commits a result.
     """
 
     tasks: StageTasks

@@ -58,6 +58,12 @@ async def propose_change(
                 new_scope = key_scope and key_scope.replace(ended, request.task_id)
                 await propose_change(service, request, redirected, new_scope)
                 return
+        machine = service.peer.machine
+        is_new = request.task_id in machine.tasks or machine.is_being_created(request.task_id)
+        if rejection.kind == "not_found" and is_new:  # The command has overtaken the creation of a staged task.
+            await service.wait_for_staged_tasks(request, [request.task_id])
+            await service.gateway.propose(proposal, request.timeout_s())
+            return
         # The state machine does not find a task that has finished, because it exists only in the task history.
         task = service.peer.find(request.task_id) if rejection.kind == "not_found" else None
         if task is None:

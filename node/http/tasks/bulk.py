@@ -114,6 +114,7 @@ async def post_bulk(service: HttpService, request: HttpRequest, body: BulkReques
         request.caller.check_permission("read", "dry_run")
     with service.reserve_task_stream():
         index = await prepare_read(service, request)
+        await service.wait_for_staged_tasks(request)
         window = _parse_cursor(body, service.peer.machine.last_seq)
         purge = Purge(service, request.caller, task_filter, request.timeout_s())
         bulk = _BulkAction(service, body, task_filter, window, request.timeout_s(), BulkAudit(request.audit), purge)

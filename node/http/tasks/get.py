@@ -46,6 +46,8 @@ async def _read_task(service: HttpService, request: HttpRequest, query: TaskQuer
             return task
         wait_s = max(0.0, wait_s - (service.peer.now() - started))
     await prepare_read(service, request, query.consistency)
+    if query.consistency != "stale":
+        await service.wait_for_staged_tasks(request, [request.task_id])
     task = service.require_task(request)
     if not wait_s:
         return task

@@ -79,6 +79,8 @@ COUNTED_PER_STEP: Final = 500
 async def list_tasks(service: HttpService, request: HttpRequest, query: TaskListQuery) -> TaskListInfo:
     task_filter = build_filter(query, request.caller)
     limit, before_seq = query.limit, decode_number_cursor(query.cursor) or LAST_SEQ
+    if query.consistency != "stale":
+        await service.wait_for_staged_tasks(request)
     counts = await count_tasks(service, task_filter) if query.counts else OMITTED
     total = await count_matching(service, task_filter) if query.total else OMITTED
     found = await find_tasks(service, task_filter, before_seq, limit + 1)

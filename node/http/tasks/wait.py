@@ -49,6 +49,7 @@ async def post_wait(service: HttpService, request: HttpRequest, body: WaitReques
             by_shard.setdefault(service.shards.shard_of_id(task), []).append(task)
         ids = by_shard.pop(service.shards.local, [])
     index = await prepare_read(service, request)
+    await service.wait_for_staged_tasks(request, ids)
     if request.caller.is_namespace_scoped:
         for found in filter(None, map(service.peer.find, ids)):
             request.authorize_object(found.namespace, "ids")

@@ -273,6 +273,7 @@ INDEXES = (
     "recent_names",
     "resource_usage",
     "schedule_index",
+    "staging_index",
     "update_index",
     "value_index",
 )
@@ -361,6 +362,9 @@ def check_invariants(machine: StateMachine) -> None:
     for index in INDEXES:
         assert dump_index(getattr(restored, index)) == dump_index(getattr(store, index)), index
     check_journals(machine)
+    assert store.staging_index.by_parent.keys() <= store.stagings.records.keys()
+    for staging in store.stagings.records.values():
+        assert (staging.state == "open") is store.is_alive(f"{staging.parent}.{staging.fence}")
     assert all(task in machine.tasks or task in store.archive_copies.records for task in store.checkpoints.records)
     assert not any(task in machine.tasks for task in store.archive_copies.records)
     assert restored.parked == store.parked

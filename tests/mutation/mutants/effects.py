@@ -10,7 +10,7 @@ from quorate.consensus.fsm.records.core import Tombstone
 from quorate.consensus.fsm.resources import kv
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import actions, checkpoint_retention, checkpoints, effects, tombstones, transitions
-from quorate.consensus.protocol.commands import Applied, Done, Rejection, SaveCheckpoint, StageBatch
+from quorate.consensus.protocol.commands import Applied, Rejection, SaveCheckpoint
 from quorate.consensus.raft.compaction import Compaction
 from quorate.consensus.replica.history import HistoryBackfill
 from quorate.scheduling.model.effects import DeleteValue, PutValue
@@ -52,9 +52,16 @@ def forget_parent_of_staged_tasks(patch: Patcher) -> None:
     patch.setattr(effects, "lineage_below", lambda _parent: None)
 
 
-def acknowledge_batch_without_creating_it(patch: Patcher) -> None:
-    """Accept a batch of staged tasks without creating them."""
-    patch.setitem(dispatch.APPLY, StageBatch, lambda _store, batch: Done([task.id for task in batch.tasks.tasks]))
+def discard_batches_of_successful_attempt(patch: Patcher) -> None:
+    """Discard the tasks that an attempt has staged in batches, even if its result commits."""
+    close = Store.close_staging
+    patch.setattr(Store, "close_staging", lambda store, task, _state: close(store, task, "discarded"))
+
+
+def create_batches_of_failed_attempt(patch: Patcher) -> None:
+    """Create the tasks that an attempt has staged in batches, however it ends."""
+    close = Store.close_staging
+    patch.setattr(Store, "close_staging", lambda store, task, _state: close(store, task, "committed"))
 
 
 def record_parent_as_root(patch: Patcher) -> None:

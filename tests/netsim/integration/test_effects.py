@@ -89,14 +89,17 @@ def test_crash_between_batches_neither_loses_nor_repeats_a_task(victim: str) -> 
     assert wait_for_reply(world, reply)
     children = [derive(reply.task, number) for number in range(9)]
     observer = running(world, others(world, leader)[1])
-    assert world.run_until(lambda: observer.find(children[2]) is not None, 10.0)
-    assert observer.find(children[-1]) is None
+    staged = observer.machine._store.staged_tasks.records
+    assert world.run_until(lambda: children[2] in staged, 10.0)
+    assert children[-1] not in staged
+    assert not any(map(observer.find, children))
     world.kill(worker if victim == "worker" else leader)
     assert world.run_until(ended_everywhere(world, reply.task), 60.0)
     parent = observer.find(reply.task)
     assert parent is not None
     assert (parent.state, parent.attempt) == (State.SUCCEEDED, 2 if victim == "worker" else 1)
     assert all(map(observer.find, children))
+    assert not staged
     assert observer.machine.last_seq == 1 + len(children)
 
 

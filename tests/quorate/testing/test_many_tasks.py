@@ -1,12 +1,12 @@
 """Handlers and workflows that submit more tasks than one commit holds, or that exceed a limit."""
 
 import contextlib
-from collections import Counter
 from typing import Any
 
 import pytest
 
 import quorate
+from quorate.consensus.fsm import housekeeping
 from quorate.netsim.world import peer_config
 from quorate.node.handlers import effects
 from quorate.testing import Cluster
@@ -24,6 +24,7 @@ def visit(number: Any) -> Any:
 def small_batches(monkeypatch: pytest.MonkeyPatch) -> None:
     settings = peer_config.PeerSettings  # type: ignore[attr-defined]
     monkeypatch.setattr(peer_config, "PeerSettings", lambda **given: settings(**given | {"atomic_tasks": BATCH}))
+    monkeypatch.setattr(housekeeping, "BUDGET", 2)
 
 
 def list_numbers(cluster: Cluster, parent: str) -> list[int]:
@@ -69,7 +70,7 @@ def test_task_receives_the_result_of_a_duplicate_in_an_earlier_batch(cluster: Cl
 
 
 @pytest.mark.parametrize("second_start", [0, 100], ids=["same_tasks", "other_tasks"])
-def test_retry_after_a_rejected_batch_creates_exactly_the_missing_tasks(cluster: Cluster, second_start: int) -> None:
+def test_retry_after_a_rejected_batch_creates_only_its_own_tasks(cluster: Cluster, second_start: int) -> None:
     @quorate.task("many.all", retry=RETRY)
     def visit_all() -> None:
         is_first = quorate.current().attempt == 1
@@ -80,17 +81,53 @@ def test_retry_after_a_rejected_batch_creates_exactly_the_missing_tasks(cluster:
     cluster.register(visit, visit_all)
     handle = visit_all.submit()
     handle.result()
-    assert Counter(list_numbers(cluster, handle.id)) == Counter({*range(20), *range(second_start, second_start + 35)})
+    assert list_numbers(cluster, handle.id) == list(range(second_start, second_start + 35))
 
 
-def test_rejected_batch_fails_the_task_and_says_how_many_tasks_exist(cluster: Cluster) -> None:
+def test_rejected_batch_fails_the_task_and_creates_none_of_the_earlier_batches(cluster: Cluster) -> None:
     @quorate.task("many.all")
     def visit_all() -> None:
         for number in range(35):
             visit.options(after=["01ARZ3NDEKTSV4RRFFQ69G5FAV"] if number == 25 else []).submit(number)
 
     cluster.register(visit, visit_all)
-    assert "20 of the 35 tasks exist" in str(visit_all.submit().exception())
+    assert "unknown_dependency" in str(visit_all.submit().exception())
+    cluster.run(60)
+    assert cluster.count(handler=visit.name) == 0
+
+
+@pytest.mark.parametrize("action", ["read", "cancel", "depend"])
+def test_last_task_can_be_used_as_soon_as_its_parent_has_succeeded(cluster: Cluster, action: str) -> None:
+    @quorate.task("many.all")
+    def visit_all() -> str:
+        return [visit.options(delay=60).submit(number) for number in range(60)][-1].id
+
+    cluster.register(visit, visit_all)
+    last = visit.handle(visit_all.submit().result())
+    if action == "cancel":
+        last.cancel()
+        assert last.info().state == "cancelled"
+    else:
+        assert (last if action == "read" else visit.submit(last)).result() == 59
+
+
+def test_signal_with_start_commits_with_the_batches(cluster: Cluster) -> None:
+    ping = quorate.Signal("ping", int)
+
+    @quorate.workflow("many.flow")
+    def flow() -> int:
+        return ping.get()
+
+    @quorate.task("many.all")
+    def visit_all() -> str:
+        receiver = flow.options(unique_key="one").signal_with_start(ping, 7)
+        for number in range(25):
+            visit.submit(number)
+        return receiver.id
+
+    cluster.register(visit, flow, visit_all)
+    assert cluster.task(visit_all.submit().result()).result() == 7
+    assert cluster.count(handler=visit.name) == 25
 
 
 @pytest.mark.parametrize("catches", [False, True])

@@ -259,8 +259,9 @@ class Traffic:
             )
         )
         fence = task.fence - (rng.random() < 0.1)
-        if isinstance(outcome[0], StageTasks) and task.seq % 2:
-            return StageBatch(task.id, fence, outcome[0])
+        # An attempt that has sent a batch stays running, and is later ended in any of the other ways.
+        if isinstance(outcome[0], StageTasks | Requeue) and task.seq % 2:
+            return StageBatch(task.id, fence, StageTasks(self.tasks(), self.log.machine.index, self.found()))
         return Finish(task.id, fence, outcome)
 
     def running(self) -> list[Task]:

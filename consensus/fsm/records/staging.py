@@ -1,0 +1,72 @@
+"""The records of tasks that an attempt has staged in batches, and their in-memory index. See `tasks/staging.py`."""
+
+from typing import Literal
+
+import msgspec
+
+from quorate.consensus.fsm.records.keys import name_submission
+from quorate.consensus.fsm.records.resources import ThrottleKey
+from quorate.consensus.fsm.records.sorted_index import Counts, LargeGroups, SortedIndex
+from quorate.scheduling.model.task import Lineage, NewTask
+from quorate.scheduling.model.types import Count, TaskId
+
+StagingState = Literal["open", "committed", "discarded"]
+
+
+class StagingRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
+    """An attempt that has staged tasks in batches. The record lasts until none of them is left."""
+
+    parent: TaskId
+    fence: Count
+    lineage: Lineage
+    state: StagingState = "open"
+    next_position: Count = 0
+
+
+class StagedTask(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
+    """A task that does not exist yet, and that is created only if the attempt of its parent commits."""
+
+    parent: TaskId
+    position: Count
+    task: NewTask
+    original: TaskId | None = None
+    """The task of which it has turned out to be a duplicate. The record then remains only for its dependents."""
+
+    @property
+    def needed(self) -> tuple[TaskId, ...]:
+        """The tasks that must stay in the replicated state for as long as this record."""
+        return self.task.after if self.original is None else (*self.task.after, self.original)
+
+
+class StagingIndex:
+    def __init__(self) -> None:
+        self.due: SortedIndex[tuple[int, TaskId]] = SortedIndex()
+        """(fencing token, parent) of the attempts that have ended."""
+        self.by_parent: LargeGroups[TaskId, tuple[int, TaskId]] = LargeGroups()
+        """(position, ID) of each parent's staged tasks."""
+        self.needed: Counts[TaskId] = Counts()
+        self.keys: dict[str, Counts[tuple[TaskId, bytes]]] = {}
+        """(parent, digest) of the staged tasks with each idempotency key, by its `name_submission`."""
+        self.namespaces: Counts[str] = Counts()
+        self.throttles: Counts[ThrottleKey] = Counts()
+
+    def adjust_attempt(self, record: StagingRecord, change: int) -> None:
+        if record.state != "open":
+            self.due.adjust((record.fence, record.parent), change)
+
+    def adjust_task(self, staged: StagedTask, change: int) -> None:
+        task = staged.task
+        self.by_parent.adjust(staged.parent, (staged.position, task.id), change)
+        self.namespaces.adjust(task.namespace, change)
+        for needed in staged.needed:
+            self.needed.adjust(needed, change)
+        if task.options is not None and task.options.throttle is not None:
+            self.throttles.adjust((task.namespace, task.options.throttle.key), change)
+        if task.key:
+            name = name_submission(task.namespace, task.key)
+            self.keys.setdefault(name, Counts()).adjust((staged.parent, task.digest), change)
+            if not self.keys[name]:
+                del self.keys[name]
+
+    def has_key(self, namespace: str, key: str) -> bool:
+        return bool(self.keys and key) and name_submission(namespace, key) in self.keys

@@ -1,0 +1,104 @@
+"""Atomic commit of more tasks than one log entry can create.
+
+The attempt sends its tasks in batches, which are validated and stored. Its end decides about all of them at once, and
+housekeeping then creates or discards them one at a time.
+
+Invariants:
+- A staged task is not a task. It has no events, cannot run, and neither replaces nor stands for another submission.
+- A staged task is created if and only if the result of the attempt that staged it commits.
+- Whatever could reject a task is settled when it is staged. From then on it counts against the limits, its idempotency
+  key cannot be used for a different request, and its dependencies and the uses of its key stay in the replicated state.
+- Duplicates are resolved when a task is created, so no submission is ever answered with a task that is then discarded.
+"""
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from quorate.consensus.fsm.records.staging import StagedTask, StagingRecord
+from quorate.consensus.fsm.resources import namespaces
+from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.tasks import submit, transitions
+from quorate.consensus.fsm.tasks.effects import error_of
+from quorate.consensus.fsm.tasks.submit import SubmissionPlan
+from quorate.consensus.fsm.tasks.tombstones import drop_if_unused
+from quorate.consensus.protocol.commands import Rejection, StageBatch
+from quorate.scheduling.model.task import NewTask, TaskId, lineage_below
+
+
+def stage_batch(store: Store, command: StageBatch) -> None:
+    """Validate and store the tasks of one batch, unless the attempt that staged them has lost its task."""
+    parent = transitions.check_fence(store, command)
+    record = store.stagings.records.get(parent.id) or StagingRecord(parent.id, parent.fence, lineage_below(parent))
+    if record.fence != parent.fence:
+        raise Rejection("overloaded.staging", task=parent.id)
+    # A peer repeats a batch whose outcome is unknown.
+    tasks = [task for task in command.tasks.tasks if not _is_staged_by(store, task.id, parent.id)]
+    plan = _plan_batch(store, command, tasks)
+    namespaces.consume_tokens(store, tasks)
+    for found in plan.found.values():
+        submit.restore_tombstone(store, found)
+    for position, task in enumerate(tasks, start=record.next_position):
+        store.staged_tasks.put(StagedTask(parent.id, position, task))
+    store.stagings.put(replace(record, next_position=record.next_position + len(tasks)))
+
+
+def _is_staged_by(store: Store, task: TaskId, parent: TaskId) -> bool:
+    staged = store.staged_tasks.records.get(task)
+    return staged is not None and staged.parent == parent
+
+
+def _plan_batch(store: Store, command: StageBatch, tasks: Sequence[NewTask]) -> SubmissionPlan:
+    """Validate a batch as if none of its tasks were a duplicate, which is known only when they are created."""
+    plan, lookup_index = SubmissionPlan(), command.tasks.lookup_index
+    found = {finished.id: finished for finished in command.tasks.found}
+    for task in tasks:
+        if task.signal is not None:  # No room can be reserved in the journal of its receiver.
+            raise Rejection("malformed.staged_signal", field="signal")
+        if task.id in plan.new or task.id in store.staged_tasks.records:
+            raise Rejection("duplicate_id.task", field="id", task=task.id)
+        for dependency in task.after:
+            if dependency not in plan.new and not _is_staged_by(store, dependency, command.task):
+                submit.resolve_dependency(store, plan, found.get(dependency), dependency, lookup_index)
+        plan.new[task.id] = task
+    plan.with_options = [task for task in tasks if task.options is not None]
+    submit.check_staged_submission(store, plan, lookup_index)
+    return plan
+
+
+def settle_next(store: Store, record: StagingRecord) -> None:
+    """Create or discard the next staged task of an attempt that has ended, or record that there are no more."""
+    remaining = store.staging_index.by_parent.get(record.parent)
+    if remaining is None:
+        store.stagings.drop(record.parent)
+        return
+    staged = store.staged_tasks.records[remaining[0][1]]
+    task = staged.task
+    if record.state == "committed" and staged.original is None:
+        actual = _create(store, record, task)
+        if actual != task.id and task.id in store.staging_index.needed:
+            store.staged_tasks.put(replace(staged, position=staged.position + record.next_position, original=actual))
+            return
+    store.staged_tasks.drop(task.id)
+    for needed in staged.needed:
+        drop_if_unused(store, needed)
+    if task.key and (holder := store.keys.get((task.namespace, task.key))) is not None:
+        drop_if_unused(store, holder)
+
+
+def _create(store: Store, record: StagingRecord, task: NewTask) -> TaskId:
+    """Create a staged task. Return its ID, or that of the task of which it is a duplicate."""
+    earlier = filter(None, map(store.staged_tasks.records.get, task.after))
+    aliases = {staged.task.id: staged.original for staged in earlier if staged.original is not None}
+    try:
+        plan = submit.plan_staged_task(store, task, aliases)
+    except Rejection as rejection:
+        # A result from a minority partition has taken the key, or a dependency is a duplicate of a task that has left
+        # the replicated state. The parent has already succeeded, so the child reports the rejection.
+        if task.id not in store.tasks.records and task.id not in store.tombstones.records:
+            bare = replace(task, key="", digest=b"", options=None, supersedes=None)
+            submit.apply_submission(store, SubmissionPlan(new={task.id: bare}, is_charged=True), record.lineage)
+            transitions.fail(store, store.tasks.records[task.id], error_of("submission", rejection.outcome), "")
+        return task.id
+    submit.apply_submission(store, plan, record.lineage)
+    return TaskId(plan.ids[0])
