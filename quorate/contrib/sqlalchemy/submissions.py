@@ -1,5 +1,6 @@
 """Submits tasks and signals in the transaction of a SQLAlchemy session or connection."""
 
+import weakref
 from collections.abc import Callable, Coroutine, Mapping
 from typing import Any, ParamSpec, TypeVar, overload
 
@@ -35,7 +36,7 @@ AsyncCaller = AsyncSession | async_scoped_session[Any] | AsyncConnection
 
 
 def _define_table(metadata: MetaData) -> Table:
-    """Add the table. `quorate.client.transactional.rows` describes its columns."""
+    """Add the table, unless it exists. `quorate.client.transactional.rows` describes its columns."""
     return Table(
         TABLE_NAME,
         metadata,
@@ -59,6 +60,7 @@ def _define_table(metadata: MetaData) -> Table:
         Index("quorate_submission_state", "state", "ordinal"),
         # Without `state`, SQLite may prefer the other index, and then needs quadratic time to order the streams.
         Index("quorate_submission_stream", "stream", "state", "ordinal"),
+        keep_existing=True,
     )
 
 
@@ -78,10 +80,10 @@ class TransactionalSubmissions:
 
     def __init__(self, metadata: MetaData) -> None:
         self.table = _define_table(metadata)
-        self._relays: dict[Dialect, Relay] = {}
+        self._relays = weakref.WeakValueDictionary[Dialect, Relay]()
         """Each engine has its own dialect, which its copies with other execution options share."""
-        self.backlog = Backlog(self._relays.values)
-        RELAY_SOURCES.append(self._relays.values)
+        self.backlog = Backlog(self._list_relays)
+        RELAY_SOURCES.append(self._list_relays)
 
     def start(self, engine: Engine | AsyncEngine) -> None:
         """Start the relay, a thread that also delivers the rows that other processes have left behind.
@@ -98,7 +100,7 @@ class TransactionalSubmissions:
 
         This also happens when the process exits.
         """
-        for relay in tuple(self._relays.values()):
+        for relay in self._list_relays():
             relay.stop()
 
     @overload
@@ -247,10 +249,15 @@ class TransactionalSubmissions:
         return self._find_relay(transaction.connection.engine), transaction
 
     def _find_relay(self, engine: Engine) -> Relay:
-        if engine.dialect not in self._relays:
+        if (relay := self._relays.get(engine.dialect)) is None:
             relay = Relay(EngineDatabase(engine, self.table), "", lambda: default.find_client()[0]._runner)
-            self._relays.setdefault(engine.dialect, relay)
-        return self._relays[engine.dialect]
+            relay = self._relays.setdefault(engine.dialect, relay)
+            # The engine owns its relay, so a suite that creates an engine for each test accumulates no connections.
+            vars(engine).setdefault("_quorate_relays", []).append(relay)
+        return relay
+
+    def _list_relays(self) -> list[Relay]:
+        return [relay for reference in self._relays.valuerefs() if (relay := reference()) is not None]
 
 
 async def _run_sync(caller: object, function: Callable[[Any], R]) -> R:

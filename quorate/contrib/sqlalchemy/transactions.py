@@ -1,5 +1,6 @@
 """Tells the relay of transactional submissions when a SQLAlchemy session or connection commits."""
 
+import logging
 import weakref
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -13,6 +14,8 @@ from quorate.client.transactional.table import Result
 from quorate.contrib.sqlalchemy.database import execute_on
 
 _INFO_KEY = "quorate.commits"
+
+logger = logging.getLogger("quorate")
 
 
 class _Commits:
@@ -95,6 +98,12 @@ def _on_session_commit(session: Session) -> None:
         commits.has_committed = True
 
 
+@event.listens_for(Session, "after_rollback")
+def _on_session_rollback(session: Session) -> None:
+    if not session.in_nested_transaction() and (commits := session.info.get(_INFO_KEY)) is not None:
+        commits.roll_back()
+
+
 @event.listens_for(Session, "after_transaction_end")
 def _on_session_end(session: Session, transaction: SessionTransaction) -> None:
     if (commits := session.info.get(_INFO_KEY)) is None:
@@ -108,3 +117,9 @@ def _on_session_end(session: Session, transaction: SessionTransaction) -> None:
         del session.info[_INFO_KEY]
         if has_committed:
             commits.commit(is_early=False)
+        elif commits.pending:  # A view that only reads had no reason to commit before it was ported.
+            logger.warning(
+                "A session was closed without a commit or a rollback, which has discarded its transactional "
+                "submissions (%s); commit the session after submitting",
+                ", ".join(sorted({"a signal" if each.row.target else each.row.handler for each in commits.pending})),
+            )
