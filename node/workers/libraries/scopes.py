@@ -2,7 +2,7 @@
 
 Invariants:
 - No library is imported that the application has not imported.
-- In a test mode, an attempt keeps the sessions and the application context of the test.
+- In a test mode, an attempt keeps the open transactions and the application context of the test.
 """
 
 import sys
@@ -14,24 +14,24 @@ from quorate.node.handlers.context import Context
 
 def enter_scopes(stack: ExitStack, context: Context) -> None:
     """Give a synchronous attempt its own SQLAlchemy sessions and Flask application context."""
-    if _has_sqlalchemy(context):
+    if _has_sqlalchemy():
         from quorate.node.workers.libraries.sqlalchemy_sessions import SessionScope
 
-        stack.enter_context(SessionScope())
+        stack.enter_context(SessionScope(is_in_test_mode=context.is_in_test_mode))
     _enter_app_context(stack, context)
 
 
 async def enter_async_scopes(stack: AsyncExitStack[Any], context: Context) -> None:
     """Like `enter_scopes`, for an async attempt."""
-    if _has_sqlalchemy(context):
+    if _has_sqlalchemy():
         from quorate.node.workers.libraries.sqlalchemy_sessions import SessionScope
 
-        await stack.enter_async_context(SessionScope())
+        await stack.enter_async_context(SessionScope(is_in_test_mode=context.is_in_test_mode))
     _enter_app_context(stack, context)
 
 
-def _has_sqlalchemy(context: Context) -> bool:
-    return not context.is_in_test_mode and hasattr(sys.modules.get("sqlalchemy.orm"), "ORMExecuteState")
+def _has_sqlalchemy() -> bool:
+    return hasattr(sys.modules.get("sqlalchemy.orm"), "ORMExecuteState")
 
 
 def _enter_app_context(stack: ExitStack | AsyncExitStack[Any], context: Context) -> None:

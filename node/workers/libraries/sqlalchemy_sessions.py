@@ -6,6 +6,7 @@ Invariants:
 - An attempt fails rather than join the transaction of another, or commit after another has rolled it back.
 - The session of a thread or asyncio task that outlives its attempt is left alone.
 - Code that runs outside of attempts is not affected.
+- In a test mode, an attempt instead joins the open transaction of the caller's session, and never ends it.
 """
 
 import asyncio
@@ -15,9 +16,11 @@ import weakref
 from contextvars import ContextVar, Token
 from typing import Any
 
-from sqlalchemy import event
+from sqlalchemy import Connection, event
 from sqlalchemy.orm import Session, SessionTransaction, scoped_session
 from sqlalchemy.util import ScopedRegistry, ThreadLocalRegistry, greenlet_spawn
+
+from quorate.platforms import LAZY_IMPORT_LOCK
 
 SHARED_SESSION = (
     "two attempts are using one SQLAlchemy session, so one could commit or discard the changes of the other; create "
@@ -29,6 +32,7 @@ User = threading.Thread | asyncio.Task[Any]
 _scope: ContextVar["SessionScope | None"] = ContextVar("quorate_session_scope", default=None)
 _owners = weakref.WeakKeyDictionary[Session, "SessionScope"]()
 """The attempt that has begun the open transaction of each session."""
+_is_watching = threading.Event()
 
 
 class SessionScope:
@@ -36,7 +40,8 @@ class SessionScope:
 
     _token: Token["SessionScope | None"]
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_in_test_mode: bool) -> None:
+        self.is_in_test_mode = is_in_test_mode
         self.is_active = False
         self.has_lost_changes = False
         """Whether another attempt has rolled back one of this attempt's transactions."""
@@ -47,20 +52,32 @@ class SessionScope:
 
     def find_registry(self, shared: ScopedRegistry[Any]) -> ScopedRegistry[Any]:
         """Return this attempt's registry, which still has a session for each of its threads or asyncio tasks."""
+        if shared not in self._registries:
+            self._registries.setdefault(shared, self._choose_registry(shared))
+        return self._registries[shared]
+
+    def _choose_registry(self, shared: ScopedRegistry[Any]) -> ScopedRegistry[Any]:
+        caller = shared() if self.is_in_test_mode and shared.has() else None
+        # A session whose commit has started the task is not active, and cannot run statements yet.
+        if caller is not None and caller.is_active and _unwrap(caller).in_transaction():
+            return shared
+        options = {}
+        if caller is not None and isinstance(_unwrap(caller).bind, Connection):  # The test's external transaction.
+            options = {"bind": caller.bind, "join_transaction_mode": _unwrap(caller).join_transaction_mode}
 
         def create() -> Any:
-            session = shared.createfunc()
-            self._created[getattr(session, "sync_session", session)] = _find_user()
+            session = shared.createfunc(**options)
+            self._created[_unwrap(session)] = _find_user()
             return session
 
-        if shared not in self._registries:
-            is_local = isinstance(shared, ThreadLocalRegistry)
-            own = ThreadLocalRegistry(create) if is_local else ScopedRegistry(create, shared.scopefunc)
-            self._registries.setdefault(shared, own)
-        return self._registries[shared]
+        if isinstance(shared, ThreadLocalRegistry):
+            return ThreadLocalRegistry(create)
+        return ScopedRegistry(create, shared.scopefunc)
 
     def __enter__(self) -> None:
         _scope_async_sessions()
+        if not self.is_in_test_mode:
+            _watch_sessions()
         self._token, self.is_active = _scope.set(self), True
 
     def __exit__(self, *_exception: object) -> None:
@@ -94,6 +111,12 @@ class SessionScope:
             _owners.pop(session, None)
         if self.has_lost_changes:
             raise RuntimeError(SHARED_SESSION)
+
+
+def _unwrap(session: Any) -> Session:
+    """Return the `Session` inside an `AsyncSession`, or else the argument."""
+    unwrapped: Session = getattr(session, "sync_session", session)
+    return unwrapped
 
 
 def _find_user() -> User:
@@ -140,28 +163,37 @@ def _scope_async_sessions() -> None:
         cls.registry = _REGISTRY
 
 
-@event.listens_for(Session, "after_transaction_create")
 def _note_owner(session: Session, transaction: SessionTransaction) -> None:
-    if transaction.parent is None and (scope := _find_scope()) is not None:
+    if transaction.parent is None and (scope := _find_scope()) is not None and not scope.is_in_test_mode:
         _owners[session] = scope
         scope.in_transaction[session] = _find_user()
 
 
-@event.listens_for(Session, "after_transaction_end")
 def _forget_owner(session: Session, transaction: SessionTransaction) -> None:
     if transaction.parent is None and (owner := _owners.pop(session, None)) is not None:
         owner.in_transaction.pop(session, None)
         owner.has_lost_changes |= _find_scope() not in (None, owner)
 
 
-@event.listens_for(Session, "before_attach")
-@event.listens_for(Session, "before_commit")
 def _check_owner(session: Session, *_instance: object) -> None:
     scope = _find_scope()
     if scope is not None and (scope.has_lost_changes or _owners.get(session, scope) is not scope):
         raise RuntimeError(SHARED_SESSION)
 
 
-@event.listens_for(Session, "do_orm_execute")
 def _check_statement(state: Any) -> None:
     _check_owner(state.session)
+
+
+def _watch_sessions() -> None:
+    """Add the listeners once. A test mode must not, because it runs attempts while SQLAlchemy iterates over them."""
+    if _is_watching.is_set():
+        return
+    with LAZY_IMPORT_LOCK:
+        if not _is_watching.is_set():
+            event.listen(Session, "after_transaction_create", _note_owner)
+            event.listen(Session, "after_transaction_end", _forget_owner)
+            event.listen(Session, "before_attach", _check_owner)
+            event.listen(Session, "before_commit", _check_owner)
+            event.listen(Session, "do_orm_execute", _check_statement)
+            _is_watching.set()

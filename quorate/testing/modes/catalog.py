@@ -3,6 +3,7 @@
 A test registers only the handlers that it uses, so its cost does not depend on the size of the project.
 """
 
+import contextvars
 import functools
 import sys
 import warnings
@@ -68,7 +69,8 @@ def _load_modules(modules: tuple[str, ...]) -> HandlerRegistry:
         # Discovery would mistake a mock that replaces a task function for a decorator.
         warnings.filterwarnings("ignore", ".* has a decorator above that of Quorate", RuntimeWarning)
         for module in modules:
-            registry.load(module)
+            # A module may push the context of a Flask application, whose database would then replace the test's.
+            contextvars.copy_context().run(registry.load, module)
     return registry
 
 

@@ -32,6 +32,7 @@ from quorate.testing.lockstep import WrongThreadError
 from quorate.testing.modes.catalog import HandlerCatalog, list_module_hooks
 from quorate.testing.modes.driver import ATTEMPT_LIMIT, ModeDriver
 from quorate.testing.modes.failures import FailureLog
+from quorate.testing.modes.flask_contexts import FlaskContexts
 from quorate.testing.modes.workers import CallerWorkers
 
 RETENTION_MS = round(10 * MAX_WAIT_S * 1000)
@@ -64,8 +65,10 @@ class ModeCluster(Cluster):
         self._used = used
         self._connections = connections
         self._is_inline = is_inline
+        self._flask_contexts = FlaskContexts()
         super().__init__(next(_seeds), peers=1)
         self._registry.add(self.failures.middleware)
+        self._registry.add(self._flask_contexts.middleware)
         self.register(*self._catalog.list_hooks())
         self._core.middleware = (*list_configured_middleware(), submit_middleware(self._register_handlers_of))
         FAILURE_LISTENERS.append(self.failures.note_seen)
@@ -118,6 +121,7 @@ class ModeCluster(Cluster):
 
     def _register_handlers_of(self, request: dict[str, Any]) -> Iterator[None]:
         """Register the handlers that a submission needs, which include the members of a ready-made workflow."""
+        self._flask_contexts.note_submission()
         named = [each.get("handler") for each in (request, request.get("on_failure")) if isinstance(each, Mapping)]
         with self._driver.lock_out_other_threads():
             for name in (*named, *self._used):
