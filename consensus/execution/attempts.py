@@ -108,6 +108,7 @@ def build_attempt(machine: StateMachine, task: Task, fence: int, now: float) -> 
         queue=task.queue,
         principal=task.principal,
         labels=task.labels or {},
+        key=task.key,
         trace=task.trace,
         seq=task.seq,
         priority=sort_priority(task),

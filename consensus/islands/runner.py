@@ -77,6 +77,7 @@ def job_for(task: NewTask) -> OfflineJob:
         queue=task.queue,
         principal=task.principal,
         labels=task.labels or {},
+        key=task.key,
         trace=task.trace,
         checkpoint_interval_ms=(task.options or DEFAULT_OPTIONS).checkpoint_interval_ms,
         on_partition="continue",

@@ -117,6 +117,8 @@ class Context:
 
     Attributes:
         task: The task ID.
+        key: The idempotency key of the task's submission, or "" if there is none. For a transactional submission
+            without the `key` option, it is the `id` of the handle that the caller received.
         handler: The handler name.
         attempt: The attempt number, starting at 1.
         fence: The attempt's fencing token, which is higher than that of any earlier attempt of the task. It is None if
@@ -182,6 +184,7 @@ class Context:
         self.staging_pid: int | None = os.getpid()
         """Internal ID of the process that may stage effects, or None once the handler has returned."""
         self.task = self.call_id = attempt.task
+        self.key = attempt.key
         self.handler = attempt.handler
         self.phase = "main" if attempt.failure is None else "failure"
         self.namespace = attempt.namespace

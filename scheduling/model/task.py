@@ -478,6 +478,8 @@ class Attempt(msgspec.Struct, frozen=True):
     """The types for which the arguments were written. A worker with other types holds the task if it rejects them."""
     resumed_fence: FencingToken = 0
     """The fencing token of the attempt whose cached workflow this attempt may continue, or 0 if it must replay."""
+    key: str = ""
+    """The task's idempotency key, if it has one."""
     journal: JournalPage | None = None
     """For a workflow, the first entries that the worker needs. The peer pushes those that are appended later."""
     defaults_index: Count = 0

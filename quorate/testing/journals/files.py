@@ -52,6 +52,7 @@ class SavedTask(msgspec.Struct, kw_only=True, omit_defaults=True):
     version: str = ""
     namespace: str
     queue: str
+    key: str | None = None
     principal: str = ""
     labels: dict[str, str] = {}
     deadline: datetime | None = None
@@ -83,6 +84,7 @@ class SavedTask(msgspec.Struct, kw_only=True, omit_defaults=True):
             queue=self.queue,
             principal=self.principal,
             labels=self.labels,
+            key=self.key or "",
             trace="",
             schedule=self.schedule or "",
             occurrence_ms=_to_ms(self.occurrence),

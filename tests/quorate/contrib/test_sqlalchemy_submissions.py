@@ -1,8 +1,10 @@
 """Which SQLAlchemy transactions deliver their submissions. `tests/live/test_transactions.py` has real peers."""
 
+import gc
 import sqlite3
 import subprocess
 import sys
+import weakref
 from collections.abc import Iterator
 from contextlib import closing
 from typing import Any
@@ -159,3 +161,46 @@ def test_inline_task_runs_when_a_session_in_an_external_transaction_commits(engi
             session.commit()
         assert [task.result for task in submitted_tasks()] == [1]
         outer.rollback()
+
+
+@pytest.mark.parametrize("ending", ["commit", "rollback", "close"])
+def test_closing_a_session_warns_of_its_discarded_submissions(
+    cluster: Cluster, engine: Engine, caplog: pytest.LogCaptureFixture, ending: str
+) -> None:
+    with Session(engine) as session:
+        submissions.submit(session, confirm, 1)
+        session.begin_nested().rollback()
+        getattr(session, ending)()
+    assert (f"discarded its transactional submissions ({confirm.name})" in caplog.text) is (ending == "close")
+    assert list_orders(cluster) == [1] * (ending == "commit")
+
+
+def test_factory_can_add_the_table_repeatedly() -> None:
+    metadata = MetaData(schema="shop")
+    first, second = TransactionalSubmissions(metadata), TransactionalSubmissions(metadata)
+    assert first.table is second.table
+    assert len(second.table.indexes) == 3
+
+
+def test_engine_of_a_finished_test_is_released() -> None:
+    engine = create_engine("sqlite://")
+    with override_mode("inline"), Session(engine) as session:
+        submissions.start(engine)
+        submissions.submit(session, confirm, 1)
+        session.commit()
+    engine.dispose()
+    reference = weakref.ref(engine)
+    del engine, session
+    gc.collect()
+    assert reference() is None
+
+
+def test_handler_knows_the_id_of_its_submission(engine: Engine) -> None:
+    @quorate.task("orders.identify")
+    def identify() -> str:
+        return quorate.current().key
+
+    with override_mode("inline"), Session(engine) as session:
+        handle = submissions.submit(session, identify)
+        session.commit()
+        assert handle.result() == handle.id
