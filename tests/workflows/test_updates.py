@@ -274,6 +274,30 @@ def test_retry_does_not_contradict_what_callers_were_told(cluster: Cluster, reje
     assert handle.result() == 3
 
 
+def test_update_that_has_lost_a_race_does_not_prevent_a_retry(cluster: Cluster) -> None:
+    go, errors = quorate.Signal("go", int), [OSError("down")]
+
+    @quorate.step
+    def book() -> None:
+        if errors:
+            raise errors.pop()
+
+    @quorate.workflow("updates.racing")
+    def racing() -> int:
+        quorate.sleep(5)
+        assert next(quorate.as_completed([ask, go])) is go
+        book()
+        return go.get()
+
+    cluster.register(racing)
+    handle = racing.submit()
+    handle.signal(go, 7)
+    with pytest.raises(quorate.UpdateUnreadError, match="without reading"):
+        handle.update(ask, 1)
+    cluster.retry(handle.id)
+    assert handle.result() == 7
+
+
 @pytest.mark.parametrize("is_purged", [False, True])
 def test_reply_is_deleted_with_the_history(cluster: Cluster, is_purged: bool) -> None:
     cluster.register(sync_cart)

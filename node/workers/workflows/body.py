@@ -692,15 +692,22 @@ class Body:
 
     # --- Signals and races ---
 
-    def _find_signal(self, signal: SignalDefinition) -> list[Any]:
-        """Return a list with the next value of a signal, or an empty one. Skip the values that do not convert."""
+    def _has_unread(self, signal: SignalDefinition) -> bool:
+        """Return whether the journal has an unread value of a signal, without converting it."""
         self.check_active()
         self.replay.signal_work.note_look(signal.name)
         if signal._is_update:
             self.replay.update_names.add(signal.name)
         if signal not in self.handler.declared_signals:
             self.execution.report.undeclared_signals[signal.name] = None
-        if not self.replay.signals[signal.name] and not self.execution.driver.journal.needs_backlog(signal.name):
+        if self.execution.driver.journal.needs_backlog(signal.name):
+            with self.outside_body():
+                self.execution.load_backlog(signal.name)
+        return bool(self.replay.signals[signal.name])
+
+    def _find_signal(self, signal: SignalDefinition) -> list[Any]:
+        """Return a list with the next value of a signal, or an empty one. Skip the values that do not convert."""
+        if not self._has_unread(signal):
             return []
         with self.outside_body():
             return self.values.find_signal(signal, self.execution.load_backlog)
@@ -788,7 +795,7 @@ class Body:
             yield item
 
     def _start_race(self, items: Iterable[Any]) -> Race:
-        race = Race(self.replay, self._find_signal)
+        race = Race(self.replay, self._has_unread, self._find_signal)
         for item in items:
             if isinstance(item, ChildHandle):
                 race.add_call(item, item._call)

@@ -111,9 +111,9 @@ class _DryBody(Body):
 
         return start_and_note
 
-    def _find_signal(self, signal: SignalDefinition) -> list[Any]:
+    def _has_unread(self, signal: SignalDefinition) -> bool:
         self._run.signals[signal.name] = [signal]
-        return super()._find_signal(signal)
+        return super()._has_unread(signal)
 
     def read_ahead(self) -> None:
         """Read the recorded results and errors of the handles that the function still has."""

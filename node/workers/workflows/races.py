@@ -1,6 +1,8 @@
 """Order the calls, signals and branches that `quorate.as_completed` waits for.
 
-Invariant: items are taken in the order of the journal entries that completed them, however late the body asks.
+Invariants:
+- Items are taken in the order of the journal entries that completed them, however late the body asks.
+- Only a signal that wins is converted. The journal then depends on it, so a retry needs it, but not the others.
 """
 
 import asyncio
@@ -16,12 +18,18 @@ from quorate.node.workers.workflows.source_lines import find_source_line
 from quorate.scheduling.model.handler import SignalDefinition
 from quorate.scheduling.workflows.replay import Call, Replay, Trigger
 
+SignalTest = Callable[[SignalDefinition], object]
+
 
 class Race:
-    """The items that have not been taken yet. `has_value` tells whether a signal can be read."""
+    """The items that have not been taken yet.
 
-    def __init__(self, replay: Replay, has_value: Callable[[SignalDefinition], object]) -> None:
+    `has_unread` tells whether a signal has arrived. `has_value` skips its invalid values and tells whether one is left.
+    """
+
+    def __init__(self, replay: Replay, has_unread: SignalTest, has_value: SignalTest) -> None:
         self._replay = replay
+        self._has_unread = has_unread
         self._has_value = has_value
         self._signals: list[SignalDefinition] = []
         self._calls: dict[object, Call] = {}
@@ -53,16 +61,25 @@ class Race:
 
     def take(self) -> Any:
         """Remove and return the item that completed first, or return None if none has."""
-        arrived = [signal for signal in self._signals if self._has_value(signal)]
-        signal = min(arrived, key=self._find_position, default=None)
-        if self._ended and (signal is None or self._ended[0][0] <= self._find_position(signal)):
-            item = heapq.heappop(self._ended)[-1]
-            if item in self._calls:
-                self._replay.observe(self._calls.pop(item))
-            return item
-        if signal is not None:
+        if (signal := self._find_winning_signal()) is not None:
             self._signals.remove(signal)
-        return signal
+            return signal
+        if not self._ended:
+            return None
+        item = heapq.heappop(self._ended)[-1]
+        if item in self._calls:
+            self._replay.observe(self._calls.pop(item))
+        return item
+
+    def _find_winning_signal(self) -> SignalDefinition | None:
+        while arrived := [signal for signal in self._signals if self._has_unread(signal)]:
+            signal = min(arrived, key=self._find_position)
+            position = self._find_position(signal)
+            if self._ended and self._ended[0][0] <= position:
+                return None
+            if self._has_value(signal) and self._find_position(signal) == position:
+                return signal
+        return None
 
     def _find_position(self, signal: SignalDefinition) -> int:
         return self._replay.find_arrival(signal.name)

@@ -108,7 +108,6 @@ class RecordedValues:
     def find_signal(self, signal: SignalDefinition, load_backlog: Callable[[str], None]) -> list[Any]:
         """Return a list with the next value of a signal, or an empty one. Skip new values that do not convert."""
         replay = self._replay
-        load_backlog(signal.name)
         while unread := replay.signals[signal.name]:
             position, stored = unread[0]
             if position not in self._observations.skipped_signals:
