@@ -196,6 +196,7 @@ def test_progress_and_follow_continue_on_another_peer_after_a_failure(
 def test_embedded_peer_captures_lines_and_still_prints_them(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    logging_config = structlog.get_config()
     cluster = LiveCluster(tmp_path, "a", CONFIG)
     record_size = TaskLogStore.record_size
 
@@ -215,6 +216,6 @@ def test_embedded_peer_captures_lines_and_still_prints_them(
                 assert (printed, logged, unfinished) == ("<b>printed</b>", "logged 1", "unfinished")
                 assert "order=7" in structured
     finally:
-        structlog.reset_defaults()
+        structlog.configure(**logging_config)
     assert set(peer_contexts) == {None}, "the peer would log as part of the task"
     assert "\x1b[2J<b>printed</b>\n" in capsys.readouterr().out

@@ -5,6 +5,7 @@ import socket
 import struct
 
 import pytest
+from structlog.testing import capture_logs
 
 from quorate.consensus.protocol.messages import Hello
 from quorate.netsim.live.network.ports import free_ports
@@ -208,16 +209,17 @@ async def test_port_in_use_is_reported(ports: dict[str, int]) -> None:
             await second.transport.start()
 
 
-async def test_rejection_is_logged_once_per_address(ports: dict[str, int], capsys: pytest.CaptureFixture[str]) -> None:
+async def test_rejection_is_logged_once_per_address(ports: dict[str, int]) -> None:
     b = TransportHarness("b", ports)
-    async with running(b):
-        for _ in range(5):
-            reader, writer = await connect(ports["b"])
-            writer.write(b"GET / HTTP/1.1\r\n\r\n")
-            await read_until_closed(reader)
-            writer.close()
-        assert b.rejections["http"] == 5
-    assert capsys.readouterr().err.count("transport.rejected") == 1
+    with capture_logs() as events:
+        async with running(b):
+            for _ in range(5):
+                reader, writer = await connect(ports["b"])
+                writer.write(b"GET / HTTP/1.1\r\n\r\n")
+                await read_until_closed(reader)
+                writer.close()
+            assert b.rejections["http"] == 5
+    assert [event["event"] for event in events].count("transport.rejected") == 1
 
 
 async def test_reset_right_after_connect_fails_handshake(

@@ -74,6 +74,7 @@ def submissions(cluster: Cluster) -> None:
     assert first.cancel()
     assert cluster.cancel(second.id).state == cluster.task(first.id).info().state == "cancelled"
     assert [task.id for task in cluster.tasks(state="cancelled")] == [second.id, first.id]
+    assert cluster.count(state="cancelled") == 2
 
 
 @quorate.workflow("parity.approve")

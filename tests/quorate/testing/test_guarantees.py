@@ -1,7 +1,6 @@
 """Tests that the fixture's invariant checks detect bugs in the cluster, and accept whatever an application does."""
 
 import contextlib
-import sys
 from collections.abc import Callable
 from datetime import timedelta
 from typing import Any
@@ -108,7 +107,7 @@ class Application:
 @pytest.mark.slow
 @pytest.mark.quorate(seeds=6)
 def test_random_use_of_client_causes_no_false_violation(cluster: Cluster) -> None:
-    cluster.register(sys.modules[__name__])
+    cluster.register(act)
     application = Application(cluster)
     if cluster.seed % 2:
         cluster.chaos(20)
