@@ -24,7 +24,10 @@ LAYERS = ("node", "consensus", "scheduling", "netsim")
 
 IMPORT_EVERYTHING = """
 import importlib, pkgutil, sys
+import django.conf
 import quorate
+django.conf.settings.configure(INSTALLED_APPS=["quorate.contrib.django"])  # Models need a project.
+django.setup()
 assert quorate.__file__.startswith(sys.prefix), quorate.__file__
 names = [found.name for found in pkgutil.walk_packages(quorate.__path__, "quorate.")]
 for name in names:
