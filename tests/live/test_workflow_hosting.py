@@ -169,6 +169,8 @@ def test_parked_functions_occupy_no_slot(site: Site) -> None:
 def test_computing_bodies_without_victims_neither_stall_others_nor_get_the_worker_killed(tmp_path: Path) -> None:
     with run_peer(tmp_path, "processes: 1, unresponsive_s: 3") as site:
         pid = site.probe()["pid"]
+        # The first printed line imports the log formatter, which is slow enough beside the bodies to make a victim.
+        site.converse(site.client.submit(flows.talk_async, 1), 1)
         computing = [site.client.submit(flows.compute, 6.0, "computed") for _ in range(2)]
         site.wait_until_inside({"compute": 2})
         site.converse(site.client.submit(flows.talk_async, 1), 1)

@@ -8,7 +8,7 @@ from typing import Any, get_args
 import msgspec
 import pytest
 
-from quorate.node.workers.workflows import body, step_runs
+from quorate.node.workers.workflows import body, driver, step_runs
 from quorate.node.workers.workflows.journal import JournalClient
 from quorate.node.workers.workflows.step_runs import StepRun
 from quorate.node.workers.workflows.steps import StepScheduler
@@ -111,6 +111,7 @@ def read_later_signals_before_a_cancellation(monkeypatch: pytest.MonkeyPatch) ->
 
 def start_steps_before_reporting_reads(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(JournalClient, "has_reported_reads", True)
+    monkeypatch.setattr(driver, "DECIDED_KINDS", ())  # The record of a converted signal would report the read too.
 
 
 def publish_after_the_last_reply(monkeypatch: pytest.MonkeyPatch) -> None:
