@@ -16,16 +16,6 @@ import importlib
 from typing import TYPE_CHECKING
 
 _LAZY_MODULES = {
-    "quorate.api.barriers": ["BarrierInfo", "GenerationInfo", "VoteInfo"],
-    "quorate.api.cluster": ["ClusterInfo"],
-    "quorate.api.explain": ["AttemptLogInfo", "LogLineInfo", "ProgressInfo"],
-    "quorate.api.kv": ["KeyValueInfo"],
-    "quorate.api.locks": ["HolderInfo", "PrimitiveInfo"],
-    "quorate.api.namespaces": ["NamespaceInfo"],
-    "quorate.api.pauses": ["BreakerInfo", "PauseInfo"],
-    "quorate.api.rollouts": ["RolloutInfo"],
-    "quorate.api.schedules": ["OccurrenceInfo", "ScheduleInfo"],
-    "quorate.api.tasks": ["CheckpointInfo", "TaskInfo", "TaskListInfo"],
     "quorate.client.aio": ["AsyncClient"],
     "quorate.client.aio_handle": ["AsyncHandle"],
     "quorate.client.coordination.grants": ["AsyncGrant", "AsyncLeadership", "Grant", "Leadership"],
@@ -92,20 +82,6 @@ _LAZY_EXPORTS = {name: module for module, names in _LAZY_MODULES.items() for nam
 _SUBMODULES = ("context", "errors", "patterns")
 
 if TYPE_CHECKING:
-    from quorate.api.barriers import BarrierInfo as BarrierInfo, GenerationInfo as GenerationInfo, VoteInfo as VoteInfo
-    from quorate.api.cluster import ClusterInfo as ClusterInfo
-    from quorate.api.explain import (
-        AttemptLogInfo as AttemptLogInfo,
-        LogLineInfo as LogLineInfo,
-        ProgressInfo as ProgressInfo,
-    )
-    from quorate.api.kv import KeyValueInfo as KeyValueInfo
-    from quorate.api.locks import HolderInfo as HolderInfo, PrimitiveInfo as PrimitiveInfo
-    from quorate.api.namespaces import NamespaceInfo as NamespaceInfo
-    from quorate.api.pauses import BreakerInfo as BreakerInfo, PauseInfo as PauseInfo
-    from quorate.api.rollouts import RolloutInfo as RolloutInfo
-    from quorate.api.schedules import OccurrenceInfo as OccurrenceInfo, ScheduleInfo as ScheduleInfo
-    from quorate.api.tasks import CheckpointInfo as CheckpointInfo, TaskInfo as TaskInfo, TaskListInfo as TaskListInfo
     from quorate.client.aio import AsyncClient as AsyncClient
     from quorate.client.aio_handle import AsyncHandle as AsyncHandle
     from quorate.client.coordination.grants import (

@@ -3,6 +3,16 @@
 Quorate creates these objects, so their constructors are private.
 """
 
+from quorate.api.barriers import BarrierInfo, GenerationInfo, VoteInfo
+from quorate.api.cluster import ClusterInfo
+from quorate.api.explain import AttemptLogInfo, LogLineInfo, ProgressInfo
+from quorate.api.kv import KeyValueInfo
+from quorate.api.locks import HolderInfo, PrimitiveInfo
+from quorate.api.namespaces import NamespaceInfo
+from quorate.api.pauses import BreakerInfo, PauseInfo
+from quorate.api.rollouts import RolloutInfo
+from quorate.api.schedules import OccurrenceInfo, ScheduleInfo
+from quorate.api.tasks import CheckpointInfo, TaskInfo, TaskListInfo
 from quorate.client.blocking import (
     Barrier,
     Bulk,
@@ -35,13 +45,18 @@ from quorate.tasks import ConfiguredTask, HandlerOptions
 
 __all__ = [
     "AttemptLock",
+    "AttemptLogInfo",
     "AutoRollback",
     "Backlog",
     "Barrier",
+    "BarrierInfo",
+    "BreakerInfo",
     "Bulk",
     "BulkFilters",
+    "CheckpointInfo",
     "Checkpoints",
     "ClientOptions",
+    "ClusterInfo",
     "ConfigFields",
     "Configs",
     "ConfiguredTask",
@@ -51,20 +66,31 @@ __all__ = [
     "Election",
     "EventFilters",
     "FindOptions",
+    "GenerationInfo",
     "HandlerOptions",
     "HeldLock",
+    "HolderInfo",
+    "KeyValueInfo",
     "KeyValues",
     "Lock",
     "LockOptions",
+    "LogLineInfo",
     "Membership",
+    "NamespaceInfo",
     "NamespaceSettings",
     "Namespaces",
+    "OccurrenceInfo",
     "Operations",
     "OutboxEntries",
+    "PauseInfo",
+    "PrimitiveInfo",
+    "ProgressInfo",
     "Reconciliations",
     "RecordFilters",
     "RolloutFields",
+    "RolloutInfo",
     "Rollouts",
+    "ScheduleInfo",
     "ScheduleOptions",
     "Schedules",
     "SemaphoreOptions",
@@ -73,6 +99,9 @@ __all__ = [
     "SubmissionInfo",
     "Submitter",
     "TaskFilters",
+    "TaskInfo",
+    "TaskListInfo",
     "TaskOptions",
     "VoteHandle",
+    "VoteInfo",
 ]

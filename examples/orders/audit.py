@@ -15,8 +15,8 @@ from statistics import median
 
 from examples.orders.partners import ROBOT_ACTIONS, UNDOES, Outcome, Partners, Record, total_payments
 from examples.orders.shop import ROBOTS, SIGNATURE_CENTS, Order
-from quorate import TaskInfo
-from quorate.testing.processes import remove_attempt_failures
+from examples.processes import remove_attempt_failures
+from quorate.types import TaskInfo
 
 MIN_INTERRUPTED = 5
 MAX_FAILOVER_S = 2.0

@@ -16,8 +16,8 @@ import quorate
 from examples.orders import shop
 from examples.orders.partners import SIGNATURE, Partners
 from examples.orders.services import PEER_VARIABLE, URL_VARIABLE
-from quorate import TaskListInfo
-from quorate.testing.processes import ProcessLauncher, free_ports, peer_command, python_path
+from examples.processes import ProcessLauncher, free_ports, peer_command, python_path
+from quorate.types import TaskInfo, TaskListInfo
 
 ROOT = Path(__file__).resolve().parents[2]
 PEERS = ("a", "b", "c")
@@ -71,7 +71,7 @@ class Deployment:
             request = await self.partners.awaiting_signature.get()
             await self.client.signal(request.task, shop.signature, self.partners.obstacles[request.order] != SIGNATURE)
 
-    async def list_tasks(self, peer: str) -> list[quorate.TaskInfo]:
+    async def list_tasks(self, peer: str) -> list[TaskInfo]:
         """Return all tasks according to one peer. A client would choose the peer itself."""
         tasks, query = [], {"limit": "1000"}
         while True:

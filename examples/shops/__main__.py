@@ -10,12 +10,12 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import quorate
+from examples.processes import ProcessLauncher
 from examples.shops.application import Shop
 from examples.shops.checks import Evidence, ShopEvidence, check
 from examples.shops.deployment import Deployment
 from examples.shops.network import Wan
 from quorate.guards import FenceRejectedError
-from quorate.testing.processes import ProcessLauncher
 
 SHOPS = ("north", "south")
 TILLS = 2

@@ -10,8 +10,8 @@ from typing import Any
 import yaml
 
 import quorate
+from examples.processes import ProcessLauncher, free_ports, peer_command, python_path
 from examples.shops.network import LAN_HOST, WAN_HOST
-from quorate.testing.processes import ProcessLauncher, free_ports, peer_command, python_path
 
 EXAMPLE = Path(__file__).resolve().parent
 

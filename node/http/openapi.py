@@ -100,7 +100,7 @@ _COMMON_RESPONSE_HEADERS: Final = (
     "Quorate-Leader",
     "Quorate-Forwarded-By",
 )
-_EXPERIMENTAL_PATHS: Final = ("/v1/shards", "/v1/reconciliations", "/v1/conflicts")
+_EXPERIMENTAL_PATHS: Final = ("/v1/shards", "/v1/reconciliations", "/v1/conflicts", "/v1/votes", "/v1/configs")
 _ERRORS: Final = {
     400: "The request is invalid",
     401: "The credentials are missing or invalid",

@@ -222,7 +222,7 @@ class TaskRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_
         prefer: Placement preferences. Peers that satisfy more of them rank higher.
         strategy: Placement strategy. Defaults to the cluster's.
         throttle: Concurrency and rate limits shared with other tasks.
-        config: Name of a task config that supplies defaults.
+        config: Name of a task config that supplies defaults (experimental).
         allow_unknown_handler: Whether to accept a handler that no peer has registered yet.
         traceparent: W3C trace context of this task. It overrides the `traceparent` header, and may differ when a
             request is repeated with the same idempotency key.

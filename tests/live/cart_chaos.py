@@ -15,6 +15,7 @@ from quorate.netsim.live.faults import LiveFaultInjector
 from quorate.netsim.live.harness import LiveHarness
 from quorate.netsim.live.managed import launch_cluster
 from quorate.netsim.live.plan import FAMILIES, plan
+from quorate.types import TaskInfo
 from tests.live import cart_workflows
 from tests.live.cart_workflows import Line, add, cart, is_in_stock
 
@@ -67,14 +68,14 @@ class Shoppers:
                 await asyncio.sleep(PAUSE_S)
 
 
-async def await_runs(client: quorate.AsyncClient) -> list[quorate.TaskInfo]:
+async def await_runs(client: quorate.AsyncClient) -> list[TaskInfo]:
     runs = [client.task(info.id) async for info in client.tasks(handler=cart.name)]
     for each in runs:
         await each.result(PATIENCE_S)
     return [await each.info() for each in runs]
 
 
-def find_problems(replies: dict[int, Line | None], runs: Sequence[quorate.TaskInfo]) -> Iterator[str]:
+def find_problems(replies: dict[int, Line | None], runs: Sequence[TaskInfo]) -> Iterator[str]:
     lines = {Line(each.id, position): item for each in runs for position, item in enumerate(each.result)}
     counts = Counter(lines.values())
     for item, reply in replies.items():

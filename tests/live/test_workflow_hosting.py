@@ -18,6 +18,7 @@ from quorate.consensus.protocol.commands import Limits
 from quorate.node.workers import body_threads, thread_pool, workflow_hosts
 from quorate.node.workers.interruption import STACK_HEADER
 from quorate.node.workers.workflows.execution import BASE_BYTES
+from quorate.types import TaskInfo
 from tests.live import hosted_workflows as flows
 from tests.live.processes import LiveCluster
 from tests.polling import eventually
@@ -68,7 +69,7 @@ class Site:
 
 
 def wait_until_parked(handles: Sequence[quorate.Handle[Any]]) -> None:
-    def is_parked(info: quorate.TaskInfo) -> bool:
+    def is_parked(info: TaskInfo) -> bool:
         return info.state == "blocked" and info.workflow is not None and not info.workflow.unread_signals
 
     for handle in handles:

@@ -16,7 +16,8 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from quorate.testing.processes import ProcessLauncher, free_ports
+from quorate.netsim.live.network.ports import free_ports
+from quorate.platforms.launcher import ProcessLauncher
 from tests.polling import eventually
 from tests.release.environments import (
     BUILD,

@@ -24,7 +24,7 @@ HIDDEN_MEMBERS = dict(re.findall(r'^::: (\S+)\n(?: .*\n)*? +filters: \["!\^_", "
 """For a module or class, a pattern for the members that the reference omits because they are private."""
 
 PRIVATE_CONSTRUCTORS = re.compile(
-    r"quorate\.(types\.\w+|context\.\w+(?<!Error)|\w+Info|(Async)?(Handle|Grant|Leadership)|Context|TaskFunction|UpdateRequest)"
+    r"quorate\.(types\.\w+|context\.\w+(?<!Error)|(Async)?(Handle|Grant|Leadership)|Context|TaskFunction|UpdateRequest)"
 )
 PROTOCOL_METHODS = {"__aenter__", "__aiter__", "__await__", "__call__", "__enter__", "__iter__"}
 

@@ -23,6 +23,7 @@ DESCRIBES_INTERNALS = {
     "docs/hooks.py",
     "docs/reference/compatibility.md",
     "docs/reference/limits.md",
+    "examples/processes.py",
 }
 
 FROM_IMPORT = re.compile(r"\bfrom (quorate[\w.]*) import (\([^)]*\)|[\w, ]+)")
@@ -112,14 +113,17 @@ def test_version_is_that_of_the_project() -> None:
     assert quorate.__version__ == tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]["version"]
 
 
-def test_help_marks_shards_and_islands_as_experimental(capsys: pytest.CaptureFixture[str]) -> None:
+def test_help_marks_experimental_features(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--help"]) == 0
     text = " ".join(capsys.readouterr().out.split())
     assert re.search(r"--shard NAME [^.]*\(experimental\)", text)
     assert re.search(r" island [^.]*\(experimental\)", text)
+    assert re.search(r" config [^.]*\(experimental\)", text)
+    assert main(["coord", "--help"]) == 0
+    assert re.search(r" vote [^.]*\(experimental\)", capsys.readouterr().out)
 
 
-def test_openapi_marks_shards_and_islands_as_experimental() -> None:
+def test_openapi_marks_experimental_features() -> None:
     paths = json.loads(build_document("example"))["paths"]
     marked = [path for path in paths for operation in paths[path].values() if operation.get("x-experimental")]
-    assert {path.split("/")[2] for path in marked} == {"shards", "reconciliations", "conflicts"}
+    assert {path.split("/")[2] for path in marked} == {"shards", "reconciliations", "conflicts", "votes", "configs"}

@@ -128,7 +128,7 @@ VOTE_COLUMNS = ("name", "state", "detail", "value", "ends_in")
 
 @click.group(cls=ClientGroup)
 def vote() -> None:
-    """Inspect and close votes."""
+    """Inspect and close votes (experimental)."""
 
 
 @vote.command(epilog=examples("coord vote close release"))

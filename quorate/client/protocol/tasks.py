@@ -125,7 +125,7 @@ class TaskOptions(SharedOptions, total=False):
         held: Keep the task from running until `client.ready` is called.
         after: Handles or IDs of the tasks that must finish first. Handles among the arguments are added to it.
         on_dependency_failure: Action to take if a task in `after` does not succeed.
-        config: Name of a task config that supplies defaults.
+        config: Name of a task config that supplies defaults (experimental).
         allow_unknown_handler: Accept the task even if no peer has registered its handler.
     """
 

@@ -7,6 +7,7 @@ import pytest
 import quorate
 from examples.guide import priorities
 from quorate.cli.app import main
+from quorate.types import NamespaceInfo
 from tests.live.processes import LiveCluster
 
 
@@ -33,7 +34,7 @@ def test_namespace_settings_and_task_pauses_can_be_managed_from_the_cli(
     assert main(["namespace", "list"]) == 0
     assert "vip" in capsys.readouterr().out
     assert main(["namespace", "reset", "shop"]) == 0
-    assert client.namespaces.get("shop") == quorate.NamespaceInfo(
+    assert client.namespaces.get("shop") == NamespaceInfo(
         "shop",
         weight=1,
         live=None,

@@ -12,8 +12,9 @@ from examples.orders.audit import CHECKS, HANDLERS, Books, Incident, audit, plan
 from examples.orders.partners import SIGNATURE, Partners, Record, total_payments
 from examples.orders.services import Request
 from examples.orders.shop import ROBOTS, SIGNATURE_CENTS, Order
-from quorate import State, TaskInfo
+from quorate import State
 from quorate.api.tasks import ErrorInfo
+from quorate.types import TaskInfo
 
 ORDERS = [
     *(Order(f"s{n}", "sell", "France", 2, 100) for n in range(ROBOTS)),

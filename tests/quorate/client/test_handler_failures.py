@@ -8,6 +8,7 @@ import pytest
 
 import quorate
 from quorate.cli.app import main
+from quorate.types import TaskInfo
 from tests.live.processes import LiveCluster
 from tests.quorate.client import failing_handlers
 
@@ -21,7 +22,7 @@ def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[quorate.Client]
         yield client
 
 
-def run_to_end(client: quorate.Client, handler: Any, /, *args: Any, **options: Any) -> quorate.TaskInfo:
+def run_to_end(client: quorate.Client, handler: Any, /, *args: Any, **options: Any) -> TaskInfo:
     handle = client.options(**options).submit(handler, *args)
     handle.exception(timeout=30)
     return handle.info()

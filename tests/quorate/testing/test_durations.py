@@ -42,9 +42,7 @@ def public_parameters(target: Any, name: str) -> Iterator[tuple[str, str, Any]]:
 def test_every_public_parameter_that_takes_seconds_takes_a_timedelta() -> None:
     names = [
         "quorate",
-        *re.findall(
-            r"^::: (?!quorate.(?:contrib|plugins|testing.processes))(\S+)", REFERENCE.read_text("utf-8"), re.MULTILINE
-        ),
+        *re.findall(r"^::: (?!quorate.(?:contrib|plugins))(\S+)", REFERENCE.read_text("utf-8"), re.MULTILINE),
     ]
     found = [item for name in names for item in public_parameters(pkgutil.resolve_name(name), name.split(".")[-1])]
     numbers = {(owner, key): str(kind) for owner, key, kind in found if "float" in str(kind)}

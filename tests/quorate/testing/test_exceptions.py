@@ -9,6 +9,7 @@ import pytest
 import quorate
 from quorate.conversion.blobs import VALUE_MAX_BYTES
 from quorate.testing import Cluster
+from quorate.types import TaskInfo
 
 pytestmark = [pytest.mark.sampled, pytest.mark.exhaustive]
 
@@ -42,7 +43,7 @@ def test_every_wait_raises_the_original_class(cluster: Cluster, wait: str) -> No
         WAITS[wait](client, "StopIteration")
 
 
-def run_once_failing(cluster: Cluster, *errors: Exception) -> quorate.TaskInfo:
+def run_once_failing(cluster: Cluster, *errors: Exception) -> TaskInfo:
     @quorate.task("t.group", retry=RETRY_ONCE)
     def fails_once() -> None:
         if quorate.current().attempt == 1:
