@@ -41,8 +41,13 @@ check: $(TEST_ENV) ## run lint, type checks and import contracts
 	@$(BIN)/ruff format --check --quiet .
 	@$(BIN)/lint-imports --no-logo & layers=$$!; $(BIN)/mypy --no-error-summary $(MYPY_PATHS); types=$$?; wait $$layers && exit $$types
 
-test: $(TEST_ENV) ## run the package's checks and the fast tests side by side (JOBS=... sets the number of processes)
+test: $(TEST_ENV) ## run the package's checks and the fast tests (AREA=workflows runs the tests of one area instead)
+ifdef AREA
+	@$(MAKE) --no-print-directory venv
+	@$(TESTS) -m "not real_peers and not soak" tests/$(AREA)
+else
 	@$(MAKE) --no-print-directory -j2 check test-fast MYPY_PATHS=quorate
+endif
 
 test-fast: $(TEST_ENV)
 	@$(TESTS) -m "not slow and not soak" --hypothesis-profile=quick

@@ -18,7 +18,7 @@ import pytest
 import structlog
 from hypothesis import HealthCheck, settings
 
-from tests.variants import move_extras_to_slow_tier
+from tests.tiers import assign_tiers
 
 TESTS = Path(__file__).parent
 
@@ -97,17 +97,16 @@ def pytest_report_header(config: pytest.Config) -> list[str]:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    move_extras_to_slow_tier(items)
+    assign_tiers(items)
     for item in items:
         if (item.path in NEEDS_PACKAGE or item.path.parent in NEEDS_PACKAGE) and not item.get_closest_marker("slow"):
             raise pytest.UsageError(f"{item.nodeid} would run in neither tier; mark it as slow")
+        if STARTS_PEERS & vars(getattr(item, "module", item)).keys():
+            item.add_marker(pytest.mark.real_peers)
     if not hasattr(config, "workerinput"):  # not running under xdist
         return
-    live: list[pytest.Item] = []
-    others: list[pytest.Item] = []
-    for item in items:
-        known = vars(getattr(item, "module", item))
-        (live if STARTS_PEERS & known.keys() else others).append(item)
+    live = [item for item in items if item.get_closest_marker("real_peers")]
+    others = [item for item in items if not item.get_closest_marker("real_peers")]
     for item in live:
         item.add_marker(pytest.mark.xdist_group("real peers"))
     if config.option.markexpr.startswith("not slow"):

@@ -13,6 +13,10 @@ jobs:
   tests:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
+    strategy:
+      fail-fast: false
+      matrix:
+        stage: [fast, package, versions, slow]
     steps:
       - uses: actions/checkout@v6
         with:
@@ -26,6 +30,6 @@ jobs:
         with:
           micromamba-version: 2.9.0-0
           init-shell: none
-      - run: .ci/run
+      - run: .ci/run ${{ matrix.stage }}
         env:
           PYTHON: python3.11

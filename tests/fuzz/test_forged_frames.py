@@ -25,8 +25,6 @@ from tests.fuzz.cluster import ForgedCluster
 from tests.fuzz.fields import describe, encode, fields, tree_of
 from tests.netsim.cluster import others, running
 
-pytestmark = pytest.mark.sampled
-
 FUTURE_LEVEL = tree_of(RaiseLevel(1_000))
 
 

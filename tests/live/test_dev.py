@@ -79,6 +79,7 @@ def project(tmp_path: Path) -> Iterator[Project]:
             yield project
 
 
+@pytest.mark.fast
 def test_reload_survives_a_syntax_error_and_keeps_tasks(project: Project) -> None:
     project.write("app.py", HANDLERS.format(version=1))
     project.start("app.py")

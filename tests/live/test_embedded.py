@@ -80,6 +80,7 @@ def test_embedded_cluster_survives_kill_restart_and_graceful_stop(sites: Sites) 
     assert "Traceback" not in "".join(map(sites.cluster.log, "abc"))
 
 
+@pytest.mark.fast
 def test_threaded_example_runs_to_completion(sites: Sites) -> None:
     sites.cluster.ids = ("a",)
     sites.cluster.write_file("")

@@ -120,6 +120,7 @@ def fetch(url: str, **headers: str) -> tuple[int, str]:
             return error.code, url
 
 
+@pytest.mark.fast
 def test_one_command_serves_modules_without_a_port_or_a_warning(machine: Machine) -> None:
     machine.start("--module", "shop", "--set", "workers.max=3", "--set", "limits.live_tasks=20000")
     assert not list_tcp_sockets(machine.processes["peer"].pid)
@@ -184,6 +185,7 @@ def test_port_requires_a_token_while_the_socket_needs_none(machine: Machine) -> 
     assert "warning" not in machine.log()
 
 
+@pytest.mark.fast
 def test_django_project_needs_no_endpoint_in_its_settings(machine: Machine) -> None:
     pytest.importorskip("django")
     (machine.directory / "mail").mkdir()

@@ -27,8 +27,6 @@ from quorate.node.settings import file_budget
 from quorate.node.system import plugins
 from tests.node.security.certificates import cluster
 
-pytestmark = pytest.mark.sampled
-
 EXAMPLE = Path(__file__).resolve().parents[2] / "cluster.example.yaml"
 
 

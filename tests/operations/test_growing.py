@@ -36,7 +36,6 @@ def write_cluster_file(cluster: SupervisedCluster) -> None:
     cluster.file.write_text(text.replace("/var/lib/quorate", "data"))
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_tasks_of_a_lone_peer_survive_growth_and_the_loss_of_the_first_host(tmp_path: Path) -> None:
     cluster = SupervisedCluster(tmp_path)

@@ -6,12 +6,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
 from quorate.platforms.launcher import ProcessLauncher
 from tests.polling import eventually
-
-pytestmark = pytest.mark.sampled
 
 PROGRAM = """
 import sys

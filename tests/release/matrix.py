@@ -19,10 +19,9 @@ from tests.release.environments import (
 )
 
 ENVIRONMENTS = BUILD / "environments"
-ALL_TESTS = ("-m", "not slow and not soak or extra_test", "--hypothesis-profile=quick")
-"""Selects the fast tests, and the other tests of sampled modules."""
-ALL_VARIANTS = ("-m", "not slow and not soak or extra_test or extra_variant", "--hypothesis-profile=quick")
-"""Selects those tests with all of their variants, because a version can break any one of them."""
+FAST_TESTS = ("-m", "not slow and not soak", "--hypothesis-profile=quick")
+ALL_VARIANTS = ("-m", "not slow and not soak or extra_variant", "--hypothesis-profile=quick")
+"""Selects the fast tests with all of their variants, because a version can break any one of them."""
 
 INTERPRETER_TESTS = (
     "tests/workflows",
@@ -109,7 +108,7 @@ def check_pythons(versions: list[str], parallel: list[str]) -> None:
     for version in versions:
         print(f"Testing Python {version}.", flush=True)
         python = create_environment(ENVIRONMENTS / version, find_python(version), *TEST_REQUIREMENTS)
-        selection = ALL_VARIANTS if version == versions[-1] else ALL_TESTS  # All variants take minutes.
+        selection = ALL_VARIANTS if version == versions[-1] else FAST_TESTS  # All variants take minutes.
         run_tests(python, *parallel, *selection, *INTERPRETER_TESTS)
         run_tests(python, TLS_CLUSTER_TEST)
 

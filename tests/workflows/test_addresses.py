@@ -11,8 +11,6 @@ import quorate
 from quorate.api.selectors import AddressText
 from quorate.testing import Cluster
 
-pytestmark = pytest.mark.sampled
-
 item = quorate.Signal("item", str)
 size = quorate.Published("size", int)
 ADDRESS = AddressText("handler=t:carts/cart,unique_key=ada")

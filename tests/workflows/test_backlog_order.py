@@ -10,7 +10,7 @@ import quorate
 from quorate import patterns
 from quorate.testing import Cluster
 
-pytestmark = [pytest.mark.sampled, pytest.mark.quorate(peers=1)]
+pytestmark = pytest.mark.quorate(peers=1)
 
 go = quorate.Signal("go", str)
 

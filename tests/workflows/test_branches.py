@@ -12,7 +12,7 @@ import quorate
 from quorate.testing import Cluster
 from tests.workflows.test_scenarios import HOUR, Outside, Style, approval, inline, style, work, work_async
 
-pytestmark = [pytest.mark.sampled, pytest.mark.exhaustive]
+pytestmark = pytest.mark.exhaustive
 
 __all__ = ["style"]
 

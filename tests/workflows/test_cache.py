@@ -19,7 +19,7 @@ import structlog.testing
 import quorate
 from quorate.testing import Cluster
 
-pytestmark = [pytest.mark.sampled, pytest.mark.exhaustive]
+pytestmark = pytest.mark.exhaustive
 
 LARGE_BYTES = 300_000
 

@@ -23,7 +23,7 @@ from quorate.scheduling.model.task import Succeeded
 from quorate.testing import Cluster
 from tests.node.workers.harness import make_attempt
 
-pytestmark = [pytest.mark.sampled, pytest.mark.exhaustive]
+pytestmark = pytest.mark.exhaustive
 
 tenant = contextvars.ContextVar("tenant", default="nobody")
 

@@ -13,7 +13,7 @@ import pytest
 import quorate
 from quorate.testing import Cluster
 
-pytestmark = [pytest.mark.sampled, pytest.mark.exhaustive]
+pytestmark = pytest.mark.exhaustive
 
 Size = enum.Enum("Size", "SMALL LARGE")
 ShiftedSize = enum.Enum("ShiftedSize", "TINY SMALL LARGE")

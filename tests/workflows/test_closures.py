@@ -16,7 +16,7 @@ import quorate
 from quorate.testing import Cluster
 from tests.workflows.test_natural_code import HOUR, double, nap, run
 
-pytestmark = [pytest.mark.sampled, pytest.mark.exhaustive]
+pytestmark = pytest.mark.exhaustive
 
 
 def register_compensation() -> None:

@@ -13,8 +13,6 @@ import pytest
 import quorate
 from quorate.testing import Cluster
 
-pytestmark = pytest.mark.sampled
-
 DAY = 86_400
 go = quorate.Signal("go", int)
 NEVER = asyncio.Event()

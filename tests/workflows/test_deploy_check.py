@@ -21,7 +21,7 @@ from quorate.errors import InvalidResponseError
 from quorate.testing import Cluster, JournalError, ReplayError, ReplayWarning, replay_journals, save_journal
 from quorate.testing.journals import download
 
-pytestmark = [pytest.mark.sampled, pytest.mark.exhaustive, pytest.mark.quorate(peers=1)]
+pytestmark = [pytest.mark.exhaustive, pytest.mark.quorate(peers=1)]
 
 DAY = 86_400
 

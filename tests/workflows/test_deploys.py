@@ -17,8 +17,6 @@ import pytest
 
 from quorate.testing import Cluster
 
-pytestmark = pytest.mark.sampled
-
 GUIDE = Path(__file__).parents[2] / "docs" / "guide" / "workflows.md"
 SPACING_S = 10
 POINTS = 10

@@ -12,8 +12,6 @@ import quorate
 from quorate import patterns
 from quorate.testing import Cluster
 
-pytestmark = pytest.mark.sampled
-
 DAY = 86_400
 _salts = itertools.count()
 

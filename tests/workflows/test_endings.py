@@ -15,7 +15,7 @@ from quorate.testing import Cluster
 from tests.workflows.test_branches import start
 from tests.workflows.test_scenarios import HOUR, Outside, approval, inline, work, work_async
 
-pytestmark = [pytest.mark.sampled, pytest.mark.exhaustive]
+pytestmark = pytest.mark.exhaustive
 
 __all__ = ["start"]
 

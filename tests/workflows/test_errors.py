@@ -22,7 +22,7 @@ from quorate import patterns
 from quorate.conversion.exceptions.declarations import UNSET_MAX
 from quorate.testing import Cluster
 
-pytestmark = [pytest.mark.sampled, pytest.mark.exhaustive]
+pytestmark = pytest.mark.exhaustive
 
 kinds = pytest.mark.parametrize("kind", ["step", "task"])
 

@@ -17,7 +17,7 @@ from quorate.node.workers.workflows import children
 from quorate.testing import Cluster, replay_journals, save_journal
 from tests.workflows.test_scenarios import HOUR, Outside, Style, events, inline, style
 
-pytestmark = [pytest.mark.sampled, pytest.mark.exhaustive]
+pytestmark = pytest.mark.exhaustive
 
 __all__ = ["style"]
 

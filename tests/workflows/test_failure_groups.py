@@ -9,8 +9,6 @@ import quorate
 from quorate.api.overview import FailureSummaryInfo
 from quorate.testing import Cluster
 
-pytestmark = pytest.mark.sampled
-
 down: set[str] = set()
 
 

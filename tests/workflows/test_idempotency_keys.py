@@ -12,8 +12,6 @@ from quorate.scheduling.model.task import TaskId
 from quorate.testing import Cluster
 from tests.workflows.test_scenarios import DAY
 
-pytestmark = pytest.mark.sampled
-
 paid = quorate.Signal("paid", int)
 deposit = quorate.Update("deposit", int, str)
 ADA = AddressText("handler=keys.invoice,unique_key=ada")

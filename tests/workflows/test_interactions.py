@@ -26,7 +26,7 @@ from tests.workflows.test_scenarios import (
     work_async,
 )
 
-pytestmark = [pytest.mark.sampled, pytest.mark.exhaustive]
+pytestmark = pytest.mark.exhaustive
 
 __all__ = ["style"]
 

@@ -13,8 +13,6 @@ from quorate.consensus.protocol.commands import SetNamespace
 from quorate.conversion.blobs import size_of
 from quorate.testing import Cluster
 
-pytestmark = pytest.mark.sampled
-
 
 @pytest.fixture
 def cluster() -> Iterator[Cluster]:

@@ -12,8 +12,6 @@ from quorate.node.workers.workflows import body as body_module
 from quorate.testing import Cluster
 from tests.workflows.test_natural_code import HOUR, approval, double, double_async, run
 
-pytestmark = pytest.mark.sampled
-
 
 @quorate.step
 async def fetch(n: int) -> int:

@@ -21,7 +21,7 @@ import pytest
 import quorate
 from quorate.testing import Cluster
 
-pytestmark = [pytest.mark.sampled, pytest.mark.exhaustive]
+pytestmark = pytest.mark.exhaustive
 
 HOUR = 3_600
 approval = quorate.Signal("approval", bool)

@@ -13,7 +13,7 @@ from tests.workflows.test_large_values import make_data
 from tests.workflows.test_retries import retry
 from tests.workflows.test_scenarios import DAY, Outside, Style, approval, inline, style, work
 
-pytestmark = [pytest.mark.sampled, pytest.mark.exhaustive]
+pytestmark = pytest.mark.exhaustive
 
 __all__ = ["style"]
 

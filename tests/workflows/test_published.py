@@ -17,7 +17,7 @@ from quorate import PublishedValue, State
 from quorate.scheduling.model.published import MAX_PUBLISHED_BYTES, MAX_PUBLISHED_NAMES
 from quorate.testing import Cluster
 
-pytestmark = [pytest.mark.sampled, pytest.mark.exhaustive]
+pytestmark = pytest.mark.exhaustive
 
 DAY = 86_400
 

@@ -10,8 +10,6 @@ from quorate.node.http.gateway import PeerGateway
 from quorate.node.http.tasks import bulk, purge
 from quorate.testing import Cluster
 
-pytestmark = pytest.mark.sampled
-
 
 @quorate.task("purge.leaf")
 def leaf() -> None: ...

@@ -9,7 +9,7 @@ import quorate
 from quorate.testing import Cluster
 from tests.workflows.test_natural_code import HOUR, approval, double, double_async, nap, run
 
-pytestmark = [pytest.mark.sampled, pytest.mark.exhaustive]
+pytestmark = pytest.mark.exhaustive
 
 
 @pytest.mark.parametrize("delay_s", [0, 100])

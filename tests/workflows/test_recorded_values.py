@@ -17,7 +17,7 @@ from quorate import patterns
 from quorate.node.handlers import builtin_workflows
 from quorate.testing import Cluster
 
-pytestmark = [pytest.mark.sampled, pytest.mark.exhaustive]
+pytestmark = pytest.mark.exhaustive
 
 HOUR = 3_600
 

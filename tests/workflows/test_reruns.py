@@ -12,8 +12,6 @@ import quorate
 from quorate.node.http.tasks import bulk
 from quorate.testing import Cluster
 
-pytestmark = pytest.mark.sampled
-
 HOUR = timedelta(hours=1)
 ITEM = quorate.Signal("item", int)
 CHECKOUT = quorate.Signal("checkout", int)

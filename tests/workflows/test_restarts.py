@@ -11,7 +11,7 @@ import quorate
 from quorate.scheduling.model.journal import MAX_CANCELLED_RESTARTS
 from quorate.testing import Cluster, replay_journals, save_journal
 
-pytestmark = [pytest.mark.sampled, pytest.mark.exhaustive]
+pytestmark = pytest.mark.exhaustive
 
 add = quorate.Update("add", int, int)
 go = quorate.Signal("go", int)

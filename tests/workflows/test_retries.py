@@ -10,7 +10,7 @@ import quorate
 from quorate.testing import Cluster
 from tests.workflows.test_scenarios import DAY, HOUR, Outside, Style, approval, inline_async, style, work, work_async
 
-pytestmark = [pytest.mark.sampled, pytest.mark.exhaustive]
+pytestmark = pytest.mark.exhaustive
 
 __all__ = ["style"]
 

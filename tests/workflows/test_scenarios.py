@@ -20,7 +20,7 @@ from quorate.cli.common.connection import CliConnection
 from quorate.cli.tasks.replay import replay
 from quorate.testing import Cluster
 
-pytestmark = [pytest.mark.sampled, pytest.mark.exhaustive]
+pytestmark = pytest.mark.exhaustive
 
 pytest_plugins = ["pytester"]
 

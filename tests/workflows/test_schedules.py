@@ -8,7 +8,7 @@ import pytest
 import quorate
 from quorate.testing import Cluster, WaitLimitError
 
-pytestmark = [pytest.mark.sampled, pytest.mark.exhaustive]
+pytestmark = pytest.mark.exhaustive
 
 events: list[str] = []
 broken: set[str] = set()

@@ -19,8 +19,6 @@ from quorate.conversion.copying import copy_data
 from quorate.node.workers.workflows.variables import adopt_locals
 from quorate.testing import Cluster
 
-pytestmark = pytest.mark.sampled
-
 TAGS = contextvars.ContextVar[Any]("tags")
 
 

@@ -13,8 +13,6 @@ import quorate
 from quorate.errors import RequestRejectedError
 from quorate.testing import Cluster
 
-pytestmark = pytest.mark.sampled
-
 
 @dataclass
 class Payment:

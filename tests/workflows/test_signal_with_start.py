@@ -14,8 +14,6 @@ from quorate.testing import Cluster
 from tests.workflows.test_scenarios import DAY, set_journal_limit
 from tests.workflows.test_slots import propose
 
-pytestmark = pytest.mark.sampled
-
 event = quorate.Signal("event", int)
 order = quorate.Signal("order", str)
 

@@ -12,7 +12,7 @@ from quorate.consensus.protocol.commands import Command, Pause, SetNamespace
 from quorate.scheduling.model.breaker import BreakerRule
 from quorate.testing import Cluster
 
-pytestmark = [pytest.mark.sampled, pytest.mark.exhaustive]
+pytestmark = pytest.mark.exhaustive
 
 STAGED: list[int] = []
 STARTS: list[str] = []

@@ -9,8 +9,6 @@ import pytest
 import quorate
 from quorate.testing import Cluster
 
-pytestmark = pytest.mark.sampled
-
 request = quorate.Update("request", int, int)
 TRACE: list[str] = []
 

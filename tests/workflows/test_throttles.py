@@ -11,7 +11,7 @@ import quorate
 from quorate import patterns
 from quorate.testing import Cluster
 
-pytestmark = [pytest.mark.sampled, pytest.mark.exhaustive]
+pytestmark = pytest.mark.exhaustive
 
 events: list[str] = []
 broken: set[str] = set()

@@ -13,7 +13,7 @@ from quorate.scheduling.workflows.replay import Replay
 from quorate.testing import Cluster
 from tests.workflows.test_scenarios import DAY, set_journal_limit
 
-pytestmark = [pytest.mark.sampled, pytest.mark.quorate(peers=1)]
+pytestmark = pytest.mark.quorate(peers=1)
 
 event = quorate.Signal("event", int)
 other = quorate.Signal("other", int)

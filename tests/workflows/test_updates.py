@@ -13,7 +13,7 @@ from quorate.api.selectors import AddressText
 from quorate.testing import Cluster, replay_journals, save_journal
 from tests.workflows.test_scenarios import DAY
 
-pytestmark = [pytest.mark.sampled, pytest.mark.exhaustive]
+pytestmark = pytest.mark.exhaustive
 
 
 @dataclass

@@ -4,12 +4,8 @@ import ast
 from collections.abc import Iterator
 from pathlib import Path
 
-import pytest
-
 import quorate.consensus
 from quorate.consensus.protocol.failpoints import FAILPOINTS, NO_FAILPOINTS
-
-pytestmark = pytest.mark.sampled
 
 ROOT = Path(next(iter(quorate.consensus.__path__)))
 CALLS = {"hit", "_hit"}

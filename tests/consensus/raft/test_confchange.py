@@ -9,8 +9,6 @@ from tests.consensus.raft.chaos import LabChaos
 from tests.consensus.raft.lab import LabCluster, LabNode
 from tests.consensus.raft.solo import SoloRaft
 
-pytestmark = pytest.mark.sampled
-
 
 def change(world: LabCluster, peer: PeerId, role: Role | None, within_s: float = 20.0) -> LabNode:
     """Retry a membership change until it commits, and return the leader."""

@@ -11,8 +11,6 @@ import pytest
 from tests.consensus.raft.chaos import LabChaos
 from tests.consensus.raft.lab import LabCluster
 
-pytestmark = pytest.mark.sampled
-
 NETWORK = ("kill", "drop", "isolate", "one_way", "slow_net", "transfer")
 DISKS = ("kill", "power", "blackout", "compact", "slow_disk", "drop")
 EVERYTHING = (*NETWORK, *DISKS, "wipe")

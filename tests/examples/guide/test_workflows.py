@@ -18,8 +18,6 @@ from quorate.platforms.launcher import QUORATE_COMMAND
 from quorate.testing import Cluster, ReplayError, save_journal
 from tests.live.processes import ROOT, LiveCluster
 
-pytestmark = pytest.mark.sampled
-
 PAGE = (ROOT / "docs/guide/workflows.md").read_text("utf-8")
 BLOCKS: list[str] = re.findall(r"^```python\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
 CRASH_TEST, REPLAY_TEST = [block for block in BLOCKS if "def test_" in block]

@@ -21,7 +21,7 @@ TESTS = ROOT / "tests/consensus/raft"
 PYTEST_ARGUMENTS = [
     "-qqs",
     "-m",
-    "not slow or extra_test",
+    "not slow",
     "--timeout=0",
     f"--ignore={TESTS / 'test_random_runs.py'}",
     str(TESTS),

@@ -28,7 +28,7 @@ from tests.netsim.crashes.disk import crash, pick_survival_rates
 from tests.netsim.crashes.recorder import DiskRecorder
 from tests.netsim.crashes.recovery import open_peer, recover_state, verify_startup
 
-pytestmark = [pytest.mark.sampled, pytest.mark.xdist_group("crash states")]  # The tests share one recording.
+pytestmark = pytest.mark.xdist_group("crash states")  # The tests share one recording.
 SETTINGS = PeerSettings(me="a", voters=("a", "b", "c"), cluster="sim")
 
 

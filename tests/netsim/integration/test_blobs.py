@@ -17,8 +17,6 @@ from quorate.scheduling.model.task import NewTask, TaskId, TaskOptions
 from tests.consensus.fsm.harness import purge_command
 from tests.netsim.cluster import ReplyRecorder, cluster, leader_id, others, running, start_peers, submit, wait_for_reply
 
-pytestmark = pytest.mark.sampled
-
 DATA = bytes(range(256)) * 400
 
 

@@ -11,7 +11,7 @@ from quorate.scheduling.model.hlc import wall_ms_of
 from tests.netsim.cluster import cluster, ended_everywhere, leader_id, others, running, submit, wait_for_reply
 from tests.netsim.integration.test_schedules import create_schedule, occurrences, schedule_at
 
-pytestmark = [pytest.mark.sampled, pytest.mark.exhaustive]
+pytestmark = pytest.mark.exhaustive
 
 DAY_MS = 86_400_000
 

@@ -2,16 +2,12 @@
 
 from datetime import UTC
 
-import pytest
-
 from quorate.consensus.leader.cron import DECLARATION_GRACE_S, STALLED_RETRY_S
 from quorate.netsim.world.world import World
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.schedules import ScheduleDeclaration
 from tests.netsim.cluster import cluster, leader_id, others, running
 from tests.netsim.integration.test_schedules import occurrences, schedule_at
-
-pytestmark = pytest.mark.sampled
 
 EXPIRED_S = DECLARATION_GRACE_S + 3 * STALLED_RETRY_S
 

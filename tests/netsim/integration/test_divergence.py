@@ -18,8 +18,6 @@ from quorate.netsim.world.releases import CURRENT_RELEASE, NEXT_RELEASE
 from quorate.netsim.world.world import World
 from tests.netsim.cluster import running, submit, wait_for_reply
 
-pytestmark = pytest.mark.sampled
-
 
 class Cluster:
     """Three peers. While `is_faulty` is set, those that run the next release record finished tasks wrongly."""

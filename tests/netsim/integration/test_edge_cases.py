@@ -14,8 +14,6 @@ from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import NewTask, Retry, State, Succeeded
 from tests.netsim.cluster import ReplyRecorder, cluster, leader_id, others, running, wait_for_reply, workers_of
 
-pytestmark = pytest.mark.sampled
-
 
 def submit_tasks(world: World, peer_id: str, tasks: list[NewTask], deadline_s: float = 10.0) -> ReplyRecorder:
     reply = ReplyRecorder()

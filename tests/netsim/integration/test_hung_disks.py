@@ -8,7 +8,7 @@ from quorate.netsim.world.faults.base import ActiveFault
 from quorate.netsim.world.world import World
 from tests.netsim.cluster import cluster, leader_id, others, running, submit, wait_for_reply
 
-pytestmark = [pytest.mark.sampled, pytest.mark.exhaustive]
+pytestmark = pytest.mark.exhaustive
 
 THREE_TIMEOUTS_S = 1.8
 """Three times the shortest election timeout."""

@@ -13,7 +13,7 @@ from quorate.netsim.world.world import World
 from quorate.scheduling.model.task import TaskId
 from tests.netsim.cluster import cluster, has_session, leader_id, others, running, start_peers, submit, wait_for_reply
 
-pytestmark = [pytest.mark.sampled, pytest.mark.exhaustive]
+pytestmark = pytest.mark.exhaustive
 
 
 def write(world: World, peer: str, count: int = 3) -> list[TaskId]:

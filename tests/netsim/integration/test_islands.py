@@ -12,8 +12,6 @@ from quorate.scheduling.model.options import Constraint, OnPartition, PartitionO
 from quorate.scheduling.model.task import TERMINAL_STATES, NewTask, Retry, State, Task, TaskId, TaskOptions
 from tests.netsim.cluster import ReplyRecorder, cluster, leader_id, others, running, submit, wait_for_reply, workers_of
 
-pytestmark = pytest.mark.sampled
-
 RUN = TaskOptions(partition=PartitionOptions(run=True))
 
 

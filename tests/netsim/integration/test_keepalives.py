@@ -23,8 +23,6 @@ from tests.netsim.cluster import (
     wait_for_reply,
 )
 
-pytestmark = pytest.mark.sampled
-
 
 def propose(world: World, peer_id: str, command: Command) -> ReplyRecorder:
     reply, peer = ReplyRecorder(), running(world, peer_id)

@@ -1,6 +1,5 @@
 """Tests of adding, removing and replacing cluster members."""
 
-import pytest
 from msgspec.structs import replace
 
 from quorate.consensus.protocol.commands import Done, Pause, Refused
@@ -17,8 +16,6 @@ from tests.netsim.cluster import (
     submit,
     wait_for_reply,
 )
-
-pytestmark = pytest.mark.sampled
 
 
 def cluster_with_six_spares() -> World:

@@ -8,8 +8,6 @@ from quorate.netsim.world.world import World
 from quorate.scheduling.model.task import NewTask, State
 from tests.netsim.cluster import ReplyRecorder, cluster, leader_id, others, running, wait_for_reply
 
-pytestmark = pytest.mark.sampled
-
 
 def accept(world: World, peer_id: str, key: str = "", digest: bytes = b"", **fields: object) -> ReplyRecorder:
     peer = running(world, peer_id)

@@ -17,8 +17,6 @@ from quorate.scheduling.placement.score import Candidate, PlacementRequest, Weig
 from quorate.scheduling.placement.strategies import PlacementPolicy
 from tests.netsim.cluster import ReplyRecorder, cluster, ended_everywhere, running, wait_for_reply, workers_of
 
-pytestmark = pytest.mark.sampled
-
 IN_EU = (Constraint("region", "=", ("eu",)),)
 REGIONS = {"a": "eu", "b": "eu", "c": "us"}
 GPUS = {"a": 1_000, "b": 2_000, "c": 4_000}

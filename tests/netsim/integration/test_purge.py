@@ -1,6 +1,5 @@
 """Tests that purging a finished task deletes it on every peer, despite crashes, restarts and snapshots."""
 
-import pytest
 from msgspec.json import encode
 
 from quorate.consensus.fsm.store.retention import purge_target
@@ -11,8 +10,6 @@ from quorate.netsim.world.workers import HandlerBehavior
 from quorate.netsim.world.world import World
 from quorate.scheduling.model.task import TaskId
 from tests.netsim.cluster import ReplyRecorder, ended_everywhere, leader_id, others, running, submit
-
-pytestmark = pytest.mark.sampled
 
 
 def start_cluster(seed: int) -> World:

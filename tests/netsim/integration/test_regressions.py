@@ -4,8 +4,6 @@ from collections.abc import Mapping
 from types import SimpleNamespace
 from typing import cast
 
-import pytest
-
 from quorate.consensus.execution.attempts import AttemptManager
 from quorate.consensus.execution.placement import LoadMeter
 from quorate.consensus.execution.plugins import TaskAnnotator
@@ -41,8 +39,6 @@ from tests.netsim.cluster import (
     wait_for_reply,
     workers_of,
 )
-
-pytestmark = pytest.mark.sampled
 
 
 def test_wiped_peer_does_not_get_cached_results_of_proposals_from_before_the_wipe() -> None:

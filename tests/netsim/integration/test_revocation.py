@@ -15,8 +15,6 @@ from quorate.netsim.scenario.scenario import Conditions
 from quorate.netsim.world.world import World
 from tests.netsim.cluster import ReplyRecorder, leader_id, running, start_peers, submit, wait_for_reply
 
-pytestmark = pytest.mark.sampled
-
 
 def start(peers: int = 3, spares: int = 0) -> World:
     conditions = Conditions(peers=peers, spares=spares, snapshot_entries=50_000, keep_entries=0)

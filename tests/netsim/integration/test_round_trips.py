@@ -14,7 +14,7 @@ from tests.consensus.fsm.harness import purge_command
 from tests.netsim.cluster import ended_everywhere, leader_id, others, running, start_peers, submit, wait_for_reply
 from tests.netsim.integration.test_spreading import keep_short_tasks, propose, run_task
 
-pytestmark = [pytest.mark.sampled, pytest.mark.exhaustive]
+pytestmark = pytest.mark.exhaustive
 
 INSTANT = b'{"run_s":0.0001,"failures":0}'
 TASKS = 60

@@ -33,8 +33,6 @@ from tests.netsim.cluster import (
     workers_of,
 )
 
-pytestmark = pytest.mark.sampled
-
 TEMPLATE = NewTask(TaskId(""), "sim.work", b"{}")
 
 

@@ -15,7 +15,7 @@ from quorate.scheduling.model.options import Constraint
 from quorate.scheduling.model.task import NewTask, TaskId, TaskOptions
 from tests.netsim.cluster import ReplyRecorder, cluster, has_session, leader_id, others, running, submit, wait_for_reply
 
-pytestmark = [pytest.mark.sampled, pytest.mark.exhaustive]
+pytestmark = pytest.mark.exhaustive
 
 QUICK = b'{"run_s":0.001,"failures":0}'
 FOUR_SECONDS = b'{"run_s":4.0,"failures":0}'

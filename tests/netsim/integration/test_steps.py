@@ -20,8 +20,6 @@ from tests.mutation.scenarios.harness import ScenarioCluster
 from tests.mutation.scenarios.interceptor import MessageInterceptor
 from tests.netsim.soak.table import SCENARIOS_DIR
 
-pytestmark = pytest.mark.sampled
-
 
 def test_follower_forwards_read_in_the_loop_iteration_that_receives_it() -> None:
     stage = ScenarioCluster(99)

@@ -19,7 +19,7 @@ from tests.netsim.cluster import ReplyRecorder, has_session, leader_id, others, 
 from tests.netsim.integration.test_round_trips import quiet_cluster
 from tests.netsim.integration.test_spreading import propose
 
-pytestmark = [pytest.mark.sampled, pytest.mark.exhaustive]
+pytestmark = pytest.mark.exhaustive
 
 ENDLESS = b'{"run_s":200.0,"failures":0}'
 PROMPTLY_S = 0.4

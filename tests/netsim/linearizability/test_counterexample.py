@@ -12,8 +12,6 @@ from quorate.netsim.linearizability.model import NEVER, HistoryOperation
 from quorate.netsim.linearizability.search import search
 from tests.netsim.linearizability import brute_force, generators
 
-pytestmark = pytest.mark.sampled
-
 kinds = pytest.mark.parametrize("kind", generators.KINDS)
 LONGEST_FOR_BRUTE_FORCE = 5
 """The longest history for which brute force is fast enough."""

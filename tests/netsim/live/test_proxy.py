@@ -10,8 +10,6 @@ from quorate.netsim.live.network.links import LoopbackNetwork, ProxyMesh
 from quorate.netsim.live.network.proxy import HOLD, OPEN, RESET, REVERSE, LinkProxy, LinkRule
 from tests.polling import eventually_async
 
-pytestmark = pytest.mark.sampled
-
 SHORT_S = 0.2
 """Seconds to wait for data to arrive when the proxy is not blocking it."""
 

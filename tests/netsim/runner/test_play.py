@@ -21,8 +21,6 @@ from quorate.testing.scripted import serve_scripts
 from tests.consensus.fsm.store.test_task_records import pack_after_every_entry
 from tests.netsim.cluster import run
 
-pytestmark = pytest.mark.sampled
-
 SHORT = replace(PROFILES["all-faults"], seconds=3.0)
 PROGRAM = """
 from tests.netsim.cluster import run

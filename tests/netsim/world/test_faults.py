@@ -17,8 +17,6 @@ from quorate.netsim.world.network import SimConnection, SimLink, SimNetwork
 from quorate.netsim.world.world import World
 from tests.netsim.cluster import cluster, has_session, leader_id, others, running, submit, wait_for_reply
 
-pytestmark = pytest.mark.sampled
-
 PEERS = {"transfer": (), "kill_all": (), "power_all": (), "rolling_restart": ()}
 AMOUNTS = {"kill_at": "flush.submit", "power_at": "flush.submit", "member": "nonvoter"}
 TO = ("partial", "one_way", "drop", "half_open", "stall", "slow_link", "stale_frames")

@@ -19,8 +19,6 @@ from quorate.scheduling.model.configs import MODE_BY_HANDLER
 from quorate.scheduling.model.task import AttemptOutcome, Failed, Returned, Succeeded
 from tests.node.workers.harness import error_type, make_attempt, pool_harness, value_of
 
-pytestmark = pytest.mark.sampled
-
 
 def builtin_registry(*allow: str, with_shell: bool = False) -> HandlerRegistry:
     return HandlerRegistry(builtin_handlers(allow, shell=with_shell))

@@ -13,8 +13,6 @@ from quorate.scheduling.model.task import Attempt, NewTask, Retry
 from quorate.testing import Cluster
 from tests.node.workers.harness import make_attempt, pool_harness, value_of
 
-pytestmark = pytest.mark.sampled
-
 DECLARED = Declaration("h", retry=Retry(3), timeout_ms=7_000, queue="slow", priority=4)
 GENTLE = TaskConfigRecord("gentle", 9, TaskConfig(timeout_ms=2_000, retries=1, max_parallel=3), 0, "ann")
 NAMESPACE_RETRY, CLUSTER_RETRY = Retry(5), Retry(8)

@@ -19,8 +19,6 @@ from tests.node.history.harness import NO_FLOOR, HistoryHarness, end_seqs, floor
 from tests.node.history.rows import row
 from tests.polling import wait_until
 
-pytestmark = pytest.mark.sampled
-
 
 def listed_end_seqs(history: SqliteHistory) -> list[int]:
     return sorted(end_seqs(history.list_ended(TaskFilter(), SeqRange(), 100_000, NO_FLOOR)))

@@ -24,8 +24,6 @@ from quorate.scheduling.model.task import Lineage, State, Task, TaskError, TaskI
 from tests.node.history.harness import NO_FLOOR
 from tests.node.history.rows import row
 
-pytestmark = pytest.mark.sampled
-
 WORDS = st.sampled_from(["a", "b"])
 TIMES = st.integers(1, 9)
 NAMES = st.sampled_from(["a", "b", "default"])

@@ -18,8 +18,6 @@ from tests.node.history.harness import NO_FLOOR, HistoryHarness, wait_until_dura
 from tests.node.history.rows import row
 from tests.polling import wait_until
 
-pytestmark = pytest.mark.sampled
-
 PAGE_BYTES = 4096
 ROWS = [
     msgspec.structs.replace(row(end, key=f"key-{end:05d}", queue="slow", state=State.FAILED), labels={"day": str(end)})

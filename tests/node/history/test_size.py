@@ -14,8 +14,6 @@ from tests.node.history.harness import NO_FLOOR, HistoryHarness, end_seqs, floor
 from tests.node.history.rows import row
 from tests.polling import wait_until
 
-pytestmark = pytest.mark.sampled
-
 MIB = 1024 * 1024
 LARGE = bytes(250_000)
 LIMIT_BYTES = 2 * MIB

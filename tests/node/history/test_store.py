@@ -19,8 +19,6 @@ from tests.node.history.harness import NO_FLOOR, HistoryHarness, end_seqs, floor
 from tests.node.history.rows import row
 from tests.polling import wait_until
 
-pytestmark = pytest.mark.sampled
-
 
 async def test_appended_row_is_readable_immediately_and_after_restart(harness: HistoryHarness) -> None:
     history = harness.open()

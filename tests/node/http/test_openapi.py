@@ -18,8 +18,6 @@ from tests.node.http.conftest import Site
 from tests.node.http.tasks.test_submit import FULL
 from tests.node.http.test_bad_requests import SOME_ID
 
-pytestmark = pytest.mark.sampled
-
 
 def declared_endpoints() -> Iterator[Endpoint[Any]]:
     """Yield every endpoint in `quorate.api`, in declaration order."""

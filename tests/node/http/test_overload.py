@@ -17,8 +17,6 @@ from quorate.scheduling.messages.rejections import MESSAGES
 from tests.node.http.conftest import OpenSite, Site
 from tests.polling import wait_until
 
-pytestmark = pytest.mark.sampled
-
 NOOP = {"handler": "builtin.noop"}
 LARGE = {"handler": "builtin.echo", "args": ["x" * 100_000]}
 BULK = {"tasks": [NOOP] * 2_100}

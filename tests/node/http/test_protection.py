@@ -18,8 +18,6 @@ from quorate.node.http.request import HttpRequest
 from tests.node.http.conftest import OpenSite, Site
 from tests.polling import eventually_async
 
-pytestmark = pytest.mark.sampled
-
 HEAD = b"POST /v1/tasks HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n"
 
 

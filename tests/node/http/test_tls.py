@@ -18,8 +18,6 @@ from tests.node.http.fake_peer import FakePeer
 from tests.node.security.certificates import files_of, with_certificates
 from tests.polling import eventually_async
 
-pytestmark = pytest.mark.sampled
-
 TlsServer = tuple[HttpServer, int, Path]
 
 

@@ -21,8 +21,6 @@ from quorate.node.transport.frames import WireError
 from quorate.node.transport.settings import TransportSettings
 from tests.node.security.certificates import ManualClock, files_of, rotate_at, with_certificates
 
-pytestmark = pytest.mark.sampled
-
 LONG_AGO = datetime(2020, 1, 1, tzinfo=UTC)
 
 

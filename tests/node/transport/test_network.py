@@ -16,8 +16,6 @@ from quorate.node.transport.outbound import OutboundConnection
 from tests.node.transport.harness import TransportHarness, running
 from tests.polling import wait_until
 
-pytestmark = pytest.mark.sampled
-
 
 @pytest.fixture
 def ports() -> dict[str, int]:

@@ -17,8 +17,6 @@ from tests.node.security.certificates import with_certificates
 from tests.node.transport.harness import TransportHarness, running
 from tests.polling import wait_until
 
-pytestmark = pytest.mark.sampled
-
 
 @pytest.fixture
 def ports() -> dict[str, int]:

@@ -17,7 +17,7 @@ from quorate.scheduling.model.task import Failed, Returned, Succeeded
 from tests.node.workers.harness import error_type, is_alive, pool_harness, value_of
 
 # These tests start several child processes, each of which imports the test modules.
-pytestmark = [pytest.mark.sampled, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.timeout(120)
 
 
 async def test_isolated_handler_gets_task_context_and_its_child_process_is_reused() -> None:

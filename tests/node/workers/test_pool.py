@@ -16,8 +16,6 @@ from quorate.node.workers.pool import SHORT_WORK_MS, HandlerEstimate
 from quorate.scheduling.model.task import Returned
 from tests.node.workers.harness import PoolHarness, error_type, pool_harness, value_of
 
-pytestmark = pytest.mark.sampled
-
 OpenPool = Callable[..., AbstractAsyncContextManager[PoolHarness]]
 
 

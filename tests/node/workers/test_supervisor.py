@@ -15,8 +15,6 @@ from quorate.scheduling.model.task import AttemptOutcome, Failed, Returned
 from tests.node.workers.harness import PoolHarness, error_type, is_alive, pool_harness, value_of
 from tests.polling import eventually
 
-pytestmark = pytest.mark.sampled
-
 ROOT = Path(__file__).resolve().parents[3]
 
 

@@ -15,8 +15,6 @@ from quorate.scheduling.model.task import Returned
 from tests.node.workers import handlers, unusual_handlers
 from tests.node.workers.harness import error_type, is_alive, pool_harness, value_of
 
-pytestmark = pytest.mark.sampled
-
 MODULES = (handlers.__name__, unusual_handlers.__name__)
 
 

@@ -18,8 +18,6 @@ from quorate.node.admin.join import RETRY_INTERVAL_S, JoinError, JoinOptions, jo
 from tests.quorate.fake_cluster import NO_QUORUM, UNKNOWN, FakeCluster, slow_down
 from tests.quorate.responses import cluster_info, member_info
 
-pytestmark = pytest.mark.sampled
-
 ABSENT = "01ARZ3NDEKTSV4RRFFQ69G5FAV"
 
 

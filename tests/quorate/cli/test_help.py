@@ -9,8 +9,6 @@ import pytest
 
 from quorate.cli.app import SECTIONS, quorate
 
-pytestmark = pytest.mark.sampled
-
 WIDTH = 78
 """The width of Click's help output on an 80-column terminal."""
 

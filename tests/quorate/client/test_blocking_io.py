@@ -27,8 +27,6 @@ from quorate.connections.blocking import Exchange
 from tests.polling import eventually
 from tests.quorate.fake_cluster import FakeCluster
 
-pytestmark = pytest.mark.sampled
-
 
 @contextlib.contextmanager
 def raw_server(serve: Callable[[socket.socket], None]) -> Iterator[str]:

@@ -25,8 +25,6 @@ from tests.node.http.conftest import Site, open_site, site  # noqa: F401  # fixt
 from tests.node.http.dashboard.test_workflows import fail_workflow
 from tests.polling import wait_until
 
-pytestmark = pytest.mark.sampled
-
 ADDRESS = "http://127.0.0.1:{}"
 
 

@@ -18,8 +18,6 @@ from quorate.errors import ConnectError
 from tests.polling import eventually, eventually_async
 from tests.quorate.fake_cluster import FakeCluster, fake_cluster
 
-pytestmark = pytest.mark.sampled
-
 A, B, D = "https://10.0.0.1:1", "https://10.0.0.2:1", "https://10.0.0.4:1"
 
 

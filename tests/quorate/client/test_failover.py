@@ -19,8 +19,6 @@ from quorate.client.transport.blocking_backend import BlockingBackend
 from quorate.connections import UnreachableError
 from tests.quorate.fake_cluster import NO_QUORUM, UNKNOWN, FakeCluster, slow_down
 
-pytestmark = pytest.mark.sampled
-
 UNREACHABLE = "127.0.0.1:9"
 
 

@@ -16,8 +16,6 @@ from quorate.client.sync import Client
 from tests.polling import eventually
 from tests.quorate.fake_cluster import FakeCluster
 
-pytestmark = pytest.mark.sampled
-
 ROOT = Path(__file__).resolve().parents[3]
 
 

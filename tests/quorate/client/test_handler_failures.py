@@ -12,8 +12,6 @@ from quorate.types import TaskInfo
 from tests.live.processes import LiveCluster
 from tests.quorate.client import failing_handlers
 
-pytestmark = pytest.mark.sampled
-
 
 @pytest.fixture(scope="module")
 def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[quorate.Client]:

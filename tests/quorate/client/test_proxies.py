@@ -16,8 +16,6 @@ from quorate import AsyncClient, Client
 from quorate.cli import main
 from tests.quorate.fake_cluster import FakeCluster
 
-pytestmark = pytest.mark.sampled
-
 PREFIX = "/apps/quorate"
 HTML = b"<html><body>Something went wrong</body></html>"
 FOREIGN_PROBLEM = b'{"type": "about:blank", "title": "Service Unavailable", "detail": "upstream reset"}'

@@ -11,8 +11,6 @@ from quorate.api.cluster import ClusterInfo
 from quorate.client.rolling_restart import RestartTimeouts, RollingRestartError, rolling_restart
 from tests.quorate.responses import cluster_info, member_info
 
-pytestmark = pytest.mark.sampled
-
 SHORT = RestartTimeouts(drain_s=1.0, ready_s=0.3)
 
 

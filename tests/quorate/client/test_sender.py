@@ -19,8 +19,6 @@ from quorate.client.handle import Handle
 from tests.polling import eventually, eventually_async
 from tests.quorate.fake_cluster import NO_QUORUM, FakeCluster, fake_cluster
 
-pytestmark = pytest.mark.sampled
-
 NO_QUORUM_LINE = {"status": 503, "type": "urn:quorate:problem:no_quorum", "detail": "no majority"}
 
 

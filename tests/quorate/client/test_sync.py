@@ -11,8 +11,6 @@ from quorate import Retry, State
 from quorate.client.sync import Client
 from tests.quorate.fake_cluster import FakeCluster
 
-pytestmark = pytest.mark.sampled
-
 
 @quorate.task("orders.charge", retry=Retry(max=5, on=("GatewayDown",)), timeout=30, queue="payments")
 def charge(order: str, cents: int = 100) -> dict[str, Any]:

@@ -12,8 +12,6 @@ import pytest
 from tests.polling import eventually
 from tests.quorate.supervise.processes import TIMEOUT_S, WRITER, Candidate, is_alive
 
-pytestmark = pytest.mark.sampled
-
 Start = Callable[..., Candidate]
 
 PRINT_SIGNALS = """

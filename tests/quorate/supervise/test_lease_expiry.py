@@ -18,8 +18,6 @@ from tests.polling import eventually
 from tests.quorate.supervise.candidate import boottime_s
 from tests.quorate.supervise.processes import TIMEOUT_S, WRITER, Candidate, is_alive
 
-pytestmark = pytest.mark.sampled
-
 
 @pytest.fixture
 def stubborn(tmp_path: Path) -> Iterator[Candidate]:

@@ -17,7 +17,7 @@ from quorate.client.sender import HOLD_S, Submission
 from quorate.testing import Cluster
 from quorate.testing.backend import TransportBackend
 
-pytestmark = [pytest.mark.sampled, pytest.mark.exhaustive]
+pytestmark = pytest.mark.exhaustive
 
 
 @quorate.task("batching.nap")

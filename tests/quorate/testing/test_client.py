@@ -17,8 +17,6 @@ import quorate.client
 from quorate.testing import Cluster, WaitLimitError, WrongThreadError
 from tests.quorate.testing import shop
 
-pytestmark = pytest.mark.sampled
-
 
 @pytest.fixture(autouse=True)
 def _register_handlers(cluster: Cluster) -> None:

@@ -13,7 +13,7 @@ from quorate.node.http.monitoring.monitor import describe_clock_problem
 from quorate.testing import Cluster
 from tests.consensus.fsm.harness import ready_head
 
-pytestmark = [pytest.mark.sampled, pytest.mark.exhaustive]
+pytestmark = pytest.mark.exhaustive
 
 HOUR, DAY, YEAR = 3_600, 86_400, 365 * 86_400
 START = datetime(2027, 3, 1, tzinfo=UTC)

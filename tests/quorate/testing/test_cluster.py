@@ -12,8 +12,6 @@ from quorate.netsim.scenario.scenario import MAX_PEERS
 from quorate.testing import Cluster
 from tests.quorate.testing import shop
 
-pytestmark = pytest.mark.sampled
-
 
 def test_handler_runs_and_returns_result(cluster: Cluster) -> None:
     cluster.register(shop)

@@ -10,8 +10,6 @@ import pytest
 import quorate
 from quorate.testing import Cluster
 
-pytestmark = pytest.mark.sampled
-
 MINUTE = timedelta(minutes=1)
 
 

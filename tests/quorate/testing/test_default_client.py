@@ -13,8 +13,6 @@ from quorate.client import default
 from quorate.client.aio import as_completed
 from quorate.testing import Cluster
 
-pytestmark = pytest.mark.sampled
-
 
 @quorate.task("d.double")
 async def double(n: int) -> int:

@@ -12,8 +12,6 @@ import pytest
 import quorate
 from quorate.testing import Cluster, HandlerStuckError, LedgerFenceError, WrongThreadError, lockstep
 
-pytestmark = pytest.mark.sampled
-
 
 def test_ledger_rejects_stale_fencing_tokens_separately_for_each_key(cluster: Cluster) -> None:
     bank = cluster.ledger("bank")

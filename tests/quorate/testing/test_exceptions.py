@@ -11,7 +11,7 @@ from quorate.conversion.blobs import VALUE_MAX_BYTES
 from quorate.testing import Cluster
 from quorate.types import TaskInfo
 
-pytestmark = [pytest.mark.sampled, pytest.mark.exhaustive]
+pytestmark = pytest.mark.exhaustive
 
 RETRY_ONCE = quorate.Retry(max=1, schedule=(1,), on=["ConnectionError", "OSError:ENOSPC"])
 

@@ -10,8 +10,6 @@ from quorate import Executor
 from quorate.scheduling.model.task import State
 from quorate.testing import Cluster
 
-pytestmark = pytest.mark.sampled
-
 
 @quorate.task("executor.nap")
 async def nap(seconds: float) -> float:

@@ -6,8 +6,6 @@ import quorate
 from quorate.testing import Cluster, Effect, PeerDied
 from tests.quorate.testing import shop
 
-pytestmark = pytest.mark.sampled
-
 
 def test_attempt_on_killed_peer_reruns_elsewhere_with_higher_fencing_token(cluster: Cluster) -> None:
     unwound: list[str] = []

@@ -11,8 +11,6 @@ import pytest
 import quorate
 from quorate.testing import Cluster
 
-pytestmark = pytest.mark.sampled
-
 
 @dataclass
 class Basket:

@@ -18,7 +18,7 @@ from quorate.api.cluster import DRAIN, DrainRequest
 from quorate.testing import Cluster, WaitLimitError
 from quorate.testing.idle import skipper
 
-pytestmark = [pytest.mark.sampled, pytest.mark.exhaustive]
+pytestmark = pytest.mark.exhaustive
 
 HOUR = 3_600.0
 DAY = 24 * HOUR

@@ -14,8 +14,6 @@ from quorate.conversion.blobs import identify
 from quorate.errors import RequestRejectedError
 from quorate.testing import Cluster
 
-pytestmark = pytest.mark.sampled
-
 SCAN = random.Random(1).randbytes(300_000)
 PAGE = quorate.Signal("page", bytes)
 

@@ -2,8 +2,6 @@
 
 import pytest
 
-pytestmark = pytest.mark.sampled
-
 pytest_plugins = ["pytester"]
 
 PASSES = """

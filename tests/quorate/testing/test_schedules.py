@@ -8,8 +8,6 @@ import pytest
 import quorate
 from quorate.testing import Cluster
 
-pytestmark = pytest.mark.sampled
-
 BERLIN = ZoneInfo("Europe/Berlin")
 
 

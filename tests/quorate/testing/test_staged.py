@@ -9,8 +9,6 @@ import quorate
 from quorate.errors import TaskFailedError
 from quorate.testing import Cluster, Effect
 
-pytestmark = pytest.mark.sampled
-
 
 @quorate.task("s.transfer")
 def transfer(cents: int) -> int:

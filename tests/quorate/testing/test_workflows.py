@@ -11,7 +11,7 @@ import pytest
 import quorate
 from quorate.testing import Cluster, NondeterminismError, WaitLimitError
 
-pytestmark = [pytest.mark.sampled, pytest.mark.exhaustive]
+pytestmark = pytest.mark.exhaustive
 
 approval = quorate.Signal("approval", bool)
 

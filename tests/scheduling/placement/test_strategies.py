@@ -13,8 +13,6 @@ from quorate.scheduling.model.options import Constraint
 from quorate.scheduling.placement.score import Candidate, PeerLoad, PlacementRequest, Weights, score_candidates
 from quorate.scheduling.placement.strategies import BUILT_IN, PlacementPolicy, by_affinity, region_similarity
 
-pytestmark = pytest.mark.sampled
-
 LOADS = st.builds(
     PeerLoad, cpu=st.integers(0, 1000), failed=st.integers(0, 1000), mean_ms=st.sampled_from([0, 10, 200])
 )

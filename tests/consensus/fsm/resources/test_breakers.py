@@ -26,8 +26,6 @@ from quorate.scheduling.model.task import TaskError
 from tests.consensus.fsm.harness import LogHarness, check_invariants, id_of, new
 from tests.properties import examples
 
-pytestmark = pytest.mark.sampled
-
 RULE = BreakerRule(failures=3, percent=50, window_ms=1_000, open_ms=500, probes=2)
 FOR_EVER_MS = 1 << 40
 BROKEN = TaskError("Broken", "it broke")

@@ -18,8 +18,6 @@ from quorate.scheduling.model.task import Retry, Task, TaskId
 from tests.consensus.fsm.harness import LogHarness, check_invariants, copy_of, id_of, new
 from tests.properties import examples
 
-pytestmark = pytest.mark.sampled
-
 SPACES = "abc"
 QUEUES = "pq"
 

@@ -10,8 +10,6 @@ from quorate.scheduling.model.options import HandlerCall
 from quorate.scheduling.model.task import NewTask, Retry, State, Task, TaskOptions
 from tests.consensus.fsm.harness import START_MS, LogHarness, check_invariants, id_of, is_due, new, ready_head
 
-pytestmark = pytest.mark.sampled
-
 SOON_MS = 5_000
 
 

@@ -1,11 +1,7 @@
 """Tests for task dependencies."""
 
-import pytest
-
 from quorate.consensus.protocol.commands import RetryTask, Submit
 from tests.consensus.fsm.harness import LogHarness, check_invariants, content, copy_of, id_of, is_due, new
-
-pytestmark = pytest.mark.sampled
 
 BUDGET = 1_000
 

@@ -13,8 +13,6 @@ from quorate.scheduling.model.footprint import Footprint
 from quorate.scheduling.model.task import TaskId
 from tests.consensus.fsm.harness import LogHarness, check_invariants, copy_of, encode, id_of, new
 
-pytestmark = pytest.mark.sampled
-
 TOMBSTONE_GONE_MS = 20_000
 
 

@@ -13,8 +13,6 @@ from quorate.scheduling.model.task import NewTask
 from tests.consensus.fsm.harness import check_invariants, copy_of, id_of, new
 from tests.consensus.fsm.tasks.workflow_harness import WorkflowHarness
 
-pytestmark = pytest.mark.sampled
-
 
 def limit(key: str = "k", running: int = 1, **fields: Any) -> TaskOptions:
     return TaskOptions(throttle=Throttle(key, running), **fields)

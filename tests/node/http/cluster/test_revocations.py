@@ -24,8 +24,6 @@ from tests.node.http.fake_peer import FakeBackup, FakePeer
 from tests.node.security.certificates import with_certificates
 from tests.polling import wait_until
 
-pytestmark = pytest.mark.sampled
-
 PATH = "/v1/cluster/revocations"
 ROOT, LEAKED = "Bearer root-secret", "Bearer leaked-secret"
 

@@ -14,8 +14,6 @@ from tests.node.http.conftest import Site
 from tests.node.http.coordination.test_barriers import wait_for_arrivals
 from tests.polling import wait_until
 
-pytestmark = pytest.mark.sampled
-
 
 @pytest.fixture
 async def client(site: Site) -> AsyncIterator[AsyncClient]:

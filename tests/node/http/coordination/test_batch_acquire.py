@@ -12,8 +12,6 @@ from quorate.consensus.protocol.commands import Acquire, Outcome, Refused
 from tests.node.http.conftest import Site
 from tests.polling import eventually_async
 
-pytestmark = pytest.mark.sampled
-
 
 def lock_request(name: str, key: str, **body: Any) -> dict[str, Any]:
     return {"kind": "lock", "name": name, "key": key, "body": {"owner": key, **body}}

@@ -21,8 +21,6 @@ from quorate.platforms import boottime_s
 from tests.node.http.conftest import OpenSite, Site
 from tests.polling import eventually_async
 
-pytestmark = pytest.mark.sampled
-
 
 @pytest.fixture
 async def client(site: Site) -> AsyncIterator[AsyncClient]:

@@ -10,8 +10,6 @@ from tests.node.http.conftest import Site
 from tests.node.http.coordination.test_locks import post
 from tests.polling import wait_until
 
-pytestmark = pytest.mark.sampled
-
 
 async def test_ring_token_alternates_between_members(site: Site) -> None:
     turns: list[str] = []

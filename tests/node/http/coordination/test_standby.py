@@ -14,8 +14,6 @@ from quorate.client.sync import Client
 from tests.node.http.conftest import Site
 from tests.polling import eventually, eventually_async
 
-pytestmark = pytest.mark.sampled
-
 NAME = "billing/invoices"
 
 

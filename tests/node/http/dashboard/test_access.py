@@ -16,8 +16,6 @@ from tests.node.http.access_cases import CALLER, CASES, FOREIGN, Scene
 from tests.node.http.conftest import OpenSite, Site
 from tests.node.http.dashboard.visitor import Visitor
 
-pytestmark = pytest.mark.sampled
-
 PRINCIPALS = {
     "root": Permissions(),
     "shop": Permissions(frozenset({"shop"})),

@@ -34,8 +34,6 @@ from tests.node.http.dashboard.visitor import Page, Visitor
 from tests.node.http.fake_peer import START_MS
 from tests.node.http.tasks.test_workflows import FLOW, declare, suspend
 
-pytestmark = pytest.mark.sampled
-
 
 @pytest.fixture
 async def site(open_site: OpenSite) -> Site:

@@ -22,8 +22,6 @@ from tests.node.http.conftest import OpenSite, Site
 from tests.node.http.fake_peer import FakePeer
 from tests.polling import eventually_async
 
-pytestmark = pytest.mark.sampled
-
 NDJSON = {"Content-Type": "application/x-ndjson"}
 
 

@@ -133,6 +133,7 @@ def test_pytest_gives_each_test_its_own_tasks(suite: pytest.Pytester, options: t
     result.stdout.fnmatch_lines(["E *assert False", "E *1 task has failed unnoticed*"])
 
 
+@pytest.mark.fast
 def test_unittest_gives_each_test_its_own_tasks(suite: pytest.Pytester) -> None:
     result = suite.run(sys.executable, "-m", "unittest")
     result.stderr.fnmatch_lines(
