@@ -106,6 +106,7 @@ nav:
           - guide/simulator.md
   - Concepts:
       - concepts/guarantees.md
+      - concepts/limitations.md
       - concepts/security.md
       - concepts/architecture.md
       - concepts/raft.md

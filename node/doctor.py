@@ -204,7 +204,8 @@ def _check_files(config: ClusterConfig, peer: PeerConfig) -> Iterator[Diagnostic
         detail = ", ".join(name for name, configured in checked.items() if configured)
         yield Diagnostic("ok", f"files of peer {peer.id}", f"usable: {detail}")
         if (identity := files.read_disk_identity(config, peer.id)) and identity.lineage.superseded_by is not None:
-            fix = "move the directory aside, so that the peer joins the new cluster; see docs/operations/recovery.md"
+            fix = "move the directory aside, so that the peer joins the new cluster; "
+            fix += "see `quorate docs operations/recovery`"
             yield Diagnostic("failed", f"cluster of peer {peer.id}", "superseded by a recovery or a restore", fix)
     mode = peer.data.stat().st_mode & 0o777 if os.path.isdir(peer.data) else 0
     if mode & 0o022:
@@ -286,7 +287,7 @@ def _compare_map(prober: Prober, peer: PeerConfig) -> str:
     prober.fetch(peer, shards_api.OWNERSHIP)
     info = prober.fetch(peer, shards_api.MAP)
     expected, actual = prober.config.shard_map, info.to_map()
-    fix = "use the same cluster file on all peers, and restart them; see docs/operations/sharding.md"
+    fix = "use the same cluster file on all peers, and restart them; see `quorate docs operations/sharding`"
     if expected is None or actual is None:
         raise ProbeError("the peer runs without shards", fix)
     namespaces = sorted({*expected.namespaces, *actual.namespaces})
@@ -298,7 +299,7 @@ def _compare_map(prober: Prober, peer: PeerConfig) -> str:
     ]
     differences = [f"{what} {got!r}, but this file says {wanted!r}" for what, got, wanted in compared if got != wanted]
     if info.problems:
-        fix = "resolve the problem that the peer reports; see docs/operations/sharding.md"
+        fix = "resolve the problem that the peer reports; see `quorate docs operations/sharding`"
     if conflicts := [*info.problems, *differences]:
         raise ProbeError("; ".join(conflicts[:MAX_CONFLICTS]), fix)
     return "matches this file and the recorded owners"
@@ -332,7 +333,7 @@ def _check_readiness(prober: Prober, peer: PeerConfig, on_response: Callable[[Ht
 
 def _check_retention(response: HttpProbe) -> str:
     if titles := [title for kind, title in response.warnings if kind != "voters_missing"]:
-        fix = "run `quorate status` to see the namespaces and limits; see docs/operations/monitoring.md"
+        fix = "run `quorate status` to see the namespaces and limits; see `quorate docs operations/monitoring`"
         raise ProbeError("; ".join(titles).lower(), fix, "warning")
     return "the history has room, and has lost nothing recently"
 
@@ -341,7 +342,7 @@ def _report_voters(name: str, response: HttpProbe) -> Iterator[Diagnostic]:
     """Pass on the warning with which a peer qualifies its readiness."""
     if "voters_missing" in dict(response.warnings):
         detail = "the cluster tolerates no failure, because peers in the cluster file are not voters"
-        fix = "add them with `quorate member add`; see docs/operations/growing.md"
+        fix = "add them with `quorate member add`; see `quorate docs operations/growing`"
         yield Diagnostic("warning", f"{name}, voters", detail, fix)
 
 

@@ -474,7 +474,7 @@ class Node:
         log.warning("blob_damaged", blob=blob, hint=hint)
 
     def _log_lost_blob(self, blob: str) -> None:
-        hint = "no peer has an intact copy of this large value; see docs/operations/monitoring.md"
+        hint = "no peer has an intact copy of this large value; see `quorate docs operations/monitoring`"
         log.error("blob_lost", blob=blob, tasks=self.peer.machine.blobs.users_of([blob], MAX_LISTED_TASKS), hint=hint)
 
     def _is_busy(self) -> bool:
@@ -526,11 +526,11 @@ class Node:
     def _log_once(self, fault: str, hint: str, guide: str = "restarts", **fields: str) -> None:
         if fault not in self._logged_faults:
             self._logged_faults.add(fault)
-            log.error(fault, **fields, hint=f"{hint}; see docs/operations/{guide}.md")
+            log.error(fault, **fields, hint=f"{hint}; see `quorate docs operations/{guide}`")
 
     def _on_retired(self) -> None:
         if reason := self.peer.replica.superseded:
-            hint = "this peer no longer serves requests; see docs/operations/recovery.md"
+            hint = "this peer no longer serves requests; see `quorate docs operations/recovery`"
             log.error("cluster_superseded", reason=reason, outbox_waiting=self.peer.outbox.waiting, hint=hint)
         elif reason := self.peer.clones.verdict:
             self._log_once("peer_cloned", "it serves no requests", reason=reason)

@@ -1,8 +1,8 @@
 """Quorate: a peer-to-peer task cluster with no central coordinator.
 
-This package exports most of the public API, and docs/reference/compatibility.md lists the other public modules. Names
-are imported on first use. A program that only submits tasks therefore never loads the consensus engine, a module that
-only declares handlers never loads the client, and the pytest plugin loads none of Quorate's dependencies.
+This package exports most of the public API, and `quorate docs reference/compatibility` lists the other public modules.
+Names are imported on first use. A program that only submits tasks therefore never loads the consensus engine, a
+module that only declares handlers never loads the client, and the pytest plugin loads none of Quorate's dependencies.
 
 The marker PYTEST_DONT_REWRITE stops pytest from warning if a program imports this package before it starts pytest.
 """

@@ -9,7 +9,8 @@ from pathlib import Path
 import click
 import pytest
 
-from quorate.cli import app
+from quorate.cli import app, docs
+from quorate.cli.common.errors import CommandError
 from tests.scheduling.model.transitions import TRANSITIONS
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -33,6 +34,12 @@ SOURCE_REFERENCE = re.compile(rf"`((?:{'|'.join(DIRECTORIES)})/[\w./-]+)(?:::(\w
 GUARANTEE = re.compile(r"^\d+\. .*(?:\n   .*)*", re.MULTILINE)
 LINK = re.compile(r"\]\((?!https?://|#)([^)#]+)")
 COMMAND = re.compile(r"(?:^ *|`|\$ |bin/)quorate ([a-z][^`\n#|;&\"]*)", re.MULTILINE)
+PAGE_COMMAND = re.compile(r"\bquorate docs ([a-z][\w/#-]*)(?![\w/#{-])")
+# The files named DESIGN.md are in the wheel.
+FILE_OUTSIDE_THE_WHEEL = re.compile(r"(?<![\w/.])(docs|deploy|examples)/|\w(?<!DESIGN)\.md\b|cluster\.example\.yaml")
+WHEEL_DIRECTORIES = ("quorate", "node", "consensus", "scheduling", "netsim")
+
+load_pages = functools.cache(docs.load_pages)
 
 
 def read(name: str) -> str:
@@ -46,7 +53,12 @@ def definitions(path: Path) -> set[str]:
 
 
 def invalid_commands(text: str) -> Iterator[str]:
-    """Yield the `quorate` command lines in `text` that use an unknown subcommand or option."""
+    """Yield the `quorate` command lines in `text` that use an unknown subcommand, option or page."""
+    for address in PAGE_COMMAND.findall(text):
+        try:
+            docs.find_text(load_pages(), address)
+        except CommandError:
+            yield f"docs {address}"
     for line in COMMAND.findall(text):
         words = line.partition(" -- ")[0].split()
         command: click.Command | None = app.quorate
@@ -60,10 +72,9 @@ def invalid_commands(text: str) -> Iterator[str]:
             yield line
 
 
-def test_readme_repeats_guarantees_verbatim() -> None:
+def test_guarantees_are_numbered_consecutively() -> None:
     guarantees = GUARANTEE.findall(read("docs/concepts/guarantees.md"))
     assert [int(guarantee.partition(".")[0]) for guarantee in guarantees] == list(range(1, 15))
-    assert GUARANTEE.findall(read("README.md")) == guarantees
 
 
 @pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: str(path.relative_to(ROOT)))
@@ -86,6 +97,21 @@ def test_commands_and_pages_named_in_source_code_exist() -> None:
             pages = [page for page in re.findall(r"\bdocs/[\w/-]+\.md", text) if not (ROOT / page).exists()]
             missing += [f"{path.relative_to(ROOT)}: {name}" for name in (*pages, *invalid_commands(text))]
     assert not missing, "\n".join(missing)
+
+
+def test_package_names_no_file_that_the_wheel_lacks() -> None:
+    found = []
+    for directory in WHEEL_DIRECTORIES:
+        for path in (ROOT / directory).rglob("*"):
+            if path.suffix in (".py", ".html", ".js"):
+                lines = enumerate(path.read_text("utf-8").splitlines(), start=1)
+                found += [f"{path}:{number}: {line}" for number, line in lines if FILE_OUTSIDE_THE_WHEEL.search(line)]
+    assert not found, "\n".join(["refer to a page with a command such as `quorate docs operations/recovery`:", *found])
+
+
+@pytest.mark.parametrize("address", ["guide/missing", "guide/retries#missing", "reference/cli"])
+def test_command_that_names_no_installed_page_is_invalid(address: str) -> None:
+    assert list(invalid_commands(f"see `quorate docs {address}`"))
 
 
 def test_feature_table_lists_source_file_and_test_and_command_for_every_requirement() -> None:

@@ -137,6 +137,23 @@ def test_installed_cli_prints_help(installed: Path) -> None:
 
 
 @pytest.mark.slow
+def test_installed_cli_shows_the_pages_that_messages_name(wheel: Path, installed: Path) -> None:
+    packed = {name for name in zipfile.ZipFile(wheel).namelist() if name.startswith("quorate/docs/")}
+    assert packed == {f"quorate/{path.relative_to(ROOT).as_posix()}" for path in (ROOT / "docs").rglob("*.md")}
+    shown = run(installed / "bin" / "quorate", "docs", "operations/recovery", cwd=installed)
+    assert shown == (ROOT / "docs/operations/recovery.md").read_text("utf-8")
+
+
+@pytest.mark.slow
+def test_description_needs_no_clone(wheel: Path) -> None:
+    archive = zipfile.ZipFile(wheel)
+    (metadata,) = (archive.read(name).decode() for name in archive.namelist() if name.endswith("/METADATA"))
+    assert "$ pip install quorate\n" in metadata
+    assert "$ quorate docs" in metadata
+    assert not re.findall(r"\bclone\b|[`$] ?make |not on PyPI", metadata)
+
+
+@pytest.mark.slow
 def test_three_commands_lead_from_the_wheel_to_a_typed_result(
     installed: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

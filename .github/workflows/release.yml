@@ -1,4 +1,5 @@
-# Publishes a tagged version to PyPI. docs/releasing.md describes the setup.
+# Publishes a tagged version to PyPI, and its documentation to GitHub Pages.
+# docs/releasing.md describes the setup.
 name: release
 
 on:
@@ -32,8 +33,12 @@ jobs:
           name: distributions
           path: dist/
           if-no-files-found: error
+      - run: make docs PYTHON=python3.11
+      - uses: actions/upload-pages-artifact@v4
+        with:
+          path: build/site
 
-  # Only this job can request a token for PyPI, and it runs no code from the repository.
+  # PyPI accepts only the token of this job's environment, and the job runs no code from the repository.
   publish:
     needs: [tests, build]
     runs-on: ubuntu-24.04
@@ -47,3 +52,19 @@ jobs:
           name: distributions
           path: dist/
       - uses: pypa/gh-action-pypi-publish@release/v1
+
+  # The site follows the package, so that it never describes a version that cannot be installed. This job runs no code
+  # from the repository either.
+  site:
+    needs: publish
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    environment:
+      name: github-pages
+      url: ${{ steps.deployment.outputs.page_url }}
+    permissions:
+      id-token: write
+      pages: write
+    steps:
+      - id: deployment
+        uses: actions/deploy-pages@v4

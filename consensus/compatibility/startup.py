@@ -77,7 +77,7 @@ def _advise(identity: DiskIdentity, settings: PeerSettings, reason: str) -> str:
     advice = "Install that build again, or see" if writer != own else "See"
     return (
         f"{own.label} cannot use this data directory, because {reason}. The directory was written by {writer.label}. "
-        f"{advice} docs/operations/upgrades.md"
+        f"{advice} `quorate docs operations/upgrades`"
     )
 
 

@@ -2,7 +2,7 @@
 
 The old cluster may have issued fencing tokens that the surviving data does not know, and so may any other cluster that
 was created from the same data. The new tokens are therefore derived from the time of the recovery, which all these
-clusters have in common. `docs/operations/recovery.md` explains the margins.
+clusters have in common. `quorate docs operations/recovery` explains the margins.
 
 Invariants:
 

@@ -43,7 +43,7 @@ Entry = tuple[bytes, int, int]
 RECOVERY_ADVICE = (
     "The disk may contain acknowledged entries, so nothing is discarded automatically. If the other peers have a "
     "quorum, move the data directory aside and restart the peer to resynchronize it. Otherwise, see "
-    "docs/operations/recovery.md. Never restore an image of one peer's disk: the peer would forget what it has "
+    "`quorate docs operations/recovery`. Never restore an image of one peer's disk: the peer would forget what it has "
     "acknowledged, which can lose tasks and grant a lock twice."
 )
 

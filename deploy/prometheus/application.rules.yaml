@@ -1,5 +1,5 @@
 # Alerts for the metrics that an application exposes about its transactional submissions. Add this file to `rule_files`,
-# and scrape the application. Each runbook is a section of docs/operations.
+# and scrape the application. `runbook` is the command that shows the runbook.
 groups:
   - name: quorate-application
     rules:
@@ -9,11 +9,11 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "A transactional submission of {{ $labels.job }} has waited for more than 5 minutes"
-          runbook: monitoring.md#submissions-are-not-delivered
+          runbook: quorate docs operations/monitoring#submissions-are-not-delivered
       - alert: QuorateSubmissionsRejected
         expr: max by (job) (quorate_transactional_submissions{state="rejected"}) > 0
         for: 1m
         labels: {severity: ticket}
         annotations:
           summary: "The cluster has rejected {{ $value }} transactional submissions of {{ $labels.job }}"
-          runbook: monitoring.md#submissions-are-not-delivered
+          runbook: quorate docs operations/monitoring#submissions-are-not-delivered

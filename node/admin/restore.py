@@ -71,7 +71,7 @@ def verify_rollback_copy(config: ClusterConfig) -> float:
         RestoreError: There is no copy, or another build has written it.
     """
     if not config.is_lone:
-        raise RestoreError("only a lone peer keeps a copy for a rollback; see docs/operations/upgrades.md")
+        raise RestoreError("only a lone peer keeps a copy for a rollback; see `quorate docs operations/upgrades`")
     (peer,) = config.peers
     copy = peer.data / rollback_copy.DIRECTORY_NAME
     if not (writer := rollback_copy.find_writer(copy)):

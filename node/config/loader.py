@@ -16,7 +16,7 @@ from msgspec import NODEFAULT, Struct, structs
 from quorate.conversion.settings import SettingsConverter, format_value
 from quorate.node.config import files, validation
 from quorate.node.config.model import Address, ClusterConfig
-from quorate.node.config.source import ConfigError, ConfigProblem, ConfigSource, read
+from quorate.node.config.source import EXAMPLE, ConfigError, ConfigProblem, ConfigSource, read
 
 INTERNAL_FIELDS = frozenset({"source", "warnings"})
 """Fields of `ClusterConfig` that the loader sets. They are not keys of the file."""
@@ -104,7 +104,7 @@ class _Converter(SettingsConverter):
     """Also converts addresses, and paths that are relative to the file's directory."""
 
     def __init__(self, directory: Path) -> None:
-        super().__init__("cluster.example.yaml", INTERNAL_FIELDS)
+        super().__init__(EXAMPLE, INTERNAL_FIELDS)
         self._directory = directory
 
     def _convert(self, kind: object, data: object, key: str) -> object:

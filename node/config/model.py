@@ -1,6 +1,6 @@
 """The schema and defaults of the cluster file. A section that a lower layer uses is defined in that layer.
 
-The configuration reference is generated from the docstrings of the keys, and a test keeps `cluster.example.yaml` in
+The configuration reference is generated from the docstrings of the keys, and a test keeps the example file in
 sync with them.
 
 Invariants:

@@ -12,6 +12,9 @@ import msgspec
 from quorate.conversion.strict_yaml import StrictYamlError, YamlValue, find_line, parse, read_text
 from quorate.errors import QuorateError
 
+EXAMPLE = "the example in `quorate docs operations/deployment`"
+"""Where a user finds a cluster file to start from."""
+
 Finding = tuple[str, str, str]
 """The key, message and fix of a `ConfigProblem`."""
 
@@ -74,7 +77,7 @@ def read(path: Path, *, optional: bool = False) -> tuple[dict[str, YamlValue], C
     """
     name = str(path)
     try:
-        data, lines = parse(read_text(path, MAX_FILE_BYTES), example="cluster.example.yaml", may_be_empty=optional)
+        data, lines = parse(read_text(path, MAX_FILE_BYTES), example=EXAMPLE, may_be_empty=optional)
     except OSError as error:
         if optional and isinstance(error, FileNotFoundError | NotADirectoryError):
             return {}, ConfigSource(name)

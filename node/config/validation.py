@@ -22,7 +22,7 @@ from quorate.scheduling.placement.resources import MAX_RESOURCES, parse_amount
 ELECTION_MIN_FIX = "raise it or lower `heartbeat_ms`; otherwise one late heartbeat starts an election"
 SESSION_TTL_FIX = "raise it or lower `session_renew_s`; otherwise one lost renewal ends the session"
 TLS_REQUIRED_FIX = (
-    "add a `tls` section as in cluster.example.yaml and run `quorate certs create FILE`, or "
+    "add a `tls` section as in `quorate docs operations/deployment` and run `quorate certs create FILE`, or "
     "set `insecure: true` on a fully trusted network"
 )
 LONE_TLS_REQUIRED_FIX = (
@@ -116,7 +116,7 @@ def _check_scheduling(config: ClusterConfig) -> Iterator[Finding]:
         try:
             check_partition_rule(rule)
         except InvalidOptionError as error:
-            yield f"queues.{queue}.{error.field}", str(error), "see docs/guide/islands.md"
+            yield f"queues.{queue}.{error.field}", str(error), "see `quorate docs guide/islands`"
     if not any(astuple(config.placement.weights)):
         message = "all placement weights are 0, so peers cannot be ranked"
         yield "placement.weights", message, "set a positive weight or remove the section"

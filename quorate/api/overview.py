@@ -157,7 +157,7 @@ class HealthProblemInfo(msgspec.Struct):
         title: Short description of the type.
         detail: What is affected. The wording may change.
         steps: How to investigate and fix the problem.
-        runbook: Path of the full runbook in Quorate's source tree.
+        runbook: Command that shows the full runbook, such as `quorate docs operations/recovery`.
     """
 
     kind: str

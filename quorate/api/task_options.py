@@ -1,6 +1,6 @@
 """Convert task options from a request to their stored form, and back for a response.
 
-Peers and `@quorate.task` share this code. `docs/concepts/architecture.md` explains how to add an option.
+Peers and `@quorate.task` share this code. `quorate docs concepts/architecture` explains how to add an option.
 """
 
 from collections.abc import Mapping

@@ -37,7 +37,7 @@ SECTIONS = {
         "admin.snapshot",
         "admin.snapshot:recover",
     ),
-    "Tools": ("netsim.netsim",),
+    "Tools": ("docs", "netsim.netsim"),
 }
 """The modules that define the top-level commands, by help section."""
 

@@ -85,7 +85,7 @@ def parse_settings(values: object) -> StandbySettings:
     """Validate a mapping of settings and fill in defaults, or raise `StandbySettingsError`."""
     if not isinstance(values, Mapping):
         raise StandbySettingsError("expected a mapping of settings, such as `group_id: billing`")
-    converter = SettingsConverter("docs/guide/standby.md")
+    converter = SettingsConverter("`quorate docs guide/standby`")
     settings = converter.convert_struct(StandbySettings, dict(values), "")
     if converter.problems or not isinstance(settings, StandbySettings):
         raise StandbySettingsError(" ".join(f"{key}: {text}. Fix: {fix}." for key, text, fix in converter.problems))

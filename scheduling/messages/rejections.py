@@ -253,7 +253,7 @@ MESSAGES: Final[Mapping[str, str]] = {
         "cannot retry the call {task} alone, because its workflow {workflow} has not ended and may still handle the "
         "error; wait for that workflow, and retry it if it fails"
     ),
-    "wrong_shard.group": "another Raft group serves shard {shard!r}; see docs/operations/sharding.md",
+    "wrong_shard.group": "another Raft group serves shard {shard!r}; see `quorate docs operations/sharding`",
     "wrong_shard.new": ("the new default shard {shard!r} has not yet reached all other shards; retry shortly"),
 }
 OBSTACLES: Final[Mapping[str, str]] = {

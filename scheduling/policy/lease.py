@@ -1,4 +1,4 @@
-"""Compute how long a holder can rely on a lease (see "Lease safety" in `docs/concepts/guarantees.md`).
+"""Compute how long a holder can rely on a lease (see "Lease safety" in `quorate docs concepts/guarantees`).
 
 Invariant: the holder measures the lease on its own clock, starting before it sent the keepalive, and subtracts the
 clock drift bound. It therefore stops relying on the lease before the cluster can reassign it. Wall clocks are never

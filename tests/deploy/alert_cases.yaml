@@ -18,7 +18,7 @@ tests:
           - exp_labels: {cluster: shop, severity: page}
             exp_annotations:
               summary: 10% of the tasks failed in the last 10 minutes
-              runbook: monitoring.md#tasks-are-failing
+              runbook: quorate docs operations/monitoring#tasks-are-failing
       - {eval_time: 55m, alertname: QuorateTaskFailureRateHigh}
 
   - name: three failed tasks that three peers report are not nine
@@ -42,7 +42,7 @@ tests:
           - exp_labels: {cluster: shop, severity: ticket}
             exp_annotations:
               summary: The code of 2 workflows no longer matches their journals
-              runbook: stalled-tasks.md#a-workflow-has-diverged
+              runbook: quorate docs operations/stalled-tasks#a-workflow-has-diverged
       - {eval_time: 18m, alertname: QuorateWorkflowsDiverged}
 
   - name: held runs block two schedules for 10 minutes
@@ -57,7 +57,7 @@ tests:
           - exp_labels: {cluster: shop, severity: ticket}
             exp_annotations:
               summary: Held tasks keep 2 schedules from starting new runs
-              runbook: stalled-tasks.md#a-schedule-is-blocked
+              runbook: quorate docs operations/stalled-tasks#a-schedule-is-blocked
       - {eval_time: 18m, alertname: QuorateSchedulesBlocked}
 
   - name: failed workflows keep three signals for 10 minutes
@@ -72,7 +72,7 @@ tests:
           - exp_labels: {cluster: shop, severity: ticket}
             exp_annotations:
               summary: 3 signals wait in failed workflows for a retry
-              runbook: stalled-tasks.md#signals-wait-for-a-retry
+              runbook: quorate docs operations/stalled-tasks#signals-wait-for-a-retry
       - {eval_time: 18m, alertname: QuorateSignalsDropped}
 
   - name: a task waits for 20 minutes
@@ -88,7 +88,7 @@ tests:
           - exp_labels: {cluster: shop, queue: mail, severity: ticket}
             exp_annotations:
               summary: A task in queue mail has been ready for more than 10 minutes
-              runbook: monitoring.md#tasks-are-waiting
+              runbook: quorate docs operations/monitoring#tasks-are-waiting
       - {eval_time: 22m, alertname: QuorateTaskWaitingTooLong}
 
   - name: workers crash on one peer and are recycled on another
@@ -104,7 +104,7 @@ tests:
           - exp_labels: {cluster: shop, instance: a, severity: ticket}
             exp_annotations:
               summary: a lost more than 3 worker processes in 15 minutes
-              runbook: monitoring.md#workers-are-restarting
+              runbook: quorate docs operations/monitoring#workers-are-restarting
       - {eval_time: 45m, alertname: QuorateWorkersRestarting}
 
   - name: a certificate has 40, 20 and 3 days left, and is then renewed
@@ -120,7 +120,7 @@ tests:
           - exp_labels: {cluster: shop, instance: a, certificate: peer, severity: ticket}
             exp_annotations:
               summary: The peer certificate of a expires within 30 days
-              runbook: monitoring.md#a-certificate-expires
+              runbook: quorate docs operations/monitoring#a-certificate-expires
       - {eval_time: 19m, alertname: QuorateCertificateExpiryImminent}
       - eval_time: 29m
         alertname: QuorateCertificateExpiryImminent
@@ -128,7 +128,7 @@ tests:
           - exp_labels: {cluster: shop, instance: a, certificate: peer, severity: page}
             exp_annotations:
               summary: The peer certificate of a expires within 7 days
-              runbook: monitoring.md#a-certificate-expires
+              runbook: quorate docs operations/monitoring#a-certificate-expires
       - {eval_time: 31m, alertname: QuorateCertificateExpiresSoon}
       - {eval_time: 31m, alertname: QuorateCertificateExpiryImminent}
 
@@ -145,7 +145,7 @@ tests:
           - exp_labels: {job: quorate, cluster: shop, instance: a, severity: page}
             exp_annotations:
               summary: Prometheus cannot scrape a
-              runbook: monitoring.md#a-peer-cannot-be-scraped
+              runbook: quorate docs operations/monitoring#a-peer-cannot-be-scraped
       - {eval_time: 10m, alertname: QuoratePeerDown}
 
   - name: failed readiness probes do not use the error budget, but failed submissions do
@@ -163,7 +163,7 @@ tests:
           - exp_labels: {cluster: shop, severity: page}
             exp_annotations:
               summary: The 30-day error budget will be exhausted in two days
-              runbook: restarts.md
+              runbook: quorate docs operations/restarts
       - {eval_time: 40m, alertname: QuorateErrorBudgetBurn}
 
   - name: a damaged copy is repaired at once, and later two values are lost and submitted again
@@ -180,7 +180,7 @@ tests:
           - exp_labels: {cluster: shop, instance: a, severity: ticket}
             exp_annotations:
               summary: a has found damaged copies of large values
-              runbook: monitoring.md#large-values-are-damaged-or-lost
+              runbook: quorate docs operations/monitoring#large-values-are-damaged-or-lost
       - {eval_time: 90m, alertname: QuorateValuesDamaged}
       - {eval_time: 19m, alertname: QuorateValuesLost}
       - eval_time: 23m
@@ -189,7 +189,7 @@ tests:
           - exp_labels: {cluster: shop, severity: page}
             exp_annotations:
               summary: No peer has an intact copy of 2 large values
-              runbook: monitoring.md#large-values-are-damaged-or-lost
+              runbook: quorate docs operations/monitoring#large-values-are-damaged-or-lost
       - {eval_time: 31m, alertname: QuorateValuesLost}
 
   - name: a disk loses 100 MB per minute until its volume is enlarged
@@ -205,7 +205,7 @@ tests:
           - exp_labels: {cluster: shop, instance: a, severity: ticket}
             exp_annotations:
               summary: The data disk of a will be full within a day
-              runbook: monitoring.md#a-disk-is-filling-up
+              runbook: quorate docs operations/monitoring#a-disk-is-filling-up
       - {eval_time: 160m, alertname: QuorateDiskFillingUp}
       - {eval_time: 90m, alertname: QuorateDiskSpaceLow}
       - eval_time: 108m
@@ -214,7 +214,7 @@ tests:
           - exp_labels: {cluster: shop, instance: a, severity: page}
             exp_annotations:
               summary: a has less than 1 GiB of usable disk space
-              runbook: monitoring.md#a-disk-is-filling-up
+              runbook: quorate docs operations/monitoring#a-disk-is-filling-up
       - {eval_time: 111m, alertname: QuorateDiskSpaceLow}
 
   - name: the failures fill their pool, some expire early, and the operator raises the limit
@@ -232,7 +232,7 @@ tests:
           - exp_labels: {cluster: shop, pool: failures, limit: failure_bytes, severity: ticket}
             exp_annotations:
               summary: The failures pool uses 90% of limits.failure_bytes
-              runbook: monitoring.md#the-history-is-full
+              runbook: quorate docs operations/monitoring#the-history-is-full
       - {eval_time: 75m, alertname: QuorateFailuresExpiredEarly}
       - eval_time: 85m
         alertname: QuorateFailuresExpiredEarly
@@ -240,7 +240,7 @@ tests:
           - exp_labels: {cluster: shop, severity: page}
             exp_annotations:
               summary: Failed tasks have expired before the end of their retention, and can no longer be retried
-              runbook: monitoring.md#the-history-is-full
+              runbook: quorate docs operations/monitoring#the-history-is-full
       - {eval_time: 85m, alertname: QuorateHistoryExpiredEarly}
       - eval_time: 95m
         alertname: QuorateHistoryExpiredEarly
@@ -248,7 +248,7 @@ tests:
           - exp_labels: {cluster: shop, severity: ticket}
             exp_annotations:
               summary: Finished tasks and their idempotency keys have expired before the end of their retention
-              runbook: monitoring.md#the-history-is-full
+              runbook: quorate docs operations/monitoring#the-history-is-full
       - {eval_time: 95m, alertname: QuorateHistoryAlmostFull}
       - {eval_time: 155m, alertname: QuorateFailuresExpiredEarly}
       - {eval_time: 155m, alertname: QuorateHistoryExpiredEarly}
@@ -266,7 +266,7 @@ tests:
           - exp_labels: {cluster: shop, severity: page}
             exp_annotations:
               summary: No peer has up to 12 rows of the history
-              runbook: monitoring.md#part-of-the-history-is-lost
+              runbook: quorate docs operations/monitoring#part-of-the-history-is-lost
       - {eval_time: 25m, alertname: QuorateHistoryLost}
 
   - name: an application cannot deliver for 20 minutes, and two of its rows are then rejected
@@ -282,7 +282,7 @@ tests:
           - exp_labels: {job: web, severity: page}
             exp_annotations:
               summary: A transactional submission of web has waited for more than 5 minutes
-              runbook: monitoring.md#submissions-are-not-delivered
+              runbook: quorate docs operations/monitoring#submissions-are-not-delivered
       - {eval_time: 10m, alertname: QuorateSubmissionsRejected}
       - {eval_time: 25m, alertname: QuorateSubmissionsNotDelivered}
       - eval_time: 25m
@@ -291,5 +291,5 @@ tests:
           - exp_labels: {job: web, severity: ticket}
             exp_annotations:
               summary: The cluster has rejected 2 transactional submissions of web
-              runbook: monitoring.md#submissions-are-not-delivered
+              runbook: quorate docs operations/monitoring#submissions-are-not-delivered
       - {eval_time: 35m, alertname: QuorateSubmissionsRejected}

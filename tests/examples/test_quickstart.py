@@ -50,9 +50,7 @@ def peers(tmp_path: Path) -> Iterator[LiveCluster]:
 def test_code_in_documentation_pages_matches_the_example_files() -> None:
     files = [(EXAMPLE / name).read_text("utf-8") for name in ("shop.py", "order.py", "cluster.yaml", "test_shop.py")]
     assert code_blocks(TUTORIAL, "python|yaml") == files
-    workflow, *quick_start = code_blocks("README.md", "python|yaml")
-    assert f"\n\n{workflow}\n\n" in (ROOT / "examples/orders/shop.py").read_text("utf-8")
-    assert quick_start == files[:2]
+    assert code_blocks("README.md", "python|yaml") == files[:2]
     assert {name: (EXAMPLE / name).read_text("utf-8") for name in init.FILES} == init.FILES
     assert [peer.http and peer.http.port for peer in load(EXAMPLE / "cluster.yaml").peers] == [8101, 8102, 8103]
 

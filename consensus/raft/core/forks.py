@@ -83,7 +83,7 @@ class ForkDetector:
             return f"{me} is quarantined, because other peers contradict its committed log entries"
         return (
             f"{peer} and {me} have committed different log entries, because a data directory was reverted to an "
-            "earlier copy; see docs/operations/restarts.md"
+            "earlier copy; see `quorate docs operations/restarts`"
         )
 
     def contradict(self, opponents: str) -> None:

@@ -26,7 +26,7 @@ MAX_RUNS = 64
 INCARNATION_STEP_BITS = 20
 REPLACE_ADVICE = (
     "if the other peers have a quorum, move the directory aside and restart the peer, and otherwise see "
-    "docs/operations/recovery.md; never restore an image of one peer's disk"
+    "`quorate docs operations/recovery`; never restore an image of one peer's disk"
 )
 
 

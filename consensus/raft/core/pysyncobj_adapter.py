@@ -3,7 +3,7 @@
 PySyncObj runs elections and log replication: it requests, grants and counts votes, builds and accepts appends, tracks
 each follower's next and match index, and applies the commit rule and check-quorum. `Engine` translates between
 Quorate's messages and PySyncObj's. The guards in `election.py`, `follower.py` and `replication.py` decide which
-messages reach it and when its replies may leave. `docs/concepts/raft.md` explains the division.
+messages reach it and when its replies may leave. `quorate docs concepts/raft` explains the division.
 
 Invariants:
 

@@ -16,7 +16,7 @@ from quorate.consensus.status import LAG_READY, PeerStatus
 from quorate.conversion.blobs import namespace_of
 from quorate.node.http.monitoring.monitor import RECENT_S, describe_clock_problem
 from quorate.node.http.monitoring.retention import check_retention
-from quorate.node.http.monitoring.runbooks import DIRECTORY, RUNBOOKS, Finding
+from quorate.node.http.monitoring.runbooks import RUNBOOKS, Finding
 from quorate.node.http.service import HttpService
 from quorate.node.http.task_info import describe_blocking_run
 from quorate.node.security.authorization import Caller
@@ -66,8 +66,8 @@ def find_problems(service: HttpService, caller: Caller, namespace: str | None) -
     problems = []
     for kind, runbook in RUNBOOKS.items():
         if detail := " ".join(sentence for found, sentence in findings if found == kind):
-            path = f"{DIRECTORY}/{runbook.document}"
-            problems.append(HealthProblemInfo(kind, runbook.severity, runbook.title, detail, runbook.steps, path))
+            problem = HealthProblemInfo(kind, runbook.severity, runbook.title, detail, runbook.steps, runbook.command)
+            problems.append(problem)
     return problems
 
 

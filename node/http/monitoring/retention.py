@@ -146,7 +146,7 @@ class RetentionLog:
         self._next_at = now + LOG_INTERVAL_S
         if lost_rows:
             self._logged_lost_rows += lost_rows
-            hint = "no peer has these finished tasks and idempotency keys; see docs/operations/monitoring.md"
+            hint = "no peer has these finished tasks and idempotency keys; see `quorate docs operations/monitoring`"
             log.error("history_lost", count=lost_rows, hint=hint)
         if conflicts:
             self._logged_conflicts += conflicts

@@ -43,7 +43,7 @@ REPORT_AFTER_S: Final = 5.0
 """A difference is logged as an error once it has lasted this long, because it is normal just after a start."""
 GROUP_CHECK_INTERVAL_S: Final = 2.0
 MAX_PROBLEMS: Final = 20
-GUIDE: Final = "see docs/operations/sharding.md"
+GUIDE: Final = "see `quorate docs operations/sharding`"
 REPLACEMENT_REMEDY: Final = (
     "list the peers of that group in the cluster file or, to replace the group and give up its data, stop it and run "
     f"`quorate recover` on a new peer; {GUIDE}"

@@ -172,7 +172,7 @@ def _describe_shard(config: ClusterConfig, shard: str, problem: str, leader: str
     return f"\nShard {shard} is not ready: {problem}." if problem else f"\nShard {shard} is ready ({details})."
 
 
-@click.command(epilog=examples("up cluster.example.yaml"))
+@click.command(epilog=examples("up cluster.yaml"))
 @click.argument("file", envvar="QUORATE_FILE", type=EXISTING_FILE, default="cluster.yaml")
 def up(file: Path) -> int:
     """Run all peers of a cluster file on this host.

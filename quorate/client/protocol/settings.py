@@ -18,7 +18,7 @@ from quorate.connections import unix
 from quorate.connections.callers import EMBEDDED_PEERS
 
 DEFAULT_ENDPOINTS = ("http://127.0.0.1:8101", "http://127.0.0.1:8102", "http://127.0.0.1:8103")
-"""The peers of `cluster.example.yaml`."""
+"""The peers of the cluster file that `quorate init` writes."""
 CONFIGURATION_ADVICE = (
     "; these are the default addresses, so start a local peer with `quorate dev MODULE`, set QUORATE_DATA to the data "
     "directory of a lone peer, or give the addresses of your peers in QUORATE_ENDPOINTS, quorate.configure(...) or "

@@ -1,7 +1,7 @@
 """Django integration: a backend for Django's Tasks API, task discovery and database connection handling.
 
 Set `BACKEND` in the `TASKS` setting to `quorate.contrib.django.QuorateBackend`, and list `quorate.contrib.django` in
-`INSTALLED_APPS` and under `modules` in the cluster file. See docs/guide/django.md.
+`INSTALLED_APPS` and under `modules` in the cluster file. See `quorate docs guide/django`.
 """
 
 from quorate.contrib.django.backend import QuorateBackend, backlog, get_client

@@ -1,7 +1,7 @@
 """OpenTelemetry tracing for submissions, queueing, attempts and outbox deliveries.
 
 List `quorate.contrib.otel` under `modules` in the cluster file, and call `instrument()` in applications that submit
-tasks. See docs/guide/tracing.md.
+tasks. See `quorate docs guide/tracing`.
 """
 
 try:

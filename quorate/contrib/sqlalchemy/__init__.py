@@ -1,4 +1,4 @@
-"""Integration with SQLAlchemy 2. It needs the `sqlalchemy` extra. See docs/guide/transactions.md."""
+"""Integration with SQLAlchemy 2. It needs the `sqlalchemy` extra. See `quorate docs guide/transactions`."""
 
 from quorate.contrib.sqlalchemy.submissions import TransactionalSubmissions
 

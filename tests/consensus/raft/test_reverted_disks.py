@@ -70,7 +70,7 @@ def test_handshake_is_rejected_only_if_it_conflicts_with_a_committed_entry(
     claim = {"committed": EntryId(20, 2), "anchors": (entry,)} if is_anchor else {"committed": entry}
     assert greet(solo, "c", incarnation=7, **claim) == (
         "c and a have committed different log entries, because a data directory was reverted to an earlier copy; "
-        "see docs/operations/restarts.md"
+        "see `quorate docs operations/restarts`"
         if conflicts
         else None
     )

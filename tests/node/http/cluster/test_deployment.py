@@ -11,6 +11,7 @@ import yaml
 from quorate.cli.app import quorate
 from quorate.node.config import load
 from tests.node.http.conftest import Site
+from tests.test_docs import invalid_commands
 
 DOCS = Path(__file__).resolve().parents[4] / "docs"
 PAGE = (DOCS / "operations" / "deployment.md").read_text("utf-8")
@@ -47,9 +48,9 @@ def rules() -> list[dict[str, object]]:
 
 @pytest.mark.parametrize("rule", [rule for rule in rules() if "alert" in rule], ids=lambda rule: str(rule["alert"]))
 def test_every_alert_has_runbook_and_severity(rule: dict[str, dict[str, str]]) -> None:
-    page, _, anchor = rule["annotations"]["runbook"].partition("#")
-    headings = re.findall(r"^#+ (.*)", (RULES.parent / page).read_text("utf-8"), re.MULTILINE)
-    assert not anchor or anchor in [heading.lower().replace(" ", "-") for heading in headings]
+    runbook = rule["annotations"]["runbook"]
+    assert runbook.startswith("quorate docs ")
+    assert not list(invalid_commands(runbook))
     assert rule["labels"]["severity"] in ("page", "ticket")
 
 

@@ -53,7 +53,7 @@ async def test_runbook_is_shown_without_a_quorum(site: Site) -> None:
     html = await get_page(site)
     assert '<details class="problem bad" id="problem-no_quorum">' in html
     assert "systemctl start quorate@PEER" in html
-    assert "docs/operations/recovery.md" in html
+    assert "quorate docs operations/recovery" in html
 
 
 async def test_tenant_sees_only_its_namespace(open_site: OpenSite) -> None:
