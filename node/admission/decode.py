@@ -4,7 +4,6 @@ Invariant: every invalid body raises a `ProblemError` that names the field. Inpu
 """
 
 import re
-from collections.abc import Iterable
 from functools import cache
 from typing import Any, Final, TypeVar
 
@@ -14,14 +13,11 @@ from quorate.api.schedules import ScheduleRequest
 from quorate.api.tasks import ReadyRequest, TaskBatchRequest, TaskCancelRequest, TaskRequest, WaitRequest
 from quorate.api.workflows import SignalRequest
 from quorate.conversion.plain import NumberOutOfRangeError, parse_exact_number
+from quorate.node.admission.depth import too_deep
 from quorate.node.admission.errors import UPGRADE_ADVICE, ProblemError, invalid_field
 from quorate.scheduling.model.task import Retry
 
 T = TypeVar("T", bound=msgspec.Struct)
-
-MAX_DEPTH: Final = 64
-"""Maximum nesting depth of arrays and objects in `args`."""
-
 
 KEY_PLACEHOLDER: Final = "[...]"
 """The text that msgspec puts in an error path in place of a mapping key."""
@@ -64,7 +60,7 @@ def decode(body: bytes, request_type: type[T]) -> T:
         detail = f"the body is not UTF-8 ({error.reason}); send JSON encoded as UTF-8"
         raise ProblemError(400, "bad_request", detail) from None
     except RecursionError:
-        raise invalid_field("args", f"the value is nested too deeply; expected at most {MAX_DEPTH} levels") from None
+        raise too_deep("args") from None
     return request
 
 
@@ -106,19 +102,6 @@ def count_tasks(body: bytes) -> int:
         return len(_decoder(_Envelope).decode(body).tasks or ()) or 1
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         return 1  # Decoding the request reports the error.
-
-
-def check_depth(value: object, levels: int, field: str) -> None:
-    """Raise `ProblemError` if `value` is nested more than `levels` deep. This function does not recurse."""
-    stack: list[tuple[object, int]] = [(value, 1)]
-    while stack:
-        part, depth = stack.pop()
-        if not isinstance(part, dict | list):
-            continue
-        inner: Iterable[object] = part.values() if isinstance(part, dict) else part
-        if depth > levels:
-            raise invalid_field(field, f"the value is nested too deeply; expected at most {levels} levels")
-        stack.extend((item, depth + 1) for item in inner if isinstance(item, dict | list))
 
 
 def _describe_malformed(body: bytes, error: str) -> str:

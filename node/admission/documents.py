@@ -18,11 +18,11 @@ import msgspec
 
 from quorate.consensus.protocol.ports import BlobFiles
 from quorate.conversion.blobs import BLOB_PATTERN, BlobId, find_blobs, identify, namespace_of, unpack
-from quorate.conversion.plain import ConversionError, decode_exact, encode_json
+from quorate.conversion.plain import ConversionError, decode_exact, encode_json, has_marker
 from quorate.conversion.schema import Budget
 from quorate.conversion.untyped import TAG_BYTES
 from quorate.conversion.uploads import PendingBlobs, find_documents
-from quorate.node.admission.decode import MAX_DEPTH, check_depth
+from quorate.node.admission.depth import check_depth, encode_within_depth
 from quorate.node.admission.errors import ProblemError, invalid_field, too_large
 from quorate.node.admission.ready_made import check_ready_made
 from quorate.node.admission.tasks import check_argument_tags
@@ -35,6 +35,8 @@ CHECK_STEPS: Final = 2_000_000
 """Limit for the type checks of one value, which covers a million items. Workers check the remaining values."""
 MEMORY_BYTES: Final = 2 * 1024**3
 """Limit on the address space of the decoder process."""
+ENVELOPE_LEVELS: Final = 5
+"""The levels of a request that can enclose a value, as in `tasks[0].partition.compensate.args`."""
 
 
 def check_signatures(
@@ -98,9 +100,9 @@ class CheckJob(msgspec.Struct, tag=True):
             raise invalid_field(field, str(error)) from None
         if handler and not isinstance(data, dict | list):
             raise invalid_field(field, "expected a JSON object or array")
-        check_depth(data, MAX_DEPTH, field)
+        encoded = encode_within_depth(data, field)
         # Only the compact form is certain to show a tag, because a document can contain escapes and spaces.
-        if TAG_BYTES in (encoded := encode_json(data)):
+        if has_marker(encoded, TAG_BYTES):
             if find_blobs(encoded):
                 raise invalid_field(field, "an uploaded document cannot contain a reference to another upload")
             check_argument_tags(*((data, field) if handler else ({field: data}, "")))
@@ -128,15 +130,11 @@ class ShrinkJob(msgspec.Struct, tag=True):
     limit_bytes: int
 
     def run(self, files: BlobFiles) -> JobResult:
-        try:
-            request = decode_exact(files.read(self.body))
-        except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            raise ProblemError(400, "bad_request", f"the body is not JSON: {error}") from None
+        request = self._read_request(files)
         pending = PendingBlobs()
         tasks = request.get("tasks", [request]) if isinstance(request, dict) else None
         for task in tasks if isinstance(tasks, list) else ():
             if isinstance(task, dict):
-                check_depth(task, MAX_DEPTH + 4, "args")  # Admission applies the exact limit.
                 task.update(pending.pack_request(task, self._find_namespace(task)))
         body = encode_json(request)
         if len(body) > self.limit_bytes:
@@ -145,6 +143,15 @@ class ShrinkJob(msgspec.Struct, tag=True):
         for blob, content in pending.items():
             files.write(namespace_of(blob), content)
         return JobResult(body, list(pending))
+
+    def _read_request(self, files: BlobFiles) -> Any:
+        body = files.read(self.body)
+        try:
+            request = decode_exact(body)
+        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+            raise ProblemError(400, "bad_request", f"the body is not JSON: {error}") from None
+        check_depth(body, "args", ENVELOPE_LEVELS)  # Admission applies the exact limit.
+        return request
 
     def _find_namespace(self, task: Mapping[str, Any]) -> str:
         namespace = self.namespace or task.get("namespace", "default")

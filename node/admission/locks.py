@@ -8,7 +8,8 @@ from quorate.api.locks import REQUEST_TYPES, AcquireRequest, CampaignRequest, Lo
 from quorate.consensus.fsm.records.coordination import Party
 from quorate.consensus.protocol.commands import Acquire
 from quorate.consensus.protocol.commands.coordination import DATA_BYTES_MAX, EXCLUSIVE, MEMBERS_MAX
-from quorate.node.admission.decode import MAX_DEPTH, check_depth, decode
+from quorate.node.admission.decode import decode
+from quorate.node.admission.depth import check_depth
 from quorate.node.admission.errors import invalid_field, too_large
 from quorate.scheduling.model.limits import PrimitiveKind
 
@@ -26,9 +27,10 @@ def encode_value(value: msgspec.Raw | msgspec.UnsetType) -> bytes:
             "value", f"the value is too large: got {len(encoded):,} bytes, expected at most {DATA_BYTES_MAX:,}"
         )
     try:
-        check_depth(msgspec.json.decode(encoded), MAX_DEPTH, "value")
+        msgspec.json.decode(encoded)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise invalid_field("value", f"the value is not valid JSON: {error}") from None
+    check_depth(encoded, "value")
     return encoded
 
 

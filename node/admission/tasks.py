@@ -32,14 +32,14 @@ from quorate.conversion.blobs import (
     pack,
     value_size,
 )
-from quorate.conversion.plain import ConversionError
+from quorate.conversion.plain import ConversionError, has_marker
 from quorate.conversion.untyped import TAG_BYTES, check_tags
-from quorate.node.admission.decode import MAX_DEPTH, check_depth
 from quorate.node.admission.defaults import (
     TaskDefaults,
     list_overrides,
     require_config,
 )
+from quorate.node.admission.depth import MAX_DEPTH, encode_within_depth
 from quorate.node.admission.errors import ProblemError, forbidden, invalid_field, too_large
 from quorate.node.security.authorization import AccessDeniedError, Caller
 from quorate.scheduling.model import hlc
@@ -374,25 +374,21 @@ def _encode_args(
 
     A reference may name only a task in `after`, which has the ID of each dependency by its name.
     """
-    encoded = _encode(args)
-    # The number of opening brackets bounds the depth. On long strings, `replace` is many times as fast as `count`.
-    if len(encoded) - len(encoded.replace(b"[", b"").replace(b"{", b"")) > MAX_DEPTH:
-        check_depth(args, MAX_DEPTH, field)
-    if TAG_BYTES in encoded:
+    encoded = encode_within_depth(args, field)
+    if has_tags := has_marker(encoded, TAG_BYTES):
         check_argument_tags(args, field)
-    if RESULT_BYTES in encoded:
+    if has_marker(encoded, RESULT_BYTES):
         args = _resolve_result_refs(args, field, after)
         encoded = _encode(args)
-    if len(encoded) <= min(INLINE_BYTES, context.args_bytes) and TAG_BYTES not in encoded:
+    if len(encoded) <= min(INLINE_BYTES, context.args_bytes) and not has_tags:
         return encoded
     return _store_value(args, encoded, field, context.args_bytes, namespace, context.write_blob)
 
 
 def encode_signal(value: Any, limit_bytes: int, namespace: str = "", write_blob: BlobWriter | None = None) -> bytes:
     """Return the stored form of a signal's value. It has the limits of arguments, but no `$result` references."""
-    check_depth(value, MAX_DEPTH, "value")
-    encoded = _encode(value)
-    if TAG_BYTES in encoded:
+    encoded = encode_within_depth(value, "value")
+    if has_marker(encoded, TAG_BYTES):
         check_argument_tags({"value": value}, "")
     return _store_value(value, encoded, "value", limit_bytes, namespace, write_blob)
 

@@ -21,13 +21,13 @@ from quorate.api.kv import (
 from quorate.api.parameters import NamespaceQuery, NamespaceReadQuery, PrefixQuery
 from quorate.consensus.fsm.records.kv import KvRecord
 from quorate.consensus.protocol.commands import ChangeValue, Command
-from quorate.node.admission.decode import MAX_DEPTH, check_depth
+from quorate.node.admission.depth import encode_within_depth
 from quorate.node.admission.errors import ProblemError, bad_request, invalid_field, not_found, too_large
 from quorate.node.http.coordination.owners import authorize_session
 from quorate.node.http.parameters import decode_name_cursor, encode_name_cursor, fit_page, invalid_cursor
 from quorate.node.http.request import HttpRequest, make_idempotent
 from quorate.node.http.route import route
-from quorate.node.http.serialization import copy_fields, encode, format_hlc
+from quorate.node.http.serialization import copy_fields, format_hlc
 from quorate.node.http.service import HttpService
 from quorate.scheduling.model.effects import KEY_DESCRIPTION, KEY_PATTERN, DeleteValue, IncrementValue, PutValue
 from quorate.scheduling.model.types import MAX_TOKEN
@@ -129,8 +129,7 @@ def _normalize_value(body: bytes, limit: int) -> bytes:
         value: Any = msgspec.json.decode(body)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise bad_request(f"the body is not JSON: {error}", "value") from None
-    check_depth(value, MAX_DEPTH, "value")
-    encoded = encode(value)
+    encoded = encode_within_depth(value, "value")
     if len(encoded) > limit:
         detail = (
             f"the value is too large: got {len(encoded):,} bytes, expected at most {limit:,}; pass large "

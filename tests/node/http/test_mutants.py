@@ -52,7 +52,7 @@ def omit_field_name(patch: Patch) -> None:
 
 
 def accept_any_depth(patch: Patch) -> None:
-    patch.setattr("quorate.node.admission.tasks.check_depth", lambda *_: None)
+    patch.setattr("quorate.node.admission.depth.check_depth", lambda *_: None)
 
 
 def return_500_for_bad_input(patch: Patch) -> None:
