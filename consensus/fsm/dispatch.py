@@ -52,6 +52,7 @@ from quorate.consensus.protocol.commands import (
 )
 from quorate.consensus.protocol.commands.resources import Pause, SetNamespace
 from quorate.conversion.blobs import REFERENCE_MARKER
+from quorate.conversion.plain import has_marker
 
 
 def set_limits(store: Store, command: SetLimits) -> None:
@@ -66,7 +67,7 @@ def apply_op(store: Store, op: Op, command: Command) -> Applied:
     if store.peer_losses.records:
         leases.record_peer_activity(store, op.peer, op.incarnation)
     try:
-        if REFERENCE_MARKER not in op.command:
+        if not has_marker(op.command, REFERENCE_MARKER):
             return _apply(store, command)
         used = blobs.blobs_in(command)
         blobs.check_registered(store, used)

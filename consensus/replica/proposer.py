@@ -27,6 +27,7 @@ from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.replica.batch import ENTRY_BYTES, ENTRY_WORK, count_work
 from quorate.consensus.replica.ticker import NOW
 from quorate.conversion.blobs import REFERENCE_MARKER
+from quorate.conversion.plain import has_marker
 
 Reply = Callable[[Outcome, int], None]
 """A callback that receives a proposal's outcome and the log index at which it was observed (0 if there is none)."""
@@ -158,7 +159,7 @@ class Proposer:
                 advice = "upgrade all voters and run `quorate cluster level raise`"
                 reply(Refused("feature_level", f"this request needs feature level {error.level}; {advice}"), 0)
             return
-        if REFERENCE_MARKER in data:
+        if has_marker(data, REFERENCE_MARKER):
             propose = partial(self.propose_reserved if reserved else self.propose, command, deadline)
             if self.wait_for_blobs(command, deadline, propose, reply):
                 return

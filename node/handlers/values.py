@@ -89,7 +89,7 @@ class ValueStore:
         """Return the JSON data of a stored value, or raise `ValueLostError`."""
         if self.is_measured:
             decode = partial(self._measure, decode)
-        return blobs.unpack(stored, self._read, decode) if blobs.REFERENCE_MARKER in stored else decode(stored)
+        return blobs.unpack(stored, self._read, decode)
 
     def _measure(self, decode: Callable[[bytes], Any], text: bytes) -> Any:
         characters_bytes = len(text) if text.isascii() else 4 * len(text)  # One emoji widens its whole string.

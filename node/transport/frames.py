@@ -53,8 +53,10 @@ class FrameReader:
     def feed(self, data: bytes) -> list[bytes]:
         """Return the frames that `data` completes. After a WireError, the caller must close the connection."""
         buffer, frames, start = self._buffer, [], 0
-        buffer += data
-        with memoryview(buffer) as view:
+        if buffer:
+            buffer += data
+        # Most reads contain only whole frames, which are taken from the data without a copy to the buffer.
+        with memoryview(buffer or data) as view:
             while len(view) - start >= HEADER.size:
                 size, flag = HEADER.unpack_from(view, start)
                 if size > MAX_FRAME_BYTES or flag > _ZSTD:
@@ -64,7 +66,10 @@ class FrameReader:
                 payload = bytes(view[start + HEADER.size : end])
                 frames.append(_decompress(payload) if flag == _ZSTD else payload)
                 start = end
-        del buffer[:start]
+        if buffer:
+            del buffer[:start]
+        else:
+            buffer += data[start:]
         return frames
 
 

@@ -16,7 +16,7 @@ import msgspec
 from quorate.conversion.blobs import INLINE_BYTES, JOURNALED_INLINE_BYTES, find_blobs, holds_bytes, value_size
 from quorate.conversion.codec import Codec, list_parts, was_validated
 from quorate.conversion.converter import Argument, join_arguments, split_arguments
-from quorate.conversion.plain import ConversionError, convert_named, encode_json
+from quorate.conversion.plain import ConversionError, convert_named, encode_json, has_marker
 from quorate.conversion.references import is_reference, may_have_references
 from quorate.conversion.restoration import restoring
 from quorate.conversion.untyped import encode_or_keep, encode_untyped, untag_container
@@ -141,7 +141,7 @@ def _decode_arguments(
 ) -> Arguments:
     converter, references = handler.converter, None
     decode = converter.parse
-    if RESULT_MARKER in attempt.args:
+    if has_marker(attempt.args, RESULT_MARKER):
         # A result that the arguments do not use may be large, or even lost.
         results = attempt.results.items()
         used = {task: result for task, result in results if not find_blobs(result) or task.encode() in attempt.args}

@@ -50,6 +50,7 @@ from quorate.consensus.protocol.handler_rpc import (
 )
 from quorate.consensus.protocol.telemetry import LineLevel, Progress
 from quorate.conversion.blobs import REFERENCE_MARKER, find_blobs
+from quorate.conversion.plain import has_marker
 from quorate.node.disk.blobs import AttemptFiles, BlobDirectory
 from quorate.node.handlers.context import Context, current_or_none, set_current
 from quorate.node.handlers.registry import HandlerModuleError, HandlerRegistry
@@ -564,7 +565,7 @@ class AttemptRunner:
         if self._begin(active):
             channel.task = asyncio.current_task()
             attempt = context.assignment
-            if REFERENCE_MARKER in attempt.args or attempt.results or attempt.checkpoints:
+            if has_marker(attempt.args, REFERENCE_MARKER) or attempt.results or attempt.checkpoints:
                 await _prefetch(context, channel)
                 if reason := context.peek_stop_reason():
                     self.finish(AttemptFinished(slot, Returned(reason)), True)

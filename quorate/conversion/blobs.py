@@ -17,7 +17,7 @@ from typing import Any, Final
 import msgspec
 from xxhash import xxh3_64
 
-from quorate.conversion.plain import SCALARS, TAG, ConversionError, encode_json, get_tag
+from quorate.conversion.plain import SCALARS, TAG, ConversionError, encode_json, get_tag, has_marker
 
 INLINE_BYTES: Final = 64 * 1024
 """A larger value is stored as a blob."""
@@ -90,12 +90,16 @@ def is_intact(blob: BlobId, chunks: Iterable[bytes]) -> bool:
 
 def find_blobs(stored: bytes) -> list[BlobId]:
     """Return the ID in each reference of a stored value."""
+    if not has_marker(stored, REFERENCE_MARKER):
+        return []
     return [blob.decode() for _, blob in REFERENCE.findall(stored)]
 
 
 def value_size(stored: bytes) -> int:
     """Return the size of a stored value with each reference counted as its blob."""
-    return len(WHOLE_REFERENCE.sub(b"", stored)) + sum(map(size_of, find_blobs(stored)))
+    if not (blobs := find_blobs(stored)):
+        return len(stored)
+    return len(WHOLE_REFERENCE.sub(b"", stored)) + sum(map(size_of, blobs))
 
 
 def needs_blobs(data: Any) -> bool:
@@ -153,7 +157,8 @@ def holds_bytes(data: Any) -> bool:
 
 def unpack(stored: bytes, read: Callable[[BlobId], bytes], decode: Callable[[bytes], Any] = msgspec.json.decode) -> Any:
     """Decode a stored value, and replace its references with the content that `read` returns."""
-    blobs = set(find_blobs(stored))
+    if not (blobs := set(find_blobs(stored))):
+        return decode(stored)
 
     def expand(data: Any) -> Any:
         if type(data) is list:
@@ -171,4 +176,4 @@ def unpack(stored: bytes, read: Callable[[BlobId], bytes], decode: Callable[[byt
         except (msgspec.DecodeError, TypeError, ValueError) as error:
             raise ConversionError(f"a large value is not valid JSON: {error}") from None
 
-    return expand(decode(stored)) if blobs else decode(stored)
+    return expand(decode(stored))

@@ -22,6 +22,7 @@ from quorate.conversion.plain import (
     convert_items,
     encode_json,
     get_tag,
+    has_marker,
     round_numbers,
     to_plain,
 )
@@ -123,7 +124,9 @@ def encode_pairs(value: Any, encode_key: Callable[[Any], Any], encode_item: Call
 
 def decode_untyped(data: Any) -> Any:
     """Return the value that JSON data stands for, or raise `ConversionError` if it has a malformed tag."""
-    return data if type(data) in SCALARS or not (get_tag(data) or TAG_BYTES in encode_json(data)) else decode_tags(data)
+    if type(data) in SCALARS:
+        return data
+    return decode_tags(data) if get_tag(data) or has_marker(encode_json(data), TAG_BYTES) else data
 
 
 def decode_tags(data: Any) -> Any:

@@ -5,7 +5,8 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any, Final
 
-from quorate.conversion.blobs import REFERENCE, BlobId, identify, pack, size_of
+from quorate.conversion.blobs import REFERENCE, REFERENCE_MARKER, BlobId, identify, pack, size_of
+from quorate.conversion.plain import has_marker
 
 DOCUMENT_TAG: Final = b'{"$quorate":"document"'
 _NESTED_REQUESTS: Final = ("task", "on_failure", "partition", "compensate", "signal", "update")
@@ -39,7 +40,7 @@ def find_documents(stored: bytes) -> list[BlobId]:
 
 def add_links(stored: bytes) -> bytes:
     """Add the size and the download path to each reference in a stored value."""
-    if b'{"$quorate":"' not in stored:
+    if not has_marker(stored, REFERENCE_MARKER):
         return stored
     return _UNLINKED.sub(
         lambda found: b'%b,"size":%d,"url":"/v1/blobs/%b"' % (found[0], size_of(found[2].decode()), found[2]), stored

@@ -76,6 +76,7 @@ from quorate.consensus.protocol.commands.entry import SessionCommand
 from quorate.consensus.protocol.events import Event
 from quorate.consensus.protocol.levels import OLDEST
 from quorate.conversion.blobs import REFERENCE_MARKER
+from quorate.conversion.plain import has_marker
 from quorate.scheduling.model import ulid
 from quorate.scheduling.model.configs import TaskConfigRecord
 from quorate.scheduling.model.declaration import Declaration
@@ -517,7 +518,7 @@ class Store(Tables):
             self.keys.discard_hash(task)
         request_bytes = live_bytes_of(task) if task.options or task.labels else len(task.args)
         self.live_bytes += change * (request_bytes + published_bytes)
-        if task.options is not None or REFERENCE_MARKER in task.args:
+        if task.options is not None or has_marker(task.args, REFERENCE_MARKER):
             self.blob_index.count(task.id, all_arguments(task), change)
         if task.options is not None:
             self.throttle_index.adjust(task, change)

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from quorate.conversion.blobs import find_blobs, namespace_of, size_of
+from quorate.conversion.plain import has_marker
 from quorate.conversion.uploads import DOCUMENT_TAG, find_documents
 from quorate.node.admission.decode import count_tasks
 from quorate.node.admission.documents import CheckJob, ShrinkJob, StoredValue
@@ -59,7 +60,7 @@ def _has_many_items(body: bytes, tasks_max: int) -> bool:
 
 def may_have_blobs(request: HttpRequest, task: NewTask) -> bool:
     """Return False if `admit_task_blobs` certainly has nothing to do for a task."""
-    return bool(request.blobs) or task.options is not None or DOCUMENT_TAG in task.args
+    return bool(request.blobs) or task.options is not None or has_marker(task.args, DOCUMENT_TAG)
 
 
 async def admit_task_blobs(
