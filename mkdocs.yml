@@ -55,11 +55,16 @@ nav:
       - guide/index.md
       - Essentials:
           - guide/client.md
-          - guide/workflows.md
-          - guide/workflow-messages.md
           - guide/retries.md
           - guide/schedules.md
           - guide/workers.md
+      - Workflows:
+          - guide/workflows.md
+          - guide/workflow-errors.md
+          - guide/workflow-deploys.md
+          - guide/workflow-messages.md
+          - guide/workflow-limits.md
+          - guide/workflow-patterns.md
       - More about tasks:
           - guide/types.md
           - guide/large-values.md

@@ -32,6 +32,7 @@ REQUIREMENT_COUNTS = {"A": 9, "B": 15, "C": 13, "D": 4, "E": 13, "F": 19, "G": 1
 FEATURE_ROW = re.compile(r"^\| ([A-G]\d+) \| (.*) \| (.*) \| (.*) \| (.*) \|$", re.MULTILINE)
 SOURCE_REFERENCE = re.compile(rf"`((?:{'|'.join(DIRECTORIES)})/[\w./-]+)(?:::(\w+))?`")
 GUARANTEE = re.compile(r"^\d+\. .*(?:\n   .*)*", re.MULTILINE)
+SECTION_LINK = re.compile(r"\]\((?!https?://)([^)#]*)#([^)]+)\)")
 LINK = re.compile(r"\]\((?!https?://|#)([^)#]+)")
 COMMAND = re.compile(r"(?:^ *|`|\$ |bin/)quorate ([a-z][^`\n#|;&\"]*)", re.MULTILINE)
 PAGE_COMMAND = re.compile(r"\bquorate docs ([a-z][\w/#-]*)(?![\w/#{-])")
@@ -50,6 +51,12 @@ def read(name: str) -> str:
 def definitions(path: Path) -> set[str]:
     nodes = ast.walk(ast.parse(path.read_text("utf-8")))
     return {node.name for node in nodes if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef)}
+
+
+def has_section(page: Path, anchor: str) -> bool:
+    """Return whether a page has the anchor. Only `make docs` can check the anchors of a generated page."""
+    text = page.read_text("utf-8")
+    return bool(docs.GENERATED.search(text)) or anchor in docs.split_sections(text)
 
 
 def invalid_commands(text: str) -> Iterator[str]:
@@ -85,6 +92,10 @@ def test_document_references_exist(document: Path) -> None:
         if not (ROOT / name).exists() or (function and function not in definitions(ROOT / name)):
             missing.append(f"{name}::{function}")
     missing += [target for target in re.findall(r"`make ([\w-]+)", text) if f"\n{target}:" not in read("Makefile")]
+    for page, anchor in SECTION_LINK.findall(text):
+        target = document.parent / page if page else document
+        if target.exists() and not has_section(target, anchor):
+            missing.append(f"{page}#{anchor}")
     missing += invalid_commands(text)
     assert not missing, "\n".join(missing)
 

@@ -17,7 +17,7 @@ import pytest
 
 from quorate.testing import Cluster
 
-GUIDE = Path(__file__).parents[2] / "docs" / "guide" / "workflows.md"
+GUIDE = Path(__file__).parents[2] / "docs" / "guide" / "workflow-deploys.md"
 SPACING_S = 10
 POINTS = 10
 HOUR = 3_600

@@ -1,4 +1,4 @@
-"""Run the code blocks of the workflow guide, and check what its text says about them."""
+"""Run the code blocks of the workflow guides, and check what their text says about them."""
 
 import importlib
 import re
@@ -18,10 +18,12 @@ from quorate.platforms.launcher import QUORATE_COMMAND
 from quorate.testing import Cluster, ReplayError, save_journal
 from tests.live.processes import ROOT, LiveCluster
 
-PAGE = (ROOT / "docs/guide/workflows.md").read_text("utf-8")
+GUIDES = ("workflows", "workflow-errors", "workflow-deploys", "workflow-limits", "workflow-patterns")
+PAGE = "".join((ROOT / f"docs/guide/{name}.md").read_text("utf-8") for name in GUIDES)
 BLOCKS: list[str] = re.findall(r"^```python\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
 CRASH_TEST, REPLAY_TEST = [block for block in BLOCKS if "def test_" in block]
 DEFINITIONS = [block for block in BLOCKS if "@quorate." in block]
+(REFUND,) = [block for block in DEFINITIONS if "def refund(" in block]
 SCRIPTS = [block for block in BLOCKS if block not in (CRASH_TEST, REPLAY_TEST, *DEFINITIONS)]
 BANK = """
 booked, refused = [], set()
@@ -49,7 +51,7 @@ def app(cluster: Cluster, folder: Path, monkeypatch: pytest.MonkeyPatch) -> Iter
 
 
 def test_refund_takes_at_most_25_lines() -> None:
-    assert len([line for line in BLOCKS[0].splitlines() if line]) <= 25
+    assert len([line for line in REFUND.splitlines() if line]) <= 25
 
 
 @pytest.mark.parametrize("script", SCRIPTS, ids=lambda script: script.split()[0])
@@ -65,7 +67,7 @@ def test_crash_test_passes_only_with_the_idempotency_key(folder: Path) -> None:
         return subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
 
     assert (passed := run()).returncode == 0, passed.stdout
-    (folder / "refunds.py").write_text(BLOCKS[0].replace("quorate.current().call_id", "quorate.current().uuid()"))
+    (folder / "refunds.py").write_text(REFUND.replace("quorate.current().call_id", "quorate.current().uuid()"))
     assert "Crash point" in run().stdout
 
 
@@ -95,6 +97,13 @@ def test_either_side_can_win_the_race(app: Any) -> None:
 def test_error_has_its_original_class(cluster: Cluster, app: Any) -> None:
     app.bank.refused.add("pay")
     assert cluster.run(app.pay_or_postpone, "o-1") == "postponed"
+
+
+def test_failed_transfer_releases_the_money(cluster: Cluster, app: Any) -> None:
+    app.bank.refused.add("pay")
+    with pytest.raises(PermissionError):
+        cluster.run(app.transfer, "o-1", 100)
+    assert app.bank.booked == ["reserve", "release"]
 
 
 def test_cleanup_runs_once_after_a_cancellation(cluster: Cluster, app: Any) -> None:
@@ -144,11 +153,11 @@ def test_saved_journal_is_a_test(cluster: Cluster, app: Any, folder: Path, monke
 def test_commands_run_against_a_real_peer(
     folder: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    *checks, block, listings = re.findall(r"^```sh\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
+    block, listings, *checks, pattern = re.findall(r"^```sh\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
     with LiveCluster(folder, "a", "modules: [refunds]\n").running() as peer, quorate.Client(peer.url("a")) as client:
         monkeypatch.setenv("QUORATE_ENDPOINTS", peer.url("a"))
         task = ""
-        for line in (block + listings).splitlines():
+        for line in (block + pattern + listings).splitlines():
             task = next((task.id for task in client.tasks(handler="refunds.refund")), "")
             assert main(shlex.split(line.replace(" ID", f" {task}"), comments=True)[1:]) == 0, line
         assert "900" in capsys.readouterr().out
