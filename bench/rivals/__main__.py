@@ -1,6 +1,6 @@
 """The command line of the comparison. `make bench-rivals ARGS=--help` lists the options."""
 
-import itertools
+import functools
 import os
 import platform
 import re
@@ -14,21 +14,39 @@ from pathlib import Path
 import click
 
 from bench import probes
-from bench.rivals.publish import PublishError, check_publishable, load_json, publish, save_json
-from bench.rivals.results import ROWS, TASK_ROWS, TITLES, WORKFLOW_ROWS, Results
+from bench.rivals.contestant import INTERPRETER, ContestantError, start_contestant
+from bench.rivals.publish import PublishError, check_publishable, check_rounds, load_json, publish, save_json
+from bench.rivals.results import Results
+from bench.rivals.rounds import LONG_ROW_S, ROUNDS, measure_rows
+from bench.rivals.rows import OTHER, ROWS, TITLES
 from bench.rivals.table import format_table
-from bench.rivals.trial import Trial, TrialError, run_trial
 
 BENCH_DIRECTORY = Path(__file__).parents[1]
-RUNS = 3
+PRODUCTS = tuple(system for system in TITLES if system != OTHER)
 
 
 @click.command()
-@click.option("--quick", is_flag=True, help="Run once, with shorter workloads.")
-@click.option(
-    "--system", "systems", multiple=True, type=click.Choice(list(TITLES)), help="Measure only this system. Repeatable."
-)
 @click.option("--row", "rows", multiple=True, type=click.Choice(list(ROWS)), help="Measure only this row. Repeatable.")
+@click.option(
+    "--system", "systems", multiple=True, type=click.Choice(PRODUCTS), help="Measure only this system. Repeatable."
+)
+@click.option(
+    "--against",
+    "other_checkout",
+    type=click.Path(exists=True, file_okay=False, resolve_path=True, path_type=Path),
+    help=f"Compare with this checkout of Quorate, which needs {INTERPRETER}. Rivals run only if --system names them.",
+)
+@click.option(
+    "--rounds",
+    type=click.IntRange(min=1),
+    help=f"The number of rounds. Defaults to {ROUNDS}, or for rows with long bursts to about {LONG_ROW_S:g} seconds.",
+)
+@click.option(
+    "--scale",
+    type=click.FloatRange(min=0, min_open=True),
+    default=1.0,
+    help="Multiply the size of each burst, for example by 0.01 for a smoke test.",
+)
 @click.option(
     "-o", "--output", type=click.Path(dir_okay=False, path_type=Path), help="Also write the results to this JSON file."
 )
@@ -41,7 +59,7 @@ RUNS = 3
     "--publish",
     "should_publish",
     is_flag=True,
-    help="Update the measured rows in bench/README.md, its chart and its JSON file.",
+    help="Update the measured rows in both READMEs, the chart and the JSON file.",
 )
 @click.option(
     "--dir",
@@ -50,58 +68,64 @@ RUNS = 3
     default=BENCH_DIRECTORY,
     help="Directory for temporary data, on the disk under test. Defaults to bench/.",
 )
-def main(
+def main(  # noqa: PLR0913 - one parameter per option
     *,
-    quick: bool,
-    systems: tuple[str, ...],
     rows: tuple[str, ...],
+    systems: tuple[str, ...],
+    other_checkout: Path | None,
+    rounds: int | None,
+    scale: float,
     output: Path | None,
     load: Path | None,
     should_publish: bool,
     directory: Path,
 ) -> None:
-    """Compare three Quorate peers with Celery and Dramatiq on Redis, and with DBOS."""
+    """Compare Quorate with Celery and Dramatiq on Redis and with DBOS, or with another checkout of Quorate."""
     try:
         if load is not None:
             results = load_json(load)
         else:
-            systems_by_row = _select(systems or tuple(TITLES), rows or tuple(ROWS))
-            if should_publish:
-                check_publishable(systems_by_row, quick=quick)  # Fail before the measurement, which takes minutes.
-            results = _measure(systems_by_row, quick, directory)
+            systems_by_row = _select(rows or tuple(ROWS), systems, other_checkout)
+            if should_publish:  # Fail before the measurement, which takes minutes.
+                check_publishable(systems_by_row, scale)
+                for row in systems_by_row:
+                    check_rounds(row, rounds or ROUNDS)
+            results = _measure(systems_by_row, rounds, scale, directory, other_checkout)
         click.echo(format_table(results))
         if output is not None:
             save_json(results, output)
         if should_publish:
             publish(results, BENCH_DIRECTORY)
-    except (PublishError, TrialError) as error:
+    except (PublishError, ContestantError) as error:
         raise click.ClickException(str(error)) from error
 
 
-def _select(systems: tuple[str, ...], rows: tuple[str, ...]) -> dict[str, list[str]]:
-    """Return the selected systems of each selected row that has any."""
-    candidates = {row: [system for system in ROWS[row].systems if system in systems] for row in ROWS if row in rows}
+def _select(rows: tuple[str, ...], systems: tuple[str, ...], other_checkout: Path | None) -> dict[str, list[str]]:
+    """Return the selected systems of each selected row that has any. A row brings its baseline with it."""
+    selected = {*rows, *(ROWS[row].baseline for row in rows)}
+    if other_checkout is None:
+        systems, others = systems or PRODUCTS, []
+    elif (other_checkout / INTERPRETER).exists():
+        systems, others = ("quorate", *systems), [OTHER]
+    else:
+        raise click.ClickException(f"{other_checkout / INTERPRETER} does not exist; run `make venv` in that checkout")
+    candidates = {row: [system for system in ROWS[row].systems if system in systems] for row in ROWS if row in selected}
     if not any(candidates.values()):
         raise click.ClickException("the selected systems have none of the selected rows")
-    return {row: own_systems for row, own_systems in candidates.items() if own_systems}
+    return {row: own_systems + others for row, own_systems in candidates.items() if own_systems}
 
 
-def _measure(systems_by_row: dict[str, list[str]], quick: bool, directory: Path) -> Results:
-    os.sync()  # Writing back a fresh installation would slow down the first system.
-    systems = tuple(system for system in TITLES if any(system in selected for selected in systems_by_row.values()))
+def _measure(
+    systems_by_row: dict[str, list[str]], rounds: int | None, scale: float, directory: Path, other_checkout: Path | None
+) -> Results:
+    os.sync()  # Writing back a fresh installation would slow down the first rounds.
+    systems = tuple(system for system in PRODUCTS if any(system in selected for selected in systems_by_row.values()))
     environment = f"{_describe_machine(directory)}\n{_describe_software(systems)}"
-    samples: dict[str, dict[str, list[float]]] = {row: {} for row in systems_by_row}
-    runs = 1 if quick else RUNS
-    # Each group has servers of its own, so its values are the same whether or not the other group is selected.
-    groups = {"tasks": TASK_ROWS, "workflows": WORKFLOW_ROWS}
-    for group, run, system in itertools.product(groups, range(1, runs + 1), systems):
-        rows = tuple(row for row in groups[group] if system in systems_by_row.get(row, ()))
-        if not rows:
-            continue
-        click.echo(f"Run {run} of {runs}: {TITLES[system]}, {group}", err=True)
-        for row, value in run_trial(Trial(system, rows, quick), directory).items():
-            samples[row].setdefault(system, []).append(round(value, 4))
-    return Results(dict.fromkeys(samples, environment), quick, samples)
+    if "slow-disk" in systems_by_row and "celery" in systems and shutil.which("cc") is None:
+        raise click.ClickException("the row slow-disk needs a C compiler to delay the flushes of Redis; install `cc`")
+    start = functools.partial(start_contestant, scale=scale, parent=directory, other_checkout=other_checkout)
+    samples = measure_rows(systems_by_row, start, rounds, functools.partial(click.echo, err=True))
+    return Results(dict.fromkeys(samples, environment), samples, scale)
 
 
 def _describe_machine(directory: Path) -> str:

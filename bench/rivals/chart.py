@@ -7,7 +7,8 @@ from collections.abc import Iterator
 from html import escape
 
 from bench.measurement import format_number
-from bench.rivals.results import ROWS, TITLES, Results
+from bench.rivals.results import Results, compute_quartiles
+from bench.rivals.rows import ROWS, TITLES
 
 COLUMNS = 3
 MARGIN = 20
@@ -44,19 +45,19 @@ def draw_chart(results: Results) -> str:
         down, across = divmod(number, COLUMNS)
         elements.append(f'<g transform="translate({MARGIN + across * PANEL_WIDTH} {MARGIN + down * PANEL_HEIGHT})">')
         elements += [*_draw_panel(results, name), "</g>"]
-    footer = "Bars show the median and lines show the range of the runs. Each panel has its own scale."
+    footer = "Bars show the median and lines show the quartiles of the rounds. Each panel has its own scale."
     return "\n".join([*elements, _text(MARGIN, height - MARGIN, footer, "note"), "</svg>\n"])
 
 
 def _draw_panel(results: Results, name: str) -> Iterator[str]:
-    row, samples = ROWS[name], results.samples[name]
+    row = ROWS[name]
+    values = {system: compute_quartiles(samples) for system, samples in results.samples[name].items()}
     yield _text(0, 14, row.title.replace("`", ""), "title")
     yield _text(0, 32, f"{row.unit}, {row.better} is better", "note")
-    scale = BAR_WIDTH / (max(map(max, samples.values())) or 1)
-    for number, (system, values) in enumerate(samples.items()):
+    scale = BAR_WIDTH / (max(value.upper for value in values.values()) or 1)
+    for number, (system, (lower, median, upper)) in enumerate(values.items()):
         top = 42 + number * BAR_PITCH
-        median = results.median(name, system) or 0.0
-        low, high = (LABEL_WIDTH + value * scale for value in (min(values), max(values)))
+        low, high = (LABEL_WIDTH + value * scale for value in (lower, upper))
         yield _text(0, top + 13, TITLES[system], "label")
         yield f'<path class="axis" d="M{LABEL_WIDTH} {top - 3}v{BAR_PITCH}"/>'
         yield f'<path class="bar {system}" d="M{LABEL_WIDTH} {top}h{median * scale:.1f}v{BAR_HEIGHT}H{LABEL_WIDTH}z"/>'

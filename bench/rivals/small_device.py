@@ -24,7 +24,7 @@ SETTINGS = {"small_device": True}
 def main() -> None:
     with (
         tempfile.TemporaryDirectory() as directory,
-        start_celery(Path(directory)) as celery,
+        start_celery(Path(directory), "tasks") as celery,
         BenchCluster(Path(directory), modules=[quorate_app.__name__], settings=SETTINGS, peers=["a"]) as cluster,
         quorate.Client(cluster.urls) as client,
     ):

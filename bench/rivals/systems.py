@@ -5,6 +5,7 @@ The rivals are imported only when they start, so this module can be imported wit
 
 import os
 import signal
+import subprocess
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
@@ -13,15 +14,19 @@ from pathlib import Path
 from typing import Any
 
 import quorate
-from bench.cluster import LOG_TAIL_CHARS, READY_TIMEOUT_S, BenchCluster, wait_until
+from bench import slow_disk
+from bench.cluster import IDS, LOG_TAIL_CHARS, READY_TIMEOUT_S, BenchCluster, wait_until
 from bench.rivals import calls
 from bench.rivals.apps.work import REDIS_URL_VARIABLE
+from bench.rivals.rows import Setup
 from quorate.netsim.live.network.ports import free_ports
 from quorate.platforms.launcher import ProcessLauncher
 
 WORKER_PROCESSES = os.cpu_count() or 1
 """One per core, which is the default of both rivals. Quorate also adds workers up to the number of cores."""
 RESULT_TIMEOUT_MS = 120_000
+FLUSH_DELAY_S = 0.002
+"""The time that the setup `slow-disk` adds to each flush."""
 
 
 @dataclass(frozen=True)
@@ -69,10 +74,11 @@ class Engine:
 
 
 @contextmanager
-def start_quorate(directory: Path) -> Iterator[System]:
+def start_quorate(directory: Path, setup: Setup) -> Iterator[System]:
     from bench.rivals.apps import quorate_app as app
 
-    peers = BenchCluster(directory, (calls.__name__,), [app.__name__])
+    module = (slow_disk.__name__, str(FLUSH_DELAY_S)) if setup == "slow-disk" else (calls.__name__,)
+    peers = BenchCluster(directory, module, [app.__name__], peers=IDS[:1] if setup == "one-peer" else IDS)
     with peers as cluster, quorate.Client(cluster.urls) as client:
 
         def run_chain(length: int) -> object:
@@ -95,8 +101,8 @@ def start_quorate(directory: Path) -> Iterator[System]:
 
 
 @contextmanager
-def start_celery(directory: Path) -> Iterator[System]:
-    with _start_redis(directory) as servers:
+def start_celery(directory: Path, setup: Setup) -> Iterator[System]:
+    with _start_redis(directory, setup) as servers:
         import celery
 
         from bench.rivals.apps import celery_app as app
@@ -117,8 +123,8 @@ def start_celery(directory: Path) -> Iterator[System]:
 
 
 @contextmanager
-def start_dramatiq(directory: Path) -> Iterator[System]:
-    with _start_redis(directory) as servers:
+def start_dramatiq(directory: Path, setup: Setup) -> Iterator[System]:
+    with _start_redis(directory, setup) as servers:
         import dramatiq
 
         from bench.rivals.apps import dramatiq_app as app
@@ -187,7 +193,7 @@ def start_dbos(_directory: Path) -> Iterator[Engine]:
         )
 
 
-SYSTEMS: dict[str, Callable[[Path], AbstractContextManager[System]]] = {
+SYSTEMS: dict[str, Callable[[Path, Setup], AbstractContextManager[System]]] = {
     "quorate": start_quorate,
     "celery": start_celery,
     "dramatiq": start_dramatiq,
@@ -199,14 +205,15 @@ WORKFLOW_ENGINES: dict[str, Callable[[Path], AbstractContextManager[Engine]]] = 
 
 
 @contextmanager
-def _start_redis(directory: Path) -> Iterator[ProcessLauncher]:
+def _start_redis(directory: Path, setup: Setup) -> Iterator[ProcessLauncher]:
     """Start a Redis server that flushes every write, and yield the launcher so that the caller can add workers."""
     [port] = free_ports(1)
     os.environ[REDIS_URL_VARIABLE] = f"redis://127.0.0.1:{port}"
     options = ["--port", str(port), "--bind", "127.0.0.1", "--appendonly", "yes", "--appendfsync", "always"]
+    preload = {"LD_PRELOAD": str(_build_flush_delay(directory))} if setup == "slow-disk" else {}
     with ProcessLauncher(directory) as servers:
         try:
-            servers.start("redis", ["redis-server", *options], cwd=directory)
+            servers.start("redis", ["redis-server", *options], cwd=directory, env={**os.environ, **preload})
             _wait_until_ready(servers, "redis", lambda: "Ready to accept connections" in servers.read_log("redis"))
             yield servers
         finally:
@@ -214,6 +221,14 @@ def _start_redis(directory: Path) -> Iterator[ProcessLauncher]:
             for server in servers.values():
                 with suppress(ProcessLookupError):
                     os.killpg(server.pid, signal.SIGKILL)
+
+
+def _build_flush_delay(directory: Path) -> Path:
+    """Compile the library that delays the flushes of a program that is not written in Python."""
+    source, library = Path(slow_disk.__file__).with_suffix(".c"), directory / "slow_disk.so"
+    delay = f"-DDELAY_NS={round(FLUSH_DELAY_S * 1e9)}"
+    subprocess.run(["cc", "-shared", "-fPIC", "-O2", delay, "-o", library, source], check=True)
+    return library
 
 
 def _wait_until_ready(servers: ProcessLauncher, name: str, is_ready: Callable[[], bool]) -> None:

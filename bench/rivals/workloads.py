@@ -1,11 +1,15 @@
-"""The workloads, which are the same for every system. Each one checks the results of its tasks."""
+"""The workloads, which are the same for every system. Each one checks the results of its tasks.
+
+A workload runs one burst and returns its value. The sizes below are those of one burst.
+"""
 
 import cProfile
 import functools
+import itertools
 import os
 import statistics
 import time
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -16,40 +20,41 @@ from bench.cluster import READY_TIMEOUT_S, BenchCluster, wait_until
 from bench.probes import precise_cpu_s_of_tree, read_counters
 from bench.rivals.apps.work import sum_squares
 from bench.rivals.calls import TOGGLE, count_calls
+from bench.rivals.rows import IDLE_ROWS
 from bench.rivals.systems import Engine, System
 
 WARM_UP_TASKS = 20
 SETTLE_S = 2.0
 IDLE_S = 3.0
-LATENCY_S = 2.0
+LATENCY_CALLS = 50
 LOOP_TASKS = 600
 PIPELINE_TASKS = 3_000
 THREADS = 16
-THREAD_TASKS = 800
+THREAD_TASKS = 240
 COUNTED_TASKS = 200
 WORKFLOWS = 100
 WORKFLOW_STEPS = 10
-SINGLE_WORKFLOWS = 21
+SINGLE_WORKFLOWS = 5
 SLOW_STEPS = 2
 PARENT_WORKFLOWS = 50
-SIGNALLED_WORKFLOWS = 11
-QUICK_SIGNALLED_WORKFLOWS = 3
+SIGNALLED_WORKFLOWS = 10
+"""The number of workflows that are prepared together. Each burst signals one of them."""
 SIGNAL_VALUE = 1
 WAITING_TIMEOUT_S = 300.0
 WAITING_POLL_S = 0.5
 REJOIN_TASKS_PER_S = 100
 BULK_TASKS = 3_000
 CHAIN_LENGTH = 100
-CPU_TASKS = 300
+CPU_TASKS = 48
 ARGUMENT_TASKS = 400
 ARGUMENT_BYTES = 50_000
+OBJECT_TASKS = 100
+OBJECTS = 800
 LARGE_TASKS = 40
 LARGE_BYTES = 5_000_000
-REPEATS = 3
-REPEAT_S = 1.5
-"""A workload is not repeated once it has run for this long."""
-QUICK_DIVISOR = 4
-IDLE_ROWS = ("idle-writes", "idle-cpu", "idle-memory")
+BACKLOG_TASKS = 100_000
+BACKLOG_BATCH = 10_000
+PAUSED_QUEUE = "paused"
 
 
 class WrongResultError(Exception):
@@ -57,20 +62,38 @@ class WrongResultError(Exception):
 
 
 class Workloads:
-    """Measures one running task queue. With `quick`, the workloads are shorter and are not repeated."""
+    """Measures one running task queue. `scale` multiplies the number of tasks in a burst."""
 
-    def __init__(self, system: System, *, quick: bool) -> None:
+    def __init__(self, system: System, scale: float) -> None:
         self._system = system
-        self._divisor = QUICK_DIVISOR if quick else 1
-        self._repeats = 1 if quick else REPEATS
-        self._loop_per_s = functools.cache(self._measure_loop)
+        self._scale = scale
+        self._start_cpu_s = 0.0
+        self._threads = ThreadPoolExecutor(THREADS)
 
-    def measure(self, rows: Collection[str]) -> dict[str, float]:
-        """Return the value of each named row. The workloads always run in the same order."""
+    def warm_up(self) -> None:
         check_results(self._run_loop(self._system.noop, WARM_UP_TASKS), [1] * WARM_UP_TASKS)
-        values = {"start-cpu": sum(precise_cpu_s_of_tree(server.pid) for server in self._system.servers.values())}
-        if any(row in rows for row in IDLE_ROWS):
-            values |= self._measure_idle()
+        self._start_cpu_s = sum(precise_cpu_s_of_tree(server.pid) for server in self._system.servers.values())
+
+    def add_backlog(self) -> None:
+        """Submit ready tasks that cannot run. Half are in a paused queue, and no peer has the others' handler."""
+        count = _scaled(BACKLOG_TASKS, self._scale)
+        kinds: list[dict[str, Any]] = [
+            {"handler": "bench.noop", "queue": PAUSED_QUEUE},
+            {"handler": "bench.missing", "allow_unknown_handler": True},
+        ]
+        with quorate.Client(self._cluster.urls) as client:
+            client.pause("queue", f"default/{PAUSED_QUEUE}")
+            for first in range(0, count, BACKLOG_BATCH):
+                client.submit_many(itertools.islice(itertools.cycle(kinds), min(BACKLOG_BATCH, count - first)))
+            time.sleep(SETTLE_S)  # The snapshots that the submissions cause are not part of the first round.
+            if (ready := client.count(state="ready")) != count:
+                raise WrongResultError(f"{ready} tasks are ready, expected {count}")
+
+    def run_burst(self, workload: str) -> float:
+        if workload == "start-cpu":
+            return self._start_cpu_s
+        if workload in IDLE_ROWS:
+            return self._idle_values[workload]
         workloads: dict[str, Callable[[], float]] = {
             "latency": self._latency_ms,
             "loop": self._loop_per_s,
@@ -80,55 +103,55 @@ class Workloads:
             "chain": self._chain_s,
             "cpu": self._cpu_per_s,
             "arguments": self._arguments_per_s,
+            "objects": self._objects_per_s,
             "large": self._large_per_s,
+            "calls": lambda: self._calls_per_task(self._cluster),
+            "rejoin": lambda: _rejoin_s(self._cluster),
         }
-        values |= {row: workload() for row, workload in workloads.items() if row in rows}
-        if self._system.cluster is not None and "calls" in rows:
-            values["calls"] = self._calls_per_task(self._system.cluster)
-        if self._system.cluster is not None and "rejoin" in rows:
-            values["rejoin"] = _rejoin_s(self._system.cluster)
-        return {row: values[row] for row in rows}
+        # The system has been idle during the turns of the others, and Dramatiq's workers then poll only once a second.
+        check_results([self._system.run()], [1])
+        return workloads[workload]()
 
-    def _measure_idle(self) -> dict[str, float]:
+    @property
+    def _cluster(self) -> BenchCluster:
+        assert self._system.cluster is not None, "only Quorate has this row"
+        return self._system.cluster
+
+    @functools.cached_property
+    def _idle_values(self) -> dict[str, float]:
         roots = [server.pid for server in self._system.servers.values()]
         time.sleep(SETTLE_S)  # The delayed writes of the warm-up are not idle writes.
-        duration_s = IDLE_S / self._divisor
         cpu_s, written_bytes = sum(map(precise_cpu_s_of_tree, roots)), sum(read_counters(roots, "io", "write_bytes"))
-        time.sleep(duration_s)
+        time.sleep(IDLE_S)
         return {
-            "idle-writes": (sum(read_counters(roots, "io", "write_bytes")) - written_bytes) / 1e3 / duration_s,
-            "idle-cpu": (sum(map(precise_cpu_s_of_tree, roots)) - cpu_s) * 100 / duration_s,
+            "idle-writes": (sum(read_counters(roots, "io", "write_bytes")) - written_bytes) / 1e3 / IDLE_S,
+            "idle-cpu": (sum(map(precise_cpu_s_of_tree, roots)) - cpu_s) * 100 / IDLE_S,
             "idle-memory": sum(read_counters(roots, "smaps_rollup", "Pss")) * 1024 / 1e6,
         }
 
     def _latency_ms(self) -> float:
-        durations_s = []
-        until = time.monotonic() + LATENCY_S / self._divisor
-        while time.monotonic() < until:
-            durations_s.append(_time_s(lambda: self._run_loop(self._system.noop, 1), [1]))
-        return statistics.median(durations_s) * 1000
+        call = functools.partial(self._run_loop, self._system.noop, 1)
+        return 1000 * statistics.median(_time_s(call, [1]) for _ in range(_scaled(LATENCY_CALLS, self._scale)))
 
-    def _measure_loop(self) -> float:
-        count = LOOP_TASKS // self._divisor
-        return count / _median_s(lambda: self._run_loop(self._system.noop, count), [1] * count, self._repeats)
+    def _loop_per_s(self) -> float:
+        return self._tasks_per_s(LOOP_TASKS, lambda count: self._run_loop(self._system.noop, count))
 
     def _pipeline_per_s(self) -> float:
-        count, system = PIPELINE_TASKS // self._divisor, self._system
+        system = self._system
 
-        def run() -> list[object]:
+        def run(count: int) -> list[object]:
             with quorate.pipeline():
                 handles = [system.submit(system.noop, None) for _ in range(count)]
             return [system.result(handle) for handle in handles]
 
-        return count / _median_s(run, [1] * count, self._repeats)
+        return self._tasks_per_s(PIPELINE_TASKS, run)
 
     def _threads_per_s(self) -> float:
-        count, run = THREAD_TASKS // self._divisor, self._system.run
-        with ThreadPoolExecutor(THREADS) as threads:
-            check_results(list(threads.map(lambda _: run(), range(2 * THREADS))), [1] * 2 * THREADS)
-            return count / _median_s(
-                lambda: list(threads.map(lambda _: run(), range(count))), [1] * count, self._repeats
-            )
+        def run(count: int) -> list[object]:
+            return list(self._threads.map(lambda _: self._system.run(), range(count)))
+
+        check_results(run(2 * THREADS), [1] * 2 * THREADS)  # The threads start and connect.
+        return self._tasks_per_s(THREAD_TASKS, run)
 
     def _calls_per_task(self, cluster: BenchCluster) -> float:
         """Count the calls of the client and of the peers' event loops, but not those of the workers."""
@@ -149,31 +172,36 @@ class Workloads:
         return total / COUNTED_TASKS
 
     def _bulk_per_s(self) -> float:
-        count = BULK_TASKS // self._divisor
-        return count / _median_s(lambda: self._system.run_bulk(count), [1] * count, self._repeats)
+        return self._tasks_per_s(BULK_TASKS, self._system.run_bulk)
 
     def _chain_s(self) -> float:
-        return _median_s(lambda: [self._system.run_chain(CHAIN_LENGTH)], [1], self._repeats)
+        return _time_s(lambda: [self._system.run_chain(_scaled(CHAIN_LENGTH, self._scale))], [1])
 
     def _cpu_per_s(self) -> float:
-        count = CPU_TASKS // self._divisor
-        return count / _time_s(lambda: self._run_loop(self._system.cpu, count), [sum_squares()] * count)
+        return self._tasks_per_s(CPU_TASKS, lambda count: self._run_loop(self._system.cpu, count), sum_squares())
 
     def _arguments_per_s(self) -> float:
-        count = ARGUMENT_TASKS // self._divisor
         argument = os.urandom(ARGUMENT_BYTES // 2).hex()
-        return count / _time_s(lambda: self._run_loop(self._system.noop, count, argument), [1] * count)
+        return self._tasks_per_s(ARGUMENT_TASKS, lambda count: self._run_loop(self._system.noop, count, argument))
+
+    def _objects_per_s(self) -> float:
+        argument = [{"id": n, "name": f"item-{n:05}", "price": n + 0.99, "tags": ["a", "b"]} for n in range(OBJECTS)]
+        return self._tasks_per_s(OBJECT_TASKS, lambda count: self._run_loop(self._system.noop, count, argument))
 
     def _large_per_s(self) -> float:
         """Pass text, which every system accepts. The arguments differ, because Quorate stores equal ones only once."""
         text, system = os.urandom(LARGE_BYTES // 2).hex(), self._system
-        arguments = [f"{number}{text}" for number in range(LARGE_TASKS // self._divisor)]
+        arguments = [f"{number}{text}" for number in range(_scaled(LARGE_TASKS, self._scale))]
 
         def run() -> list[object]:
             handles = [system.submit(system.noop, argument) for argument in arguments]
             return [system.result(handle) for handle in handles]
 
         return len(arguments) / _time_s(run, [1] * len(arguments))
+
+    def _tasks_per_s(self, size: int, run: Callable[[int], Sequence[object]], result: object = 1) -> float:
+        count = _scaled(size, self._scale)
+        return count / _time_s(lambda: run(count), [result] * count)
 
     def _run_loop(self, task: Any, count: int, argument: object = None) -> list[object]:
         """Submit tasks one at a time, and then fetch their results one at a time."""
@@ -182,58 +210,64 @@ class Workloads:
 
 
 class WorkflowWorkloads:
-    """Measures one running workflow engine.
+    """Measures one running workflow engine. `scale` multiplies the number of workflows in a burst."""
 
-    With `quick`, the workloads take fewer samples. They keep their size, because their limits depend on it.
-    """
-
-    def __init__(self, engine: Engine, *, quick: bool) -> None:
+    def __init__(self, engine: Engine, scale: float) -> None:
         self._engine = engine
-        self._repeats = 1 if quick else REPEATS
-        self._signalled_workflows = QUICK_SIGNALLED_WORKFLOWS if quick else SIGNALLED_WORKFLOWS
+        self._scale = scale
+        self._waiting: dict[int, list[object]] = {}
+        """The handles of the workflows that wait for their signal, by their number of steps."""
 
-    def measure(self, rows: Collection[str]) -> dict[str, float]:
-        """Return the value of each named row. The workloads always run in the same order."""
+    def warm_up(self) -> None:
         check_results(self._run("steps", WORKFLOW_STEPS, WARM_UP_TASKS), [WORKFLOW_STEPS] * WARM_UP_TASKS)
         check_results(self._run("slow_steps", 1, 1) + self._run("children", 1, 1), [1, 1])
+
+    def run_burst(self, workload: str) -> float:
         workloads: dict[str, Callable[[], float]] = {
             "workflow": self._single_workflow_ms,
             "workflows": lambda: self._calls_per_s("steps", WORKFLOW_STEPS, WORKFLOWS),
             "async-200": lambda: self._duration_s("slow_steps", SLOW_STEPS, 200),
+            "async-2000": lambda: self._duration_s("slow_steps", SLOW_STEPS, 2_000),
             "children-10": lambda: self._calls_per_s("children", 10, PARENT_WORKFLOWS),
             "children-100": lambda: self._calls_per_s("children", 100, PARENT_WORKFLOWS),
             "signal-200": lambda: self._signal_ms(200),
             "signal-2000": lambda: self._signal_ms(2_000),
-            # This workload is last, so that the threads and memory that it leaves behind affect no other row.
-            "async-2000": lambda: self._duration_s("slow_steps", SLOW_STEPS, 2_000),
         }
-        return {row: workload() for row, workload in workloads.items() if row in rows}
+        check_results(self._run("steps", 1, 1), [1])  # The engine has been idle during the turns of the others.
+        return workloads[workload]()
 
     def _single_workflow_ms(self) -> float:
         run = functools.partial(self._run, "steps", WORKFLOW_STEPS, 1)
-        return 1000 * statistics.median(_time_s(run, [WORKFLOW_STEPS]) for _ in range(SINGLE_WORKFLOWS))
+        count = _scaled(SINGLE_WORKFLOWS, self._scale)
+        return 1000 * statistics.median(_time_s(run, [WORKFLOW_STEPS]) for _ in range(count))
 
-    def _calls_per_s(self, name: str, length: int, count: int) -> float:
-        return count * length / self._duration_s(name, length, count)
+    def _calls_per_s(self, name: str, length: int, size: int) -> float:
+        return _scaled(size, self._scale) * length / self._duration_s(name, length, size)
 
-    def _duration_s(self, name: str, length: int, count: int) -> float:
-        return _median_s(lambda: self._run(name, length, count), [length] * count, self._repeats)
+    def _duration_s(self, name: str, length: int, size: int) -> float:
+        count = _scaled(size, self._scale)
+        return _time_s(lambda: self._run(name, length, count), [length] * count)
 
     def _signal_ms(self, steps: int) -> float:
-        """Wait until all workflows wait for their signal, and then time each one from its signal to its result."""
+        """Time one waiting workflow from its signal to its result."""
+        if not self._waiting.get(steps):
+            self._waiting[steps] = self._start_waiting_workflows(steps)
+        handle = self._waiting[steps].pop(0)
+
+        def resume() -> list[object]:
+            self._engine.signal(handle, SIGNAL_VALUE)
+            return [self._engine.result(handle)]
+
+        return 1000 * _time_s(resume, [steps + SIGNAL_VALUE])
+
+    def _start_waiting_workflows(self, steps: int) -> list[object]:
         engine = self._engine
-        handles = [engine.submit("steps_then_signal", steps) for _ in range(self._signalled_workflows)]
+        handles = [engine.submit("steps_then_signal", steps) for _ in range(_scaled(SIGNALLED_WORKFLOWS, self._scale))]
         for handle in handles:
             is_waiting = functools.partial(engine.awaits_signal, handle)
             wait_until(is_waiting, WAITING_TIMEOUT_S, f"a workflow to finish {steps} steps", WAITING_POLL_S)
         time.sleep(SETTLE_S)  # The delayed writes of the steps are not part of the first sample.
-
-        def resume(handle: object) -> list[object]:
-            engine.signal(handle, SIGNAL_VALUE)
-            return [engine.result(handle)]
-
-        durations_s = [_time_s(functools.partial(resume, handle), [steps + SIGNAL_VALUE]) for handle in handles]
-        return 1000 * statistics.median(durations_s)
+        return handles
 
     def _run(self, name: str, length: int, count: int) -> list[object]:
         """Submit `count` workflows of `length` steps or children one at a time, and then fetch each result."""
@@ -260,11 +294,8 @@ def check_results(results: Sequence[object], expected: Sequence[object]) -> None
             raise WrongResultError(f"task {number} returned {result!r}, expected {wanted!r}")
 
 
-def _median_s(run: Callable[[], Sequence[object]], expected: Sequence[object], repeats: int) -> float:
-    durations_s: list[float] = []
-    while len(durations_s) < repeats and sum(durations_s) < REPEAT_S:
-        durations_s.append(_time_s(run, expected))
-    return statistics.median(durations_s)
+def _scaled(size: int, scale: float) -> int:
+    return max(1, round(size * scale))
 
 
 def _time_s(run: Callable[[], Sequence[object]], expected: Sequence[object]) -> float:

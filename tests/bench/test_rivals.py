@@ -1,8 +1,10 @@
-"""The workloads, ratios, verdicts and reports of the comparison with the rivals. No test starts a system."""
+"""The rounds, workloads, ratios, verdicts and reports of the comparison with the rivals."""
 
 import shutil
-from collections.abc import Iterable
-from dataclasses import dataclass
+import sys
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
 from pathlib import Path
 from xml.etree import ElementTree
 
@@ -11,35 +13,47 @@ import pytest
 from click.testing import CliRunner
 
 from bench.rivals import __main__ as cli
-from bench.rivals import workloads
-from bench.rivals.publish import load_json
-from bench.rivals.results import ROWS, TASK_ROWS, WORKFLOW_ROWS, Results, Target
+from bench.rivals import rounds, workloads
+from bench.rivals.contestant import CHECKOUT, INTERPRETER, ContestantError, start_contestant
+from bench.rivals.publish import BEGIN, END, load_json
+from bench.rivals.results import Results
+from bench.rivals.rounds import LONG_ROUNDS_MIN, ROUNDS, RunBurst, measure_rows
+from bench.rivals.rows import OTHER, ROWS, Setup, Target
 from bench.rivals.systems import Engine
 from bench.rivals.table import format_table
-from bench.rivals.trial import Trial
 from bench.rivals.workloads import WorkflowWorkloads, WrongResultError, check_results
+
+WORKFLOW_ROWS = [name for name, row in ROWS.items() if row.setup == "workflows"]
 
 
 def results_of(row: str, **samples: list[float]) -> Results:
-    return Results({row: "A test machine."}, False, {row: samples})
+    return Results({row: "A test machine."}, {row: samples})
 
 
-def full_results(rows: Iterable[str] = ROWS, *, quick: bool = False) -> Results:
-    samples = {row: {system: [0.0, 2.0, 3.0] for system in ROWS[row].systems} for row in rows}
-    return Results(dict.fromkeys(samples, "A test machine."), quick, samples)
+def full_results(rows: Iterable[str] = ROWS, *, scale: float = 1, count: int = ROUNDS) -> Results:
+    samples = {row: {system: [float(n) for n in range(count)] for system in ROWS[row].systems} for row in rows}
+    return Results(dict.fromkeys(samples, "A test machine."), samples, scale)
 
 
-def test_ratio_divides_medians() -> None:
-    assert results_of("latency", quorate=[2, 90, 3], celery=[1, 6, 7]).ratio("latency", Target(1, "celery")) == 0.5
+def read_cells(results: Results) -> list[str]:
+    """Return the cells of the table's first row, without its title."""
+    return [cell.strip() for cell in format_table(results).splitlines()[2].split("|")[2:-1]]
+
+
+def test_ratio_pairs_the_values_of_each_round() -> None:
+    """The medians are equal, but Quorate took half of Celery's time in most rounds."""
+    results = results_of("latency", quorate=[1, 2, 4, 8, 16], celery=[2, 4, 8, 16, 1])
+    assert results.ratio("latency", Target(1, "celery")) == (0.5, 0.5, 0.5)
 
 
 @pytest.mark.parametrize(
     ("row", "quorate", "verdict"),
     [
-        ("latency", 101, "missed"),
-        ("latency", 100, "met"),
+        ("latency", 96, "missed"),
+        ("latency", 95, "met"),
         ("latency", 70, "goal met"),
-        ("loop", 99, "missed"),
+        ("loop", 105, "missed"),
+        ("loop", 106, "met"),
         ("loop", 199, "met"),
         ("loop", 200, "goal met"),
         ("bulk", 1_399, "missed"),
@@ -73,22 +87,146 @@ def test_verdict_needs_the_systems_that_the_target_names() -> None:
 def test_row_with_baseline_is_judged_against_quorate_in_that_row(
     row: str, baseline: str, quorate: float, cells: list[str]
 ) -> None:
-    results = full_results([row, baseline])
+    results = full_results([row, baseline], count=1)
     results.samples[row]["quorate"], results.samples[baseline]["quorate"] = [quorate], [100]
-    assert [cell.strip() for cell in format_table(results).splitlines()[2].split("|")[-5:-1]] == cells
+    assert read_cells(results)[-4:] == cells
 
 
-def test_table_shows_median_range_ratios_targets_and_verdict() -> None:
-    table = format_table(results_of("loop", quorate=[500, 300, 400], celery=[200] * 3, dramatiq=[800] * 3))
-    assert [cell.strip() for cell in table.splitlines()[2].split("|")[2:-1]] == [
+def test_table_shows_medians_quartiles_rounds_ratios_targets_and_verdict() -> None:
+    assert read_cells(results_of("loop", quorate=[600, 200, 400], celery=[200] * 3, dramatiq=[1_000] * 3)) == [
         "400 (300–500)",
         "200 (200–200)",
-        "800 (800–800)",
-        "2.00x Celery, 0.50x Dramatiq",
-        "≥ 1x Celery",
+        "1,000 (1,000–1,000)",
+        "3",
+        "2.00x Celery (1.50–2.50), 0.40x Dramatiq (0.30–0.50)",
+        "≥ 1.05x Celery",
         "≥ 1x Dramatiq",
         "met",
     ]
+
+
+@pytest.mark.parametrize(
+    ("row", "ours", "theirs", "cell"),
+    [
+        ("latency", 109, 100, "1.09x"),
+        ("latency", 111, 100, "1.11x, more than 10% worse"),
+        ("loop", 111, 100, "1.11x"),
+        ("loop", 89, 100, "0.89x, more than 10% worse"),
+        ("idle-writes", 0, 0, "1.00x"),
+        ("idle-writes", 1, 0, "infx, more than 10% worse"),
+    ],
+)
+def test_table_marks_a_row_that_is_worse_than_in_the_other_checkout(
+    row: str, ours: float, theirs: float, cell: str
+) -> None:
+    assert read_cells(results_of(row, quorate=[ours], other=[theirs]))[-1] == cell
+
+
+@dataclass
+class FakeSystems:
+    """Records what the rounds ask of the systems. The value of a burst is its position among all bursts."""
+
+    running: set[tuple[str, Setup]] = field(default_factory=set)
+    starts: int = 0
+    bursts: list[tuple[str, Setup, str]] = field(default_factory=list)
+    running_by_workload: dict[str, set[tuple[str, Setup]]] = field(default_factory=dict)
+
+    @contextmanager
+    def start(self, system: str, setup: Setup, **_options: object) -> Iterator[RunBurst]:
+        def run_burst(workload: str) -> float:
+            assert (system, setup) in self.running
+            self.bursts.append((system, setup, workload))
+            self.running_by_workload[workload] = set(self.running)
+            return len(self.bursts) - 1
+
+        self.starts += 1
+        self.running.add((system, setup))
+        try:
+            yield run_burst
+        finally:
+            self.running.remove((system, setup))
+
+
+@pytest.fixture
+def systems(monkeypatch: pytest.MonkeyPatch) -> FakeSystems:
+    """The systems that the command starts."""
+    fakes = FakeSystems()
+    monkeypatch.setattr(cli, "start_contestant", fakes.start)
+    monkeypatch.setattr(cli, "_describe_machine", lambda _: "Another machine.")
+    monkeypatch.setattr(cli, "_describe_software", lambda _: "Other versions.")
+    monkeypatch.setattr("os.sync", lambda: None)
+    return fakes
+
+
+def test_row_and_its_baseline_take_shuffled_turns_in_the_same_rounds(systems: FakeSystems) -> None:
+    selection = {"latency": ["quorate", "celery"], "loop": ["quorate"], "backlog": ["quorate"]}
+    samples = measure_rows(selection, systems.start, None, lambda _: None)
+
+    series = [*samples["latency"].values(), samples["backlog"]["quorate"]]
+    assert [[position // 3 for position in values] for values in series] == [list(range(ROUNDS))] * 3
+    assert len({tuple(systems.bursts[first : first + 3]) for first in range(0, 3 * ROUNDS, 3)}) > 1
+
+
+def test_system_runs_from_its_first_row_to_its_last_and_idle_rows_come_first(systems: FakeSystems) -> None:
+    selection = {"one-peer": ["quorate"], "loop": ["celery"], "calls": ["quorate"], "idle-cpu": ["quorate"]}
+    measure_rows(selection, systems.start, 2, lambda _: None)
+
+    assert list(systems.running_by_workload.items()) == [
+        ("idle-cpu", {("quorate", "tasks")}),
+        ("latency", {("quorate", "tasks"), ("quorate", "one-peer")}),
+        ("loop", {("quorate", "tasks"), ("celery", "tasks")}),
+        ("calls", {("quorate", "tasks")}),
+    ]
+    assert (systems.starts, systems.running) == (3, set())
+
+
+@pytest.mark.parametrize(("requested", "expected"), [(None, [ROUNDS, LONG_ROUNDS_MIN, 1]), (7, [7, 7, 1])])
+def test_only_a_row_with_long_bursts_ends_early_and_only_by_default(
+    systems: FakeSystems, monkeypatch: pytest.MonkeyPatch, requested: int | None, expected: list[int]
+) -> None:
+    monkeypatch.setattr(rounds, "LONG_ROW_S", 0)
+    selection = {"loop": ["quorate"], "bulk": ["quorate"], "calls": ["quorate"]}
+    samples = measure_rows(selection, systems.start, requested, lambda _: None)
+    assert [len(samples[row]["quorate"]) for row in selection] == expected
+
+
+@pytest.fixture
+def other_checkout(tmp_path: Path) -> Path:
+    """A checkout with this interpreter, whose `quorate` package only reports that it was imported."""
+    (tmp_path / "other/quorate").mkdir(parents=True)
+    (tmp_path / "other/quorate/__init__.py").write_text(
+        "import bench, os\nraise SystemExit(f'the other checkout runs {os.path.realpath(bench.__path__[0])}')"
+    )
+    interpreter = tmp_path / "other" / INTERPRETER
+    interpreter.parent.mkdir(parents=True)
+    interpreter.write_text(f'#!/bin/sh\necho the other interpreter\nexec "{sys.executable}" "$@"\n')
+    interpreter.chmod(0o755)
+    return tmp_path / "other"
+
+
+def test_other_checkout_replaces_the_rivals_and_a_row_brings_its_baseline(
+    systems: FakeSystems, other_checkout: Path
+) -> None:
+    assert CliRunner().invoke(cli.main, ["--row=backlog", f"--against={other_checkout}"]).exit_code == 0
+    assert systems.running_by_workload == {
+        "latency": {("quorate", "tasks"), (OTHER, "tasks"), ("quorate", "backlog"), (OTHER, "backlog")}
+    }
+
+
+def test_other_checkout_runs_its_own_code_with_these_workloads(other_checkout: Path, tmp_path: Path) -> None:
+    with (
+        pytest.raises(ContestantError) as raised,
+        start_contestant(OTHER, "tasks", scale=1, parent=tmp_path, other_checkout=other_checkout),
+    ):
+        pass
+    assert f"the other interpreter\nthe other checkout runs {CHECKOUT.resolve() / 'bench'}" in str(raised.value)
+
+
+@pytest.mark.slow
+def test_contestant_answers_each_burst_and_removes_its_data(tmp_path: Path) -> None:
+    with start_contestant("quorate", "one-peer", scale=0.01, parent=tmp_path, other_checkout=None) as run_burst:
+        assert min(run_burst("latency"), run_burst("objects")) > 0
+    assert list(tmp_path.iterdir()) == []
 
 
 @pytest.mark.parametrize("results", [[1], [1, None], [1, 1, 1]])
@@ -132,13 +270,15 @@ def engine(submitted: list[FakeWorkflow], monkeypatch: pytest.MonkeyPatch) -> En
 
 
 def test_every_workflow_row_is_measured_and_signals_follow_the_waits(engine: Engine) -> None:
-    assert set(WorkflowWorkloads(engine, quick=False).measure(WORKFLOW_ROWS)) == set(WORKFLOW_ROWS)
+    measured = WorkflowWorkloads(engine, 1)
+    bursts = [*WORKFLOW_ROWS, *["signal-200", "signal-2000"] * ROUNDS]
+    assert all(measured.run_burst(row) > 0 for row in bursts)
 
 
 def test_lost_signal_fails_the_run(engine: Engine) -> None:
     never_waits = Engine(engine.submit, engine.result, lambda _: True, engine.signal)
     with pytest.raises(WrongResultError):
-        WorkflowWorkloads(never_waits, quick=False).measure(["signal-200"])
+        WorkflowWorkloads(never_waits, 1).run_burst("signal-200")
 
 
 @pytest.mark.parametrize(
@@ -148,23 +288,24 @@ def test_lost_signal_fails_the_run(engine: Engine) -> None:
         ("async-2000", "slow_steps", 2, 2_000),
         ("children-10", "children", 10, 50),
         ("children-100", "children", 100, 50),
-        ("signal-200", "steps_then_signal", 200, 3),
-        ("signal-2000", "steps_then_signal", 2_000, 3),
+        ("signal-200", "steps_then_signal", 200, 10),
+        ("signal-2000", "steps_then_signal", 2_000, 10),
     ],
 )
-def test_quick_workflow_row_keeps_the_size_in_its_title(
+def test_workflow_row_has_the_size_in_its_title(
     engine: Engine, submitted: list[FakeWorkflow], row: str, name: str, length: int, count: int
 ) -> None:
-    WorkflowWorkloads(engine, quick=True).measure([row])
+    WorkflowWorkloads(engine, 1).run_burst(row)
     assert [(workflow.name, workflow.length) for workflow in submitted].count((name, length)) == count
 
 
 @pytest.fixture
 def bench_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    shutil.copy(cli.BENCH_DIRECTORY / "README.md", tmp_path)
-    shutil.copy(cli.BENCH_DIRECTORY / "results.json", tmp_path)
-    monkeypatch.setattr(cli, "BENCH_DIRECTORY", tmp_path)
-    return tmp_path
+    (tmp_path / "bench").mkdir()
+    for name in ("README.md", "bench/README.md", "bench/results.json"):
+        shutil.copy(CHECKOUT / name, tmp_path / name)
+    monkeypatch.setattr(cli, "BENCH_DIRECTORY", tmp_path / "bench")
+    return tmp_path / "bench"
 
 
 def publish(results: Results, directory: Path) -> int:
@@ -182,55 +323,62 @@ def test_publishing_replaces_the_table_and_keeps_the_rest_of_the_readme(bench_di
     assert len(chart.findall(".//*[@class='bar quorate']")) == len(ROWS)
 
 
-@pytest.fixture
-def trials(monkeypatch: pytest.MonkeyPatch) -> list[Trial]:
-    """The trials that the command requests. Each one gives 7 for every row."""
-    requested: list[Trial] = []
+def test_publishing_writes_five_rows_to_the_readme_of_the_project(bench_directory: Path) -> None:
+    results, readme = full_results(), bench_directory.parent / "README.md"
+    values = {"quorate": [2.0] * ROUNDS, "celery": [3.0] * ROUNDS, "dramatiq": [4.0] * ROUNDS, "dbos": [1.0] * ROUNDS}
+    for samples in results.samples.values():
+        samples |= {system: values[system] for system in samples}
+    before = readme.read_text("utf-8")
+    assert publish(results, bench_directory) == 0
 
-    def run_trial(trial: Trial, _directory: Path) -> dict[str, float]:
-        requested.append(trial)
-        return dict.fromkeys(trial.rows, 7.0)
+    table = """
+| Work | Quorate | Celery | Dramatiq | DBOS |
+|---|---:|---:|---:|---:|
+| `submit(f).result()`, p50 | **2 ms** | 3 ms | 4 ms | |
+| 50 KB arguments | 2/s | 3/s | **4/s** | |
+| Bulk submission | 2/s | 3/s | **4/s** | |
+| 100 workflows of ten steps | **2 steps/s** | | | 1 steps/s |
+| Idle memory (PSS) | **2 MB** | 3 MB | 4 MB | |
+"""
+    assert readme.read_text("utf-8") == f"{before.partition(BEGIN)[0]}{BEGIN}\n{table}\n{END}{before.partition(END)[2]}"
 
-    monkeypatch.setattr(cli, "run_trial", run_trial)
-    monkeypatch.setattr(cli, "_describe_machine", lambda _: "Another machine.")
-    monkeypatch.setattr(cli, "_describe_software", lambda _: "Other versions.")
-    monkeypatch.setattr("os.sync", lambda: None)
-    return requested
 
-
-def test_publishing_workflow_rows_keeps_the_task_rows_and_their_environment(
-    bench_directory: Path, trials: list[Trial]
+def test_publishing_some_rows_keeps_the_others_and_their_environment(
+    bench_directory: Path, systems: FakeSystems
 ) -> None:
     assert publish(full_results(), bench_directory) == 0
-    assert CliRunner().invoke(cli.main, ["--publish", *(f"--row={row}" for row in WORKFLOW_ROWS)]).exit_code == 0
+    assert CliRunner().invoke(cli.main, ["--publish", "--row=workflow"]).exit_code == 0
 
-    assert trials == [Trial("quorate", WORKFLOW_ROWS, False), Trial("dbos", WORKFLOW_ROWS, False)] * cli.RUNS
+    assert set(systems.bursts) == {("quorate", "workflows", "workflow"), ("dbos", "workflows", "workflow")}
     published = load_json(bench_directory / "results.json")
     assert list(published.samples) == list(ROWS)
-    assert {row: published.samples[row] for row in TASK_ROWS} == full_results(TASK_ROWS).samples
-    assert {published.median(row, "dbos") for row in WORKFLOW_ROWS} == {7}
+    assert [row for row in ROWS if published.samples[row] != full_results().samples[row]] == ["workflow"]
     readme = (bench_directory / "README.md").read_text("utf-8")
     assert format_table(published) in readme
     assert "`idle-memory`:\nA test machine." in readme
-    assert "`children-100`:\nAnother machine." in readme
+    assert "`workflow`:\nAnother machine." in readme
 
 
-def test_task_rows_and_workflow_rows_have_separate_trials(trials: list[Trial]) -> None:
-    assert CliRunner().invoke(cli.main, ["--quick", "--system=quorate"]).exit_code == 0
-    assert [trial.rows for trial in trials] == [TASK_ROWS, WORKFLOW_ROWS]
-
-
-def test_run_that_cannot_be_published_is_rejected_before_it_starts(bench_directory: Path, trials: list[Trial]) -> None:
-    result = CliRunner().invoke(cli.main, ["--publish", "--row=async-200", "--system=quorate"])
-    assert (result.exit_code, trials) == (1, [])
-    assert "add --system dbos" in result.output
+@pytest.mark.usefixtures("bench_directory")
+@pytest.mark.parametrize(
+    ("option", "advice"),
+    [("--system=quorate", "add --system dbos"), ("--rounds=19", "omit --rounds"), ("--scale=0.5", "omit --scale")],
+)
+def test_run_that_cannot_be_published_is_rejected_before_it_starts(
+    systems: FakeSystems, option: str, advice: str
+) -> None:
+    result = CliRunner().invoke(cli.main, ["--publish", "--row=workflow", option])
+    assert (result.exit_code, systems.starts) == (1, 0)
+    assert advice in result.output
 
 
 @pytest.mark.parametrize(
     "results",
     [
-        full_results(quick=True),
-        results_of("bulk", quorate=[1]),
+        full_results(scale=0.5),
+        full_results(count=ROUNDS - 1),
+        results_of("bulk", quorate=[1] * ROUNDS),
+        results_of("calls", quorate=[1], other=[1]),
         full_results(["signal-2000"]),
         full_results(["children-10"]),
     ],
