@@ -81,13 +81,14 @@ class Workloads:
             {"handler": "bench.noop", "queue": PAUSED_QUEUE},
             {"handler": "bench.missing", "allow_unknown_handler": True},
         ]
-        with quorate.Client(self._cluster.urls) as client:
+        samples: list[quorate.Handle[Any]] = []
+        with quorate.Client(self._cluster.urls, timeout=WAITING_TIMEOUT_S) as client:
             client.pause("queue", f"default/{PAUSED_QUEUE}")
             for first in range(0, count, BACKLOG_BATCH):
-                client.submit_many(itertools.islice(itertools.cycle(kinds), min(BACKLOG_BATCH, count - first)))
+                batch = itertools.islice(itertools.cycle(kinds), min(BACKLOG_BATCH, count - first))
+                samples += client.submit_many(batch)[: len(kinds)]
             time.sleep(SETTLE_S)  # The snapshots that the submissions cause are not part of the first round.
-            if (ready := client.count(state="ready")) != count:
-                raise WrongResultError(f"{ready} tasks are ready, expected {count}")
+            check_results([handle.info().state for handle in samples], ["ready"] * len(samples))
 
     def run_burst(self, workload: str) -> float:
         if workload == "start-cpu":
