@@ -66,6 +66,25 @@ R_co = TypeVar("R_co", covariant=True)
 RESERVED_PREFIX = "builtin."
 WRAPPER_ADVICE = "; if a decorator supplies it, give the parameter a default or set the wrapper's `__signature__`"
 
+_CELERY_METHODS = {
+    "delay": "`.submit(...)`",
+    "delay_on_commit": "`.submit(...)`, which commits with Django's transaction",
+    "apply_async": "`.options(...).submit(...)`",
+    **dict.fromkeys(("s", "si", "signature"), "`.request(...)`, or pass a handle to `.submit(...)`"),
+}
+_CELERY_OPTIONS = {
+    "bind": "`quorate.current()` inside the function, and remove its `self` parameter",
+    "countdown": "`.options(delay=...)`",
+    "eta": "`.options(not_before=...)`",
+    **dict.fromkeys(("autoretry_for", "max_retries"), "`retry=quorate.Retry(on=..., max=...)`"),
+    **dict.fromkeys(("time_limit", "soft_time_limit"), "`timeout`"),
+}
+
+
+def _suggest_replacement(name: str, replacements: Mapping[str, str]) -> str:
+    """Return the end of an error message about a name that Celery has, or "" for any other name."""
+    return f"; instead of Celery's `{name}`, use {replacements[name]}" if name in replacements else ""
+
 
 class ConfiguredTask(Generic[P, R_co]):
     """A handler combined with task options, as returned by `charge.options(priority=5)`."""
@@ -83,6 +102,12 @@ class ConfiguredTask(Generic[P, R_co]):
             return cast(R_co, body.call(self.handler, self.request(*args, **kwargs), is_step=False))
         return cast(R_co, self.handler.function(*args, **kwargs))
 
+    if not TYPE_CHECKING:  # A type checker would accept every attribute.
+
+        def __getattr__(self, name: str) -> Any:
+            advice = _suggest_replacement(name, _CELERY_METHODS)
+            raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}{advice}")
+
     def options(self, **options: Unpack[TaskOptions]) -> "ConfiguredTask[P, R_co]":
         """Override task options.
 
@@ -97,7 +122,8 @@ class ConfiguredTask(Generic[P, R_co]):
         """
         if unknown := options.keys() - TaskOptions.__optional_keys__:
             known = ", ".join(sorted(TaskOptions.__optional_keys__))
-            raise TypeError(f"a task has no option {min(unknown)!r}; the options are {known}")
+            advice = _suggest_replacement(min(unknown), _CELERY_OPTIONS) or f"; the options are {known}"
+            raise TypeError(f"a task has no option {min(unknown)!r}{advice}")
         return ConfiguredTask(self.handler, self._options | options)
 
     @overload
@@ -531,6 +557,7 @@ def declare_handler(
     for field, value in given.items():
         if field not in HandlerOptions.__optional_keys__:
             advice = "; it describes one call, so pass it to `.options()`" * (field in TaskOptions.__optional_keys__)
+            advice = advice or _suggest_replacement(field, _CELERY_OPTIONS)
             raise TypeError(f"@quorate.{decorator} has no option {field!r}{advice}")
         if field in _OPTION_TYPES:
             _require_type(field, value, *_OPTION_TYPES[field])
