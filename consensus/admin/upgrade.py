@@ -6,6 +6,7 @@ Invariants:
   that does not support the level is not promoted to voter.
 - A peer that does not support the cluster's level is rejected at the handshake. If a peer applies a log entry that
   raises the level beyond what it supports, it applies no further entries.
+- Peers that have a minor release between them reject each other, because only adjacent releases are tested together.
 - A command that needs a higher level waits if the level is about to rise or is not known yet, as in a new cluster or
   after a restart. Otherwise it is rejected.
 """
@@ -17,6 +18,7 @@ from math import inf
 from msgspec import structs
 
 from quorate.consensus.execution.proctor import Proctor
+from quorate.consensus.fsm.resources.builds import skips_release
 from quorate.consensus.protocol.commands import RaiseLevel, Refused
 from quorate.consensus.protocol.levels import OLDEST
 from quorate.consensus.protocol.messages import Hello
@@ -64,6 +66,12 @@ class UpgradeManager(WaitList):
 
     def check_hello(self, hello: Hello) -> str | None:
         """Return the reason to reject a connection if either side is too old or too new for the cluster."""
+        settings = self._replica.settings
+        if skips_release(hello.build, settings.build):
+            return (
+                f"Quorate {hello.build} on {hello.peer} and {settings.build} on {settings.me} are more than one minor "
+                "release apart; upgrade one minor release at a time, or stop all peers and upgrade them together"
+            )
         level = max(hello.level, self._level())
         reason = _incompatibility(hello.peer, hello.levels, level) or self._own_incompatibility(level)
         if reason is None:

@@ -56,8 +56,9 @@ def read_version(tree: Path) -> str:
 
 
 def next_version(steps: int = 1) -> str:
-    """Return a minor version after that of the checkout."""
-    major, minor, *_ = read_version(ROOT).split(".")
+    """Return a minor version after that of the previous release, or of the checkout if there is no release."""
+    tag = find_release_tag(ROOT)
+    major, minor, *_ = (read_version(ROOT) if tag is None else tag[1:]).split(".")
     return f"{major}.{int(minor) + steps}.0"
 
 

@@ -28,6 +28,15 @@ def record_build(store: Store, peer: str, build: str) -> None:
 
 def rank_build(build: str, history: Sequence[str]) -> tuple[list[int], int]:
     """Return a key that sorts builds from old to new: by release number, then by when the cluster first ran them."""
+    return _parse_release(build), history.index(build) if build in history else len(history)
+
+
+def skips_release(build: str, other: str) -> bool:
+    """Return whether two builds of one major version have a minor release between them."""
+    first, second = _parse_release(build), _parse_release(other)
+    return min(len(first), len(second)) > 1 and first[0] == second[0] and abs(first[1] - second[1]) > 1
+
+
+def _parse_release(build: str) -> list[int]:
     release = _RELEASE.match(build)
-    numbers = [int(part) for part in release[0].split(".")] if release else []
-    return numbers, history.index(build) if build in history else len(history)
+    return [int(part) for part in release[0].split(".")] if release else []

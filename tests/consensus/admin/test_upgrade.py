@@ -25,8 +25,12 @@ class FakeLeader:
     software supports.
     """
 
-    def __init__(self, level: int = 1, levels: tuple[int, int] = (1, 2), *, automatic: bool = True) -> None:
-        settings = PeerSettings(me="a", voters=VOTERS, cluster="t", levels=levels, auto_raise_level=automatic)
+    def __init__(
+        self, level: int = 1, levels: tuple[int, int] = (1, 2), *, automatic: bool = True, build: str = ""
+    ) -> None:
+        settings = PeerSettings(
+            me="a", voters=VOTERS, cluster="t", levels=levels, auto_raise_level=automatic, build=build
+        )
         self.connected: list[str] = []
         self.proposed: list[Command] = []
         self.can_campaign = True
@@ -157,3 +161,14 @@ def test_peer_stops_applying_log_when_cluster_moves_to_feature_level_it_does_not
         leader.upgrades.step(1.0)
         assert [leader.upgrades.supports_cluster_level, leader.can_campaign] == [level == 1] * 2
     assert "on a is too old" in leader.upgrades.describe()
+
+
+@pytest.mark.parametrize(
+    ("build", "is_rejected"),
+    [("0.7.9+b", True), ("0.8.0+b", False), ("0.9.5+b", False), ("0.10.3+b", False), ("0.11.0rc1+b", True)],
+)
+def test_handshake_rejects_a_rolling_upgrade_that_skips_a_minor_release(build: str, is_rejected: bool) -> None:
+    upgrades = FakeLeader(build="0.9.1+a").upgrades
+    reason = upgrades.check_hello(Hello(1, "t", "f", "b", "disk", 1, {}, 0, build=build))
+    assert (f"{build} on b and 0.9.1+a on a are more than one minor release apart" in (reason or "")) is is_rejected
+    assert ("b" in upgrades.peer_levels) is not is_rejected
