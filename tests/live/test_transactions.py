@@ -123,6 +123,91 @@ asyncio.run(main())
     run_program(site, SQLALCHEMY + program)
 
 
+WAITS_WITH_DJANGO = """
+from asgiref.sync import async_to_sync
+handle = echo.submit(1)
+with transaction.atomic():
+    report(lambda: handle.result(5))
+    report(lambda: async_to_sync(echo.ahandle(handle.id).result)(5))
+"""
+WAITS_WITH_SQLALCHEMY = """
+from concurrent.futures import ThreadPoolExecutor
+from sqlalchemy.orm import Session
+write = submissions.table.delete().where(submissions.table.c.id == "")
+with engine.connect() as connection:
+    handle = submissions.submit(connection, echo, 1)
+    connection.commit()
+    connection.execute(write)
+    report(lambda: handle.result(5))
+with Session(engine) as session:
+    session.execute(write)
+    report(lambda: echo.handle(handle.id).result(5))
+    ThreadPoolExecutor().submit(report, lambda: handle.result(0.01)).result()
+    session.commit()
+    session.execute(submissions.table.select()).all()
+    report(lambda: handle.result(0.01))
+"""
+WAITS_WITH_ASYNC_SQLALCHEMY = """
+async def main():
+    engine = create_async_engine("sqlite+aiosqlite:///alchemy.sqlite3")
+    async with AsyncSession(engine) as session:
+        handle = await submissions.asubmit(session, echo, 1)
+        await session.commit()
+        unrelated = asyncio.create_task(handle.result(0.5))
+        await session.execute(submissions.table.delete().where(submissions.table.c.id == ""))
+        errors = await asyncio.gather(handle.result(5), unrelated, return_exceptions=True)
+        print(*[type(error).__name__ for error in errors], flush=True)
+    await engine.dispose()
+
+asyncio.run(main())
+"""
+REPORT = """
+def report(wait):
+    try:
+        wait()
+    except (RuntimeError, TimeoutError) as error:
+        print(type(error).__name__, flush=True)
+"""
+
+
+@pytest.mark.parametrize(
+    ("program", "errors"),
+    [
+        (DJANGO + WAITS_WITH_DJANGO, ["RuntimeError"] * 2),
+        (SQLALCHEMY + WAITS_WITH_SQLALCHEMY, ["RuntimeError"] * 2 + ["TimeoutError"] * 2),
+        (SQLALCHEMY + WAITS_WITH_ASYNC_SQLALCHEMY, ["RuntimeError", "TimeoutError"]),
+    ],
+    ids=["django", "sqlalchemy", "async-sqlalchemy"],
+)
+def test_wait_fails_at_once_if_the_callers_transaction_locks_the_relay_out(
+    tmp_path: Path, program: str, errors: list[str]
+) -> None:
+    """No peer runs, so the row stays pending, and a wait that could end with a peer times out."""
+    assert run_program(create_site(tmp_path), REPORT + program + "os._exit(0)").stdout.split() == errors
+
+
+def test_backlog_reports_the_rows_of_a_renamed_backend(tmp_path: Path) -> None:
+    program = """
+from django.test import override_settings
+from quorate.client.transactional.handles import TransactionalHandle
+from quorate.contrib.django.backend import find_transactions
+
+def configure(*names):
+    return override_settings(TASKS={name: {"BACKEND": "quorate.contrib.django.QuorateBackend"} for name in names})
+
+sys.modules["uwsgi"] = types.SimpleNamespace(has_threads=0)  # No relay runs.
+with configure("default", "mail"):
+    echo.submit(1)
+    orphan = TransactionalHandle.submit(*find_transactions("mail").locate(), echo.request(2))
+    assert [each.error for each in backlog.list()] == ["", ""]
+with configure("default", "email"):
+    assert b'quorate_transactional_submissions{state="pending"} 2.0' in backlog.render_metrics()
+    assert ["the backend 'mail' is no longer configured" in each.error for each in backlog.list()] == [False, True]
+    assert backlog.discard(orphan.id)
+"""
+    run_program(create_site(tmp_path), DJANGO + program)
+
+
 def test_peer_delivers_what_a_process_has_left_behind(tmp_path: Path) -> None:
     cluster = create_site(tmp_path, "quorate.contrib.django", handlers.__name__)
     during_outage = """

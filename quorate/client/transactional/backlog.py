@@ -23,7 +23,7 @@ class SubmissionInfo(msgspec.Struct, frozen=True):
         target: The ID of the workflow that receives a signal, or an empty string for a task.
         created_at: When the application made the call.
         attempts: Number of failed deliveries.
-        error: Why the latest delivery failed, or an empty string.
+        error: Why the latest delivery failed or no relay attempts one, or an empty string.
     """
 
     id: str
@@ -50,10 +50,14 @@ class Backlog:
         Yields:
             The submissions of each database, oldest first.
         """
-        for _, table in self._list_tables():
-            for row in table.list_undelivered():
+        served = {(table.database, table.backend) for _, table in self._list_tables()}
+        for _, table in self._list_databases():
+            for backend, row in table.list_undelivered():
                 created_at = datetime.fromtimestamp(row.created_ms / 1000, UTC)
                 error = str(row.to_error()) if row.error else ""
+                if (table.database, backend) not in served:
+                    name = f"the backend {backend!r}" if backend else "the first backend"
+                    error = f"{name} is no longer configured for this database; restore it, or discard the submission"
                 yield SubmissionInfo(row.id, row.state, row.handler, row.target, created_at, row.attempts, error)
 
     def retry(self, submission_id: str) -> bool:
@@ -80,7 +84,7 @@ class Backlog:
         Returns:
             False if no such submission has this ID, or if a relay is sending it.
         """
-        return any(table.discard(submission_id) for _, table in self._list_tables())
+        return any(table.discard(submission_id) for _, table in self._list_databases())
 
     def render_metrics(self) -> bytes:
         """Return the metrics in the text format of Prometheus."""
@@ -99,7 +103,7 @@ class Backlog:
         from prometheus_client.core import GaugeMetricFamily
 
         counts, age_ms = {"pending": 0, "rejected": 0}, 0
-        for relay, table in self._list_tables():
+        for relay, table in self._list_databases():
             for state, (count, oldest_ms) in table.summarize().items():
                 counts[state] += count
                 if state == "pending":
@@ -110,6 +114,10 @@ class Backlog:
             by_state.add_metric([state], count)
         name = "quorate_oldest_transactional_submission_seconds"
         return by_state, GaugeMetricFamily(name, "Age of the oldest pending submission, or 0.", age_ms / 1000)
+
+    def _list_databases(self) -> Iterable[tuple[Relay, SubmissionTable]]:
+        """Like `_list_tables`, with only one backend for each database."""
+        return {table.database: (relay, table) for relay, table in self._list_tables()}.values()
 
     def _list_tables(self) -> Iterator[tuple[Relay, SubmissionTable]]:
         return ((relay, relay.find_table(relay.find_runner())) for relay in tuple(self._list_relays()))

@@ -109,8 +109,7 @@ class TransactionalHandle(CheckedHandle[T]):
         return self._cancel(reason, force, self._runner.run)
 
     def __await__(self) -> Generator[Any, None, T]:
-        if not self._id:
-            yield from call_cancellably(self._runner, partial(self._wait_for_delivery, None)).__await__()
+        yield from self._await_delivery(None).__await__()
         return (yield from super().__await__())
 
     def __repr__(self) -> str:
@@ -164,18 +163,36 @@ class TransactionalHandle(CheckedHandle[T]):
             if row.state == "rejected":
                 raise row.to_error()
             assert self._relay is not None
-            self._require_commit(self._relay)
-            if self._relay.find_table(self._runner).database.hides_delivery():
-                raise RuntimeError(
-                    f"cannot wait for the submission {self.id} inside this transaction, which would never see its "
-                    "delivery; wait after the transaction has ended"
-                )
+            self._require_possible_delivery(self._relay)
             if backend.now() >= deadline:
                 raise TimeoutError(f"the submission {self.id} was not delivered within {limit_s:g} s")
             self._relay.hurry(self._runner)
             run(partial(_sleep, min(pause_s, deadline - backend.now())))
             pause_s = min(2 * pause_s, SLOWEST_POLL_S)
         return None if timeout_s is None else max(0.0, deadline - backend.now())
+
+    async def _await_delivery(self, timeout_s: float | None) -> float | None:
+        """Like `_wait_for_delivery`, for a coroutine."""
+        if self._id:
+            return timeout_s
+        if self._implicit is not None:  # The thread that waits cannot see the caller's transaction.
+            await self._implicit.call_async(self._check_open_transaction)
+        return await call_cancellably(self._runner, partial(self._wait_for_delivery, timeout_s))
+
+    def _check_open_transaction(self) -> None:
+        for relay in list_relays():
+            table = relay.find_table(self._runner)
+            if table.database.hides_delivery() and (row := table.find(self.id)) is not None and row.state == "pending":
+                self._require_possible_delivery(relay)
+
+    def _require_possible_delivery(self, relay: Relay) -> None:
+        """Raise `RuntimeError` if the wait for a pending row cannot end before the caller's transaction does."""
+        self._require_commit(relay)
+        if relay.find_table(self._runner).database.hides_delivery():
+            raise RuntimeError(
+                f"cannot wait for the submission {self.id} inside this transaction, which would never see its "
+                "delivery; wait after the transaction has ended"
+            )
 
     def _require_commit(self, relay: Relay) -> None:
         if relay.find_uncommitted(self.id) is not None:
@@ -295,9 +312,6 @@ class AsyncTransactionalHandle(ThreadedHandle[T]):
         return await super()._wait(await self._wait_for_delivery(timeout))
 
     async def _wait_for_delivery(self, timeout_s: float | None) -> float | None:
-        if not self._handle._id:
-            timeout_s = await call_cancellably(
-                self._handle._runner, partial(self._handle._wait_for_delivery, timeout_s)
-            )
+        timeout_s = await self._handle._await_delivery(timeout_s)
         self._id = self._handle._id
         return timeout_s

@@ -102,19 +102,22 @@ class Claim(NamedTuple):
 
 
 class SubmissionTable:
-    """The rows of one database that go to one cluster, which `backend` names."""
+    """The rows of one database that go to one cluster, which `backend` names.
+
+    An operator lists, counts and discards the rows of all backends, because one may have been renamed or removed.
+    """
 
     def __init__(self, database: Database, backend: str) -> None:
         self.database = database
         self._name = database.table_name
-        self._backend = backend
+        self.backend = backend
 
     # --- The application ---
 
     def insert(self, row: Row, execute: Execute) -> None:
         values = ", ".join(f":{name}" for name in _FIELDS)
         statement = f"INSERT INTO {self._name} (backend, {_COLUMNS}) VALUES (:backend, {values})"
-        execute(statement, {"backend": self._backend, **msgspec.structs.asdict(row)})
+        execute(statement, {"backend": self.backend, **msgspec.structs.asdict(row)})
 
     def find(self, submission_id: str, *, with_body: bool = False) -> Row | None:
         columns = _COLUMNS if with_body else _COLUMNS_WITHOUT_BODY
@@ -239,22 +242,22 @@ class SubmissionTable:
 
     # --- The operator ---
 
-    def list_undelivered(self) -> Iterator[Row]:
-        """Yield the pending and rejected rows without their bodies, oldest first."""
+    def list_undelivered(self) -> Iterator[tuple[str, Row]]:
+        """Yield the pending and rejected rows with their backends and without their bodies, oldest first."""
         statement = (
-            f"SELECT ordinal, {_COLUMNS_WITHOUT_BODY} FROM {self._name} WHERE state IN ('pending', 'rejected') "
-            f"AND backend = :backend AND ordinal > :ordinal ORDER BY ordinal LIMIT {MAX_ROUND_ROWS}"
+            f"SELECT ordinal, backend, {_COLUMNS_WITHOUT_BODY} FROM {self._name} "
+            f"WHERE state IN ('pending', 'rejected') AND ordinal > :ordinal ORDER BY ordinal LIMIT {MAX_ROUND_ROWS}"
         )
         ordinal = 0
         while page := self._run(statement, ordinal=ordinal).rows:
-            yield from (_to_row(values[1:]) for values in page)
+            yield from ((values[1], _to_row(values[2:])) for values in page)
             ordinal = page[-1][0]
 
     def summarize(self) -> dict[str, tuple[int, int]]:
         """Return the number of rows and the oldest `created_ms`, for the states `pending` and `rejected`."""
         statement = (
             f"SELECT state, COUNT(*), MIN(created_ms) FROM {self._name} WHERE state IN ('pending', 'rejected') "
-            "AND backend = :backend GROUP BY state"
+            "GROUP BY state"
         )
         return {state: (count, oldest_ms) for state, count, oldest_ms in self._run(statement).rows}
 
@@ -266,16 +269,13 @@ class SubmissionTable:
         return self._run(statement, id=submission_id).changed > 0
 
     def discard(self, submission_id: str) -> bool:
-        statement = (
-            f"DELETE FROM {self._name} WHERE id = :id AND backend = :backend "
-            "AND state IN ('pending', 'rejected') AND claim = ''"
-        )
+        statement = f"DELETE FROM {self._name} WHERE id = :id AND state IN ('pending', 'rejected') AND claim = ''"
         return self._run(statement, id=submission_id).changed > 0
 
     def _run(self, statement: str, ids: Sequence[str] = (), /, **values: object) -> Result:
         numbered = {f"id{number}": submission_id for number, submission_id in enumerate(ids)}
         statement = statement.replace(":ids", ", ".join(f":{name}" for name in numbered))
-        return self.database.execute(statement, {"backend": self._backend, **numbered, **values})
+        return self.database.execute(statement, {"backend": self.backend, **numbered, **values})
 
 
 def _to_row(values: Sequence[Any]) -> Row:

@@ -7,16 +7,23 @@ import asyncio
 import os
 import socket
 import threading
+import weakref
 from collections.abc import Callable, Mapping
+from contextvars import ContextVar
 from typing import Any, TypeVar
 
-from sqlalchemy import Connection, Engine, Table, text
+from sqlalchemy import Connection, Dialect, Engine, PoolProxiedConnection, Table, event, text
 from sqlalchemy.util import greenlet_spawn
 
 from quorate.client.transactional.table import Result
 from quorate.platforms import delay_forks
 
 T = TypeVar("T")
+
+_Checkout = tuple["weakref.ref[Dialect]", "weakref.ref[PoolProxiedConnection]"]
+_checkouts = ContextVar[tuple[_Checkout, ...]]("quorate.checkouts", default=())
+"""The SQLite connections that this thread or task has taken from a pool. A task inherits those of its creator, which
+may be waiting for it, as in `asyncio.gather`."""
 
 
 def execute_on(connection: Connection, statement: str, parameters: Mapping[str, Any]) -> Result:
@@ -54,6 +61,8 @@ class EngineDatabase:
         self._source = engine
         self._engines: dict[int, _PrivateEngine] = {}
         """By process ID. A child keeps the engine of its parent, so that it does not close the parent's connections."""
+        if (dialect := engine.dialect).name == "sqlite":
+            event.listen(engine.pool, "checkout", lambda _driver, _record, proxy: note_checkout(dialect, proxy))
 
     def execute(self, statement: str, parameters: Mapping[str, Any], /) -> Result:
         pid = os.getpid()
@@ -80,4 +89,18 @@ class EngineDatabase:
         return self._source.dialect.name == "sqlite" and is_unnamed
 
     def hides_delivery(self) -> bool:
-        return False  # A handle does not know the caller's session, and reads through its own connection.
+        # A handle reads through its own connection, so only SQLite's lock on the whole database matters.
+        connections = [_find_checked_out(each) for each in _checkouts.get() if each[0]() is self._source.dialect]
+        return any(getattr(each.driver_connection, "in_transaction", False) for each in connections if each is not None)
+
+
+def note_checkout(dialect: Dialect, connection: PoolProxiedConnection) -> None:
+    """Record that the calling thread or task uses a connection of the engine that has this dialect."""
+    if dialect.name == "sqlite":
+        others = [each for each in _checkouts.get() if _find_checked_out(each) not in (None, connection)]
+        _checkouts.set((*others, (weakref.ref(dialect), weakref.ref(connection))))
+
+
+def _find_checked_out(checkout: _Checkout) -> PoolProxiedConnection | None:
+    connection = checkout[1]()
+    return connection if connection is not None and connection.is_valid else None
