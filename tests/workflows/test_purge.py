@@ -1,5 +1,6 @@
 """Purging a workflow purges its descendants, or else leaves all of them."""
 
+from datetime import timedelta
 from typing import Any
 
 import pytest
@@ -147,3 +148,32 @@ def test_purge_of_a_workflow_includes_its_reruns(cluster: Cluster, filters: dict
     preview, report = cluster.bulk.preview("purge", **filters), cluster.bulk.purge(**filters)
     assert (preview.done, preview.descendants) == (report.done, report.descendants) == (done, 6 - done)
     assert list_handlers(cluster) == []
+
+
+@pytest.mark.quorate(peers=1)
+def test_purge_of_a_child_workflow_finds_the_descendants_behind_an_expired_call(cluster: Cluster) -> None:
+    @quorate.task("purge.fail")
+    def fail() -> None:
+        raise ConnectionError
+
+    @quorate.task("purge.relay")
+    def relay() -> None:
+        fail.submit()
+
+    @quorate.workflow("purge.middle")
+    def middle() -> None:
+        relay()
+        raise ConnectionError
+
+    @quorate.workflow("purge.top")
+    def top() -> None:
+        relay()
+        middle()
+
+    cluster.register(fail, relay, middle, top)
+    top.submit()
+    cluster.run(timedelta(days=10))  # Failures last longer than successes.
+    assert list_handlers(cluster) == ["fail", "fail", "middle", "top"]
+    assert cluster.bulk.preview("purge", handler=middle.name).descendants == 1
+    assert cluster.bulk.purge(handler=middle.name).descendants == 1
+    assert list_handlers(cluster) == ["fail", "top"]

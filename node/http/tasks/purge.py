@@ -8,18 +8,21 @@ Invariants:
 """
 
 import asyncio
+import sys
 from collections.abc import AsyncIterator, Sequence
 from typing import Final
 
 from quorate.consensus.fsm import LAST_SEQ, SeqRange, TaskFilter
 from quorate.consensus.fsm.store.retention import purge_target
 from quorate.consensus.protocol.commands import Done, PurgeTasks, Refused, Unknown
+from quorate.consensus.replica.archives import read_journal
 from quorate.consensus.replica.keys import build_record_purges
 from quorate.node.admission.errors import ProblemError, problem_from_outcome
 from quorate.node.http.service import HttpService
 from quorate.node.http.task_info import matches_filter
 from quorate.node.http.tasks.search import find_ended_tasks, find_live_tasks, find_tasks
 from quorate.node.security.authorization import Caller
+from quorate.scheduling.model.journal import Called
 from quorate.scheduling.model.task import TERMINAL_STATES, Task, TaskId
 
 PAGE_SIZE: Final = 200
@@ -191,12 +194,27 @@ class Purge:
             async for descendant in self._list(TaskFilter(root=task.id)):
                 yield descendant
             return
-        path = [(task, self._list(TaskFilter(parent=task.id)))]
+        path = [(task, self._list_children(task))]
         while path:
             if (child := await anext(path[-1][1], None)) is not None:
-                path.append((child, self._list(TaskFilter(parent=child.id))))
+                path.append((child, self._list_children(child)))
             elif (finished := path.pop()[0]) is not task:
                 yield finished
+
+    async def _list_children(self, task: Task) -> AsyncIterator[Task]:
+        """Yield the children of a task and, if it is a workflow, those of its calls that have left the history."""
+        peer, calls = self._service.peer, []
+        if _is_workflow(task):
+            events = [entry.event for entry in read_journal(peer.replica, task, 0, sys.maxsize).entries]
+            calls = [event.call for event in events if isinstance(event, Called) and event.kind == "task"]
+        unlisted = dict.fromkeys(calls)
+        async for child in self._list(TaskFilter(parent=task.id)):
+            unlisted.pop(child.id, None)
+            yield child
+        for call in unlisted:
+            if peer.find(call) is None:
+                async for orphan in self._list(TaskFilter(parent=call)):
+                    yield orphan
 
     async def _list(self, task_filter: TaskFilter) -> AsyncIterator[Task]:
         """Yield the matching tasks from newest to oldest. A child is newer than its parent."""
