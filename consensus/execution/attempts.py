@@ -167,6 +167,7 @@ TRANSIENT_REJECTIONS = frozenset({"no_quorum", "overloaded"})
 """Rejection codes meaning that the command has had no effect, and can be proposed again."""
 BLOB_REJECTIONS = frozenset({"unknown_blob", "blob_lost", "blobs_full", "quota"})
 """Rejection codes meaning that a large value in the outcome of an attempt was not stored."""
+BLOB_DELETED = Returned("a large value was deleted before it was stored")
 CLAIM_DEADLINE_S = 5.0
 MAX_UNAWAITED_SHORT = 2
 """A loop or batch that does not wait for its results keeps only this many tasks here, in case they turn out long."""
@@ -575,6 +576,9 @@ class AttemptManager(Tickable):
     ) -> None:
         if isinstance(outcome, Done):
             batches.on_stored(lookup)
+        elif isinstance(outcome, Refused) and outcome.reason == "unknown_blob":
+            self._finish(task, fence, self._operations(task, BLOB_DELETED))
+            return
         elif isinstance(outcome, Refused) and outcome.reason != "stale_lookup":
             self._fail_staged(task, fence, outcome)
             return
@@ -621,8 +625,7 @@ class AttemptManager(Tickable):
             self._finishing.discard((task, fence))
             if isinstance(outcome, Refused) and outcome.reason in BLOB_REJECTIONS:
                 error = TaskError("ValueNotStored", f"cannot store a large value: {outcome.detail}", outcome.reason)
-                retry = Returned("a large value was deleted before it was stored")
-                result = retry if outcome.reason == "unknown_blob" else Failed(error)
+                result = BLOB_DELETED if outcome.reason == "unknown_blob" else Failed(error)
                 self._finish(task, fence, self._operations(task, result))
                 return
             if isinstance(outcome, Done) and outcome.value and outcome.value[0] == "staged_refused":

@@ -13,9 +13,21 @@ from quorate.netsim.scenario.scenario import Conditions
 from quorate.netsim.world.blobs import attach_blob
 from quorate.netsim.world.world import World
 from quorate.scheduling.model.options import PartitionOptions
-from quorate.scheduling.model.task import NewTask, TaskId, TaskOptions
+from quorate.scheduling.model.task import NewTask, Succeeded, TaskId, TaskOptions
+from quorate.scheduling.model.ulid import derive
 from tests.consensus.fsm.harness import purge_command
-from tests.netsim.cluster import ReplyRecorder, cluster, leader_id, others, running, start_peers, submit, wait_for_reply
+from tests.netsim.cluster import (
+    ReplyRecorder,
+    cluster,
+    leader_id,
+    others,
+    running,
+    start_peers,
+    submit,
+    wait_for_reply,
+    workers_of,
+)
+from tests.netsim.integration.test_effects import start_attempt
 
 DATA = bytes(range(256)) * 400
 
@@ -97,6 +109,20 @@ def test_reference_to_a_value_that_was_never_uploaded_is_refused() -> None:
     assert wait_for_reply(world, reply)
     assert isinstance(reply.outcome, Refused)
     assert reply.outcome.reason == "unknown_blob"
+
+
+@pytest.mark.parametrize("atomic_tasks", [1, 2], ids=["batches", "with-result"])
+def test_attempt_runs_again_without_a_failure_if_a_value_of_its_staged_task_is_gone(atomic_tasks: int) -> None:
+    world = start_peers(World(1, 1, conditions=Conditions(peers=1, atomic_tasks=atomic_tasks)))
+    task, fence = start_attempt(world, "a")
+    values = (b"{}", arguments(f"{'0' * 48}-100-default"))
+    staged = tuple([NewTask(derive(task, number), "sim.work", args) for number, args in enumerate(values)])
+    work = workers_of(world, "a")
+    work.finish(work.running[task, fence], "succeeded", Succeeded(b"1", staged))
+    world.run(30.0)
+    (unfinished,) = running(world, "a").machine.tasks.values()
+    assert (unfinished.id, unfinished.failures, unfinished.error) == (task, 0, None)
+    assert unfinished.fence > fence
 
 
 def test_wiped_peer_votes_only_after_it_has_copied_the_values(monkeypatch: pytest.MonkeyPatch) -> None:
