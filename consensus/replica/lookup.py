@@ -266,6 +266,16 @@ def has_child_obstacle(replica: Replica, task: Task) -> bool:
     return False
 
 
+def count_consumed_signals(replica: Replica, task: Task) -> int:
+    """Count the signals and updates that a retry with `rerun` would not deliver again, also to child workflows."""
+    runtime = task.runtime or EMPTY_RUNTIME
+    if replica.machine.find_obstacle(task):
+        return runtime.consumed_signals
+    children = filter(None, map(replica.find, runtime.repeated_workflows))
+    repeated = [child for child in children if child.state in (State.FAILED, State.CANCELLED)]
+    return sum([count_consumed_signals(replica, child) for child in repeated])
+
+
 def _list_callers(replica: Replica, task: Task) -> Iterator[tuple[Task, Task]]:
     """Yield a failed call with the workflow that has received its error, and so on while that has failed too."""
     while task.lineage is not None and has_failed_for_caller(task):

@@ -12,7 +12,7 @@ from quorate.api.endpoint import (
     ResponseVariant,
     post,
 )
-from quorate.api.parameters import SignalName
+from quorate.api.parameters import SignalName, TaskReference
 from quorate.api.tasks import MAX_FILTER_LABELS, StateFilter
 from quorate.api.types import (
     ErrorName,
@@ -23,7 +23,6 @@ from quorate.api.types import (
     ScheduleName,
     SearchText,
     Timestamp,
-    UlidString,
     integer_range,
 )
 from quorate.scheduling.model.task import State
@@ -88,8 +87,8 @@ class TaskFilterRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True,
     handler: HandlerName | None = None
     labels: Annotated[dict[Identifier, LabelValue], Meta(max_length=MAX_FILTER_LABELS)] = {}
     schedule: ScheduleName | None = None
-    parent: UlidString | None = None
-    root: UlidString | None = None
+    parent: TaskReference | None = None
+    root: TaskReference | None = None
     reason: Annotated[str, Meta(min_length=1, max_length=200)] | None = None
     error: ErrorName | None = None
     search: SearchText | None = None
@@ -102,7 +101,7 @@ class TaskFilterRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True,
     open_failures: bool = False
     failure_group: FailureGroupName | None = None
     retried: bool = False
-    ids: Annotated[tuple[UlidString, ...], Meta(min_length=1, max_length=MAX_IDS)] | None = None
+    ids: Annotated[tuple[TaskReference, ...], Meta(min_length=1, max_length=MAX_IDS)] | None = None
 
     @property
     def is_empty(self) -> bool:
@@ -152,6 +151,8 @@ class BulkResultInfo(msgspec.Struct, omit_defaults=True, rename={"kind": "type"}
         rerun: If a retry runs the workflow or one of its children again from the start, the ID of the task that now
             runs.
         descendants: How many descendants a purge has deleted with the workflow, apart from those that match the filter.
+        consumed_signals: Number of signals and updates that the failed run had finished with, and that its rerun does
+            not receive.
     """
 
     id: str
@@ -162,6 +163,7 @@ class BulkResultInfo(msgspec.Struct, omit_defaults=True, rename={"kind": "type"}
     detail: str = ""
     rerun: str = ""
     descendants: int = 0
+    consumed_signals: int = 0
 
     @property
     def reason(self) -> str:
@@ -182,6 +184,7 @@ class BulkSummaryInfo(msgspec.Struct):
         rerun: How many of `done` run again from the start. A retry has resumed the others.
         reasons: The number of rejected tasks for each reason, such as `not_retryable`.
         descendants: How many descendants of workflows a purge has deleted in addition to `done`.
+        consumed_signals: Number of signals and updates that the reruns do not receive again.
     """
 
     matched: int
@@ -193,6 +196,7 @@ class BulkSummaryInfo(msgspec.Struct):
     rerun: int = 0
     reasons: dict[str, int] = {}
     descendants: int = 0
+    consumed_signals: int = 0
 
 
 class BulkTrailerInfo(msgspec.Struct):
@@ -233,6 +237,7 @@ class BulkPreviewInfo(msgspec.Struct):
         refused: Number of matching tasks that the action would leave.
         reasons: The number of those tasks for each reason, such as `not_retryable`.
         descendants: How many descendants of workflows a purge would delete in addition to `done`.
+        consumed_signals: Number of signals and updates that the reruns would not receive again.
     """
 
     action: str
@@ -244,6 +249,7 @@ class BulkPreviewInfo(msgspec.Struct):
     refused: int = 0
     reasons: dict[str, int] = {}
     descendants: int = 0
+    consumed_signals: int = 0
 
 
 APPLY: Final = post(

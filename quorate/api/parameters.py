@@ -35,6 +35,9 @@ SignalName = Annotated[str, matching(SIGNAL_NAME_PATTERN, SIGNAL_NAME_DESCRIPTIO
 
 _SELECTOR_PATTERN = f"(?:{ulid.PATTERN.pattern}|{SUBMISSION_ID_PATTERN.pattern}|{ADDRESS_PATTERN.pattern})"
 TaskSelector = Annotated[str, matching(_SELECTOR_PATTERN, "a task ID or address")]
+TaskReference = Annotated[
+    str, matching(f"(?:{ulid.PATTERN.pattern}|{SUBMISSION_ID_PATTERN.pattern})", "a task ID or a submission ID")
+]
 BlobId = Annotated[str, matching(BLOB_PATTERN, "the ID of a blob")]
 
 PATH_PARAMETERS: Final[dict[str, tuple[Any, str]]] = {

@@ -20,7 +20,7 @@ from quorate.api.endpoint import (
     post,
     read,
 )
-from quorate.api.parameters import FilteredPageQuery, NamespaceQuery, Query, ReadQuery, SignalName
+from quorate.api.parameters import FilteredPageQuery, NamespaceQuery, Query, ReadQuery, SignalName, TaskReference
 from quorate.api.shards import MergedListInfo
 from quorate.api.types import (
     MAX_QUOTA,
@@ -924,8 +924,8 @@ class TaskListQuery(FilteredPageQuery, kw_only=True):
     handler: HandlerName | None = None
     label: str | None = None
     schedule: ScheduleName | None = None
-    parent: UlidString | None = None
-    root: UlidString | None = None
+    parent: TaskReference | None = None
+    root: TaskReference | None = None
     reason: str | None = None
     error: ErrorName | None = None
     search: SearchText | None = None

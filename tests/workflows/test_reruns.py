@@ -659,6 +659,36 @@ def test_rerun_warns_about_an_approval_that_it_does_not_receive(cluster: Cluster
     )
 
 
+@pytest.mark.quorate(peers=1)
+def test_bulk_rerun_counts_the_messages_that_the_new_runs_do_not_receive(cluster: Cluster, shop: Shop) -> None:
+    @quorate.workflow("shop.approved")
+    def approved() -> int:
+        shop.charge(ITEM.get(), 0)
+        return shop.sell(ITEM.get())
+
+    @quorate.workflow("shop.outer")
+    def outer(is_saga: bool) -> int:
+        if not is_saga:
+            shop.charge(ITEM.get(), 0)
+            return shop.ship(ITEM.get())
+        return approved()
+
+    cluster.register(approved, outer)
+    approved.submit()
+    resumed, single, _ = [outer.submit(is_saga) for is_saga in (False, True, True)]
+    cluster.run(60)
+    for workflow in (resumed.id, *[task.id for task in cluster.tasks(handler=approved.name)]):
+        cluster.signal(workflow, ITEM, 1)
+        cluster.signal(workflow, ITEM, 2)
+    cluster.run(HOUR)
+    shop.is_up = True
+    assert "does not receive the 1 of its messages" in str(cluster.retry(single.id, rerun=True).warnings)
+    assert cluster.bulk.preview("retry", all=True).consumed_signals == 0
+    preview = cluster.bulk.preview("retry", all=True, rerun=True)
+    report = cluster.bulk.retry(all=True, rerun=True)
+    assert [(each.done, each.rerun, each.consumed_signals) for each in (preview, report)] == [(3, 2, 2)] * 2
+
+
 # --- the retention of children
 
 

@@ -14,6 +14,7 @@ from quorate.api.locks import MAX_QUEUE_WAIT_S
 from quorate.api.parameters import DEFAULT_NAMESPACE
 from quorate.conversion.blobs import BLOB_PATTERN, namespace_of
 from quorate.node.http.request import HttpRequest
+from quorate.scheduling.model.addresses import parse_address
 from quorate.scheduling.model.ulid import is_task_id
 
 ID_PATHS: Final = ("/v1/tasks/{id}", "/v1/sessions/{id}")
@@ -110,6 +111,8 @@ def _filtered(task_filter: _Filter) -> Subjects:
     namespace = task_filter.namespace or (task_filter.schedule or task_filter.failure_group or "").partition("/")[0]
     # A handler can submit tasks only to its own shard, so a task is in the shard of its parent and its root.
     related = task_filter.parent or task_filter.root
+    if not namespace and related and (submission := parse_address(related)) is not None:
+        namespace = submission.namespace
     return Subjects((namespace,)) if namespace else Subjects(ids=(related,) if related else ())
 
 

@@ -18,6 +18,7 @@ from quorate.api.tasks import (
 from quorate.consensus.fsm.tasks.checkpoint_retention import list_candidates
 from quorate.consensus.protocol.commands import Cancel, Command, MakeReady, RestoreCheckpoint
 from quorate.consensus.replica.archives import read_checkpoints
+from quorate.consensus.replica.lookup import count_consumed_signals
 from quorate.node.admission.errors import ProblemError, invalid_field
 from quorate.node.admission.tasks import to_epoch_ms
 from quorate.node.http.addresses import resolve_address
@@ -115,6 +116,8 @@ async def retry(service: HttpService, request: HttpRequest, body: TaskRetryReque
     task, key = request.task_id, scoped_idempotency_key(request)
     failed = service.peer.find(task)
     workflow = failed and advise_retry(service.peer.replica, failed, request.caller).failed_workflow
+    is_rerun = body.rerun and failed is not None and failed.state is State.FAILED
+    consumed = count_consumed_signals(service.peer.replica, failed) if failed and is_rerun else 0
     try:
         start = partial(service.peer.retry, task, key=key, rerun=body.rerun)
         (run, *_), _index = await service.gateway.await_done(start, request.timeout_s())
@@ -127,7 +130,7 @@ async def retry(service: HttpService, request: HttpRequest, body: TaskRetryReque
     info = service.render_task(request, service.require_task(request, TaskId(run)))
     if workflow:
         info.warnings = (f"this call alone does not continue its failed workflow; retry the workflow {workflow}",)
-    elif run != task and failed and failed.runtime and (consumed := failed.runtime.consumed_signals):
+    elif consumed:
         omitted = f"the new run does not receive the {consumed:,} of its messages that the original had finished with"
         info.warnings = (f"{omitted}; send them again if it needs them",)
     return info

@@ -40,12 +40,13 @@ from quorate.consensus.protocol.commands import (
     SetPriority,
 )
 from quorate.consensus.protocol.commands.tasks import RERUN
-from quorate.consensus.replica.lookup import find_latest_run, preview_retry
+from quorate.consensus.replica.lookup import count_consumed_signals, find_latest_run, preview_retry
 from quorate.node.admission.errors import ProblemError, invalid_field, no_quorum, problem_from_outcome
+from quorate.node.http.addresses import resolve_filter
 from quorate.node.http.audit import BulkAudit
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import prepare_read, route
-from quorate.node.http.serialization import copy_fields, encode
+from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
 from quorate.node.http.task_info import matches_filter
 from quorate.node.http.tasks.actions import check_accepted_name
@@ -115,6 +116,7 @@ async def post_bulk(service: HttpService, request: HttpRequest, body: BulkReques
     with service.reserve_task_stream():
         index = await prepare_read(service, request)
         await service.wait_for_staged_tasks(request)
+        task_filter = await resolve_filter(service, request.caller, task_filter, "filter.")
         window = _parse_cursor(body, service.peer.machine.last_seq)
         purge = Purge(service, request.caller, task_filter, request.timeout_s())
         bulk = _BulkAction(service, body, task_filter, window, request.timeout_s(), BulkAudit(request.audit), purge)
@@ -168,6 +170,8 @@ class _BulkAction:
     """The tasks that a retry has processed before their turn."""
     reruns: dict[TaskId, str] = field(default_factory=dict)
     """For each workflow of the current batch that runs again from the start, the task that now runs."""
+    consumed_signals: dict[TaskId, int] = field(default_factory=dict)
+    """For each task of the current batch, how many signals and updates a rerun does not receive."""
     descendants: dict[TaskId, int] = field(default_factory=dict)
     """For each task of the current batch, how many of its descendants a purge has deleted with it."""
 
@@ -184,6 +188,7 @@ class _BulkAction:
             info.matched += len(found)
             info.sample += [self._summarize(task) for task in found[: SAMPLE_SIZE - len(info.sample)]]
             reasons.update(filter(None, [await self._predict(task) for task in found]))
+            info.consumed_signals += sum([self.consumed_signals.pop(task.id, 0) for task in found])
             info.descendants += sum([self.descendants.pop(task.id, 0) for task in found])
             self.window = self.window.after(found[-1].seq)
             await self.service.admission.background.yield_to_others()
@@ -209,7 +214,11 @@ class _BulkAction:
         return ""
 
     def _preview_retry(self, task: Task) -> Refused | bool:
-        return preview_retry(self.service.peer.replica, task, rerun=self.body.rerun)
+        replica = self.service.peer.replica
+        verdict = preview_retry(replica, task, rerun=self.body.rerun)
+        if verdict is True:
+            self.consumed_signals[task.id] = count_consumed_signals(replica, task)
+        return verdict
 
     def _summarize(self, task: Task) -> TaskSummaryInfo:
         is_waiting = self.service.peer.machine.workflows.is_waiting(task)
@@ -219,7 +228,7 @@ class _BulkAction:
         stream = await request.start_response(response)
         self.audit.start(request.principal)
         counts, stopped = Counter(done=0, refused=0, unknown=0), ""
-        reruns, descendants, reasons = 0, 0, Counter[str]()
+        reruns, consumed_signals, descendants, reasons = 0, 0, 0, Counter[str]()
         while not stopped:
             try:
                 lines = await self._run_batch(min(BATCH_SIZE, self.body.limit - counts.total()))
@@ -232,6 +241,7 @@ class _BulkAction:
             await stream.write(b"".join(encode(line) + b"\n" for line in lines))
             counts.update(line.outcome for line in lines)
             reruns += sum([bool(line.rerun) for line in lines])
+            consumed_signals += sum([line.consumed_signals for line in lines])
             descendants += sum([line.descendants for line in lines])
             reasons.update(line.reason for line in lines if line.outcome == "refused")
             stopped = self._stop_reason(lines, counts.total())
@@ -241,6 +251,7 @@ class _BulkAction:
         outcomes = counts["done"], counts["refused"], counts["unknown"]
         info = BulkSummaryInfo(counts.total(), *outcomes, self._cursor if stopped else None, stopped)
         info.rerun, info.descendants, info.reasons = reruns, descendants, dict(reasons)
+        info.consumed_signals = consumed_signals
         await stream.write(encode(BulkTrailerInfo(info)) + b"\n")
         await stream.write_eof()
         return response
@@ -330,10 +341,13 @@ class _BulkAction:
         return lines
 
     def _describe_result(self, task: Task, problem: ActionResult) -> BulkResultInfo:
-        if problem is None:
-            rerun, descendants = self.reruns.pop(task.id, ""), self.descendants.pop(task.id, 0)
-            return BulkResultInfo(task.id, 200, "done", self._cursor, rerun=rerun, descendants=descendants)
-        return copy_fields(BulkResultInfo, problem.to_info(), id=task.id, cursor=self._cursor, rerun="", descendants=0)
+        consumed_signals = self.consumed_signals.pop(task.id, 0)
+        if problem is not None:
+            info = problem.to_info()
+            return BulkResultInfo(task.id, info.status, info.outcome, self._cursor, info.kind, info.detail)
+        result = BulkResultInfo(task.id, 200, "done", self._cursor, consumed_signals=consumed_signals)
+        result.rerun, result.descendants = self.reruns.pop(task.id, ""), self.descendants.pop(task.id, 0)
+        return result
 
     async def _retry_batch(self, tasks: Sequence[Task], limit: int) -> list[BulkResultInfo]:
         early = self._find_early_retries(tasks)[:limit]
@@ -403,7 +417,8 @@ class _BulkAction:
         """Retry one task. `earlier` is the problem of this request's previous proposal for it, if any."""
         peer = self.service.peer
         # A rejection that is already certain needs no proposal, and no journal is restored for it.
-        if earlier is None and isinstance(verdict := self._preview_retry(peer.find(task.id) or task), Refused):
+        verdict = self._preview_retry(peer.find(task.id) or task)
+        if earlier is None and isinstance(verdict, Refused):
             return problem_from_outcome(verdict)
         try:
             start = partial(peer.retry, task.id, rerun=self.body.rerun)

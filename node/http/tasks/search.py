@@ -27,6 +27,7 @@ from quorate.consensus.replica.reactor import IndexedEvent
 from quorate.node.admission.errors import invalid_field
 from quorate.node.admission.tasks import to_epoch_ms
 from quorate.node.history.reader import LIST_BYTES
+from quorate.node.http.addresses import resolve_filter
 from quorate.node.http.parameters import decode_number_cursor, fit_page
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
@@ -81,6 +82,7 @@ async def list_tasks(service: HttpService, request: HttpRequest, query: TaskList
     limit, before_seq = query.limit, decode_number_cursor(query.cursor) or LAST_SEQ
     if query.consistency != "stale":
         await service.wait_for_staged_tasks(request)
+    task_filter = await resolve_filter(service, request.caller, task_filter)
     counts = await count_tasks(service, task_filter) if query.counts else OMITTED
     total = await count_matching(service, task_filter) if query.total else OMITTED
     found = await find_tasks(service, task_filter, before_seq, limit + 1)

@@ -67,6 +67,7 @@ def _print_preview(preview: BulkPreviewInfo, *, err: bool = False) -> None:
     lines = [f"{'More than ' if preview.more else ''}{_format_matches(preview.matched)}"]
     if preview.action == "retry":
         lines += _list_retries(preview.done, preview.rerun, "would be ")
+        lines += _list_consumed(preview.consumed_signals, "would not be")
     if preview.descendants:
         lines.append(f"  {_format_count(preview.descendants, 'descendant')} would be purged too")
     lines += _list_reasons(preview.reasons, "would be left")
@@ -84,6 +85,11 @@ def _format_matches(count: int) -> str:
 def _list_retries(done: int, rerun: int, verb: str = "") -> list[str]:
     counts = {"resumed": done - rerun, "run again from the start": rerun}
     return [f"  {count} {verb}{outcome}" for outcome, count in counts.items() if count]
+
+
+def _list_consumed(count: int, verb: str) -> list[str]:
+    messages = f"{_format_count(count, 'message')} that the failed runs had finished with"
+    return [f"  {messages} {verb} delivered again"] if count else []
 
 
 def _list_reasons(reasons: Mapping[str, int], verb: str) -> list[str]:
@@ -109,7 +115,8 @@ def _print_report(connection: CliConnection, action: BulkAction, report: BulkRep
     else:
         click.echo(f"{report.matched} matched: {report.done} done, {report.refused} rejected, {report.unknown} unknown")
         if action == "retry" and report.done:
-            click.echo("\n".join(_list_retries(report.done, report.rerun)))
+            lines = _list_retries(report.done, report.rerun) + _list_consumed(report.consumed_signals, "will not be")
+            click.echo("\n".join(lines))
         if report.descendants:
             click.echo(f"  {_format_count(report.descendants, 'descendant')} purged too")
         for text in _list_reasons(report.reasons, "left"):

@@ -45,6 +45,7 @@ class BulkReport(msgspec.Struct, frozen=True):
         rerun: How many of `done` run again from the start. A retry has resumed the others.
         reasons: The number of rejected tasks for each reason, such as "not_retryable".
         descendants: How many descendants of workflows a purge has deleted in addition to `done`.
+        consumed_signals: Number of signals and updates that the reruns do not receive again.
     """
 
     matched: int
@@ -57,6 +58,7 @@ class BulkReport(msgspec.Struct, frozen=True):
     rerun: int = 0
     reasons: dict[str, int] = {}
     descendants: int = 0
+    consumed_signals: int = 0
 
 
 def build_bulk_request(action: BulkAction, filters: Mapping[str, Any], **arguments: Any) -> dict[str, Any]:

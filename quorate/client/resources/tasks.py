@@ -134,10 +134,10 @@ class AsyncBulk(AsyncResource):
         counts, problems = Counter[str](), list[BulkResultInfo]()
         limit, cursor, progress_at = int(body["limit"]), body.get("cursor"), self._backend.now()
         stopped, is_finished = "", False
-        reruns, descendants, reasons = 0, 0, Counter[str]()
+        reruns, consumed, descendants, reasons = 0, 0, 0, Counter[str]()
 
         def on_lines(lines: list[bytes]) -> None:
-            nonlocal cursor, stopped, is_finished, reruns, descendants
+            nonlocal cursor, stopped, is_finished, reruns, consumed, descendants
             for line in filter(None, map(decode_bulk_line, lines)):
                 cursor = line.cursor
                 if isinstance(line, BulkSummaryInfo):
@@ -145,6 +145,7 @@ class AsyncBulk(AsyncResource):
                     continue
                 counts[line.outcome] += 1
                 reruns += bool(line.rerun)
+                consumed += line.consumed_signals
                 descendants += line.descendants
                 if line.outcome == "refused":
                     reasons[line.reason] += 1
@@ -165,7 +166,7 @@ class AsyncBulk(AsyncResource):
             stopped = "limit"
         outcomes = counts["done"], counts["refused"], counts.total() - counts["done"] - counts["refused"]
         return BulkReport(
-            counts.total(), *outcomes, tuple(problems), cursor, stopped, reruns, dict(reasons), descendants
+            counts.total(), *outcomes, tuple(problems), cursor, stopped, reruns, dict(reasons), descendants, consumed
         )
 
 

@@ -323,3 +323,22 @@ def test_handle_from_find_signals_the_run_that_it_has_found(app: Application) ->
     app.signal(found, LAST)
     app.deliver()
     assert found.result() == [1]
+
+
+def test_filters_accept_the_id_of_a_submission(cluster: Cluster, app: Application) -> None:
+    @quorate.workflow("orders.place")
+    def place() -> int:
+        return confirm(1)
+
+    cluster.register(place)
+    handle, _ = app.submit(place.request()), app.submit(place.request())
+    with pytest.raises(quorate.NotFoundError, match="no task for the submission"):
+        list(cluster.tasks(parent=handle.id))
+    assert cluster.bulk.preview("purge", ids=[handle.id]).matched == 0
+    app.deliver()
+    cluster.run(60)
+    for children in (cluster.tasks(parent=handle.id), cluster.tasks(root=handle.id)):
+        assert [child.parent for child in children] == [handle.info().id]
+    assert cluster.bulk.purge(root=handle.id).done == 1
+    assert cluster.bulk.purge(ids=[handle.id]).done == 1
+    assert len(list(cluster.tasks())) == 2

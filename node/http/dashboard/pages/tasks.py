@@ -190,6 +190,8 @@ async def apply_bulk_action(request: PageRequest) -> Redirect:
     notice = f"{ACTIONS[name].past_tense} {format_count(summary.done, 'task')}."
     if summary.rerun:
         notice += f" {summary.done - summary.rerun:,} resumed, and {summary.rerun:,} run again from the start."
+    if summary.consumed_signals:
+        notice += f" The new runs do not receive {format_count(summary.consumed_signals, 'earlier message')}."
     if summary.unknown:
         notice += f" The outcome is unknown for {summary.unknown:,}; it is safe to repeat the action."
     if summary.stopped:
@@ -221,6 +223,7 @@ def _add_counts(total: BulkPreviewInfo | BulkSummaryInfo, part: BulkPreviewInfo 
     total.matched += part.matched
     total.done += part.done
     total.rerun += part.rerun
+    total.consumed_signals += part.consumed_signals
     total.refused += part.refused
     total.reasons = dict(Counter(total.reasons) + Counter(part.reasons))
 

@@ -35,6 +35,7 @@ async def test_bulk_cancel_affects_only_matching_tasks(site: Site) -> None:
         (task, 200, "done") for task in reversed(slow)
     ]
     counts = {"matched": 3, "done": 3, "refused": 0, "unknown": 0, "rerun": 0, "reasons": {}, "descendants": 0}
+    counts["consumed_signals"] = 0
     assert summary == {**counts, "cursor": None, "stopped": ""}
     assert states(site, [*slow, fast]) == ["cancelled"] * 3 + ["ready"]
     assert all(isinstance(command, Cancel) and command.reason == "not wanted" for command in site.peer.called)
