@@ -481,6 +481,18 @@ _RANGES = {
         keep_entries=(2, 6),
         conditions=Conditions(workflows=True, history_rows=120, failure_bytes=80_000, tombstone_bytes=2_000),
     ),
+    "staged-batches": Profile(
+        faults={**COMMON_FAULTS, "transfer": 2.0, "kill_at": 1.0, "wipe": 0.5},
+        always=("transfer",),
+        seconds=6.0,
+        rate=(10.0, 20.0),
+        option_share=1.0,
+        controls={"pauses": 0.3, "purges": 0.7},
+        snapshot_entries=FREQUENT_SNAPSHOTS,
+        keep_entries=(3, 10),
+        # Slow links keep an attempt between two of its batches for long enough that a fault can hit it there.
+        conditions=Conditions(atomic_tasks=1, delay_s=(0.005, 0.04), tombstone_bytes=4_000),
+    ),
     "crossed": Profile(faults={}, parent_count=(2, 5), seconds=20.0, rate=(2.0, 8.0)),
 }
 PROFILES = {name: replace(profile, name=name) for name, profile in _RANGES.items()}
@@ -496,6 +508,7 @@ def pick_parents(rng: SeededEntropy, count: int) -> list[Profile]:
     candidates = [profile for profile in PROFILES.values() if profile.faults and not profile.conditions.sharded]
     candidates.remove(PROFILES["faulty-release"])  # It needs a peer with the previous release to stay available.
     candidates.remove(PROFILES["retention"])  # The other workloads expect to find every task.
+    candidates.remove(PROFILES["staged-batches"])  # It is newer than the seeds on which tests rely.
     return [candidates.pop(rng.below(len(candidates))) for _ in range(count)]
 
 
