@@ -517,6 +517,7 @@ class Raft(RaftCore):
             self.failpoints.hit("lead.end")
             self._led_until = self.replication.majority_heard_at(self.clock.monotonic())
             self.follower.leader_commit = max(self.commit_index, self.first_of_term)
+            self.replication.end_term()
         self._leads = role == "leader"
         if role == "candidate":
             self._campaigned_at = self.clock.monotonic()

@@ -167,6 +167,11 @@ class Replication(RaftComponent):
         self.heartbeat_at, self.hedge_at = -inf, inf
         self.learners = False
 
+    def end_term(self) -> None:
+        """Abandon the snapshot transfers of a former leader, which would keep their files from being deleted."""
+        for progress in self.progress.values():
+            progress.transfer = None
+
     # --- sending
 
     def expedite(self, peer: PeerId | None) -> None:

@@ -502,6 +502,13 @@ def test_stalled_snapshot_transfer_restarts_with_the_newest_snapshot() -> None:
     assert solo.raft.replication.snapshots_in_transfer() == [solo.all(SnapshotChunk)[-1].index] == [33]
 
 
+def test_former_leader_does_not_retain_the_snapshot_that_it_was_sending() -> None:
+    solo, answer = sending_snapshot()
+    assert solo.raft.replication.snapshots_in_transfer() == [answer.index]
+    solo.deliver("c", replace(answer, term=answer.term + 1))
+    assert (solo.raft.leading, solo.raft.replication.snapshots_in_transfer()) == (False, [])
+
+
 def test_replication_lag_omits_a_follower_until_its_log_is_known() -> None:
     solo = elected()
     assert solo.raft.replication_lag() == {"a": 0}
