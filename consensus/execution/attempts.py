@@ -25,6 +25,7 @@ from quorate.consensus.execution.staging import StagedBatches
 from quorate.consensus.fsm import PeerSession, StateMachine
 from quorate.consensus.fsm.records.sort_keys import effective_priority, sort_priority
 from quorate.consensus.fsm.records.workflows import WorkflowRecord
+from quorate.consensus.fsm.resources.namespaces import check_bursts
 from quorate.consensus.protocol.commands import (
     Claim,
     Command,
@@ -42,6 +43,7 @@ from quorate.consensus.protocol.commands import (
     StageTasks,
     Unknown,
 )
+from quorate.consensus.protocol.commands.outcomes import rejection_of
 from quorate.consensus.protocol.events import Event, TaskEvent
 from quorate.consensus.protocol.handler_rpc import PUSHED_PAGE_BYTES
 from quorate.consensus.protocol.ports import PeerId
@@ -578,6 +580,11 @@ class AttemptManager(Tickable):
             batches.on_stored(lookup)
         elif isinstance(outcome, Refused) and outcome.reason == "unknown_blob":
             self._finish(task, fence, self._operations(task, BLOB_DELETED))
+            return
+        elif isinstance(outcome, Refused) and outcome.reason in ("quota", "quota_rate"):
+            # If the batches exceed a quota by themselves, a retry would only use it up again.
+            excess = rejection_of(check_bursts, self._replica.machine.namespaces, batches.count_by_namespace(lookup))
+            self._fail_staged(task, fence, excess or outcome)
             return
         elif isinstance(outcome, Refused) and outcome.reason != "stale_lookup":
             self._fail_staged(task, fence, outcome)

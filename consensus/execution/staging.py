@@ -5,6 +5,7 @@ creates their tasks only if that result commits (`fsm/tasks/staging.py`).
 """
 
 import itertools
+from collections import Counter
 
 import msgspec
 
@@ -54,6 +55,10 @@ class StagedBatches:
         count = next((count for count, size in enumerate(sizes, start=1) if size > BATCH_BYTES), len(candidates))
         self._end = self._start + count
         return [redirect_dependencies(task, self._originals) for task in candidates[:count]]
+
+    def count_by_namespace(self, lookup: SubmissionLookup) -> Counter[str]:
+        """Count the tasks that the cluster has stored, together with those of the next batch."""
+        return Counter([*self.namespaces.values(), *[task.namespace for task in lookup.new_tasks]])
 
     def on_stored(self, lookup: SubmissionLookup) -> None:
         """Advance to the next batch, whose tasks may depend on those of this one."""

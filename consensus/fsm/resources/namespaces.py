@@ -6,7 +6,7 @@ the token bucket of the rate limit is stored.
 """
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 from quorate.consensus.fsm.records.core import PeerSession
 from quorate.consensus.fsm.records.resources import NamespaceRecord
@@ -73,17 +73,33 @@ def _count_by_namespace(store: Store, tasks: Iterable[NewTask]) -> list[tuple[Na
 def _check_quota(store: Store, namespace: NamespaceRecord, count: int, is_only_child: bool) -> None:
     name, live = namespace.name, store.live_in(namespace.name)
     check_open(store, name)
-    if namespace.live and count > namespace.live:
-        raise Rejection("quota_burst.live", field="namespace", count=count, limit=namespace.live, namespace=name)
+    _check_live_burst(namespace, count)
     throttled = store.throttle_index.held_back.get(name, 0)
     is_exempt = is_only_child and live and store.namespace_counts[name].workflows + throttled >= namespace.live
     live += store.staging_index.namespaces.get(name, 0)
     if namespace.live and live + count > namespace.live and not is_exempt:
         raise Rejection("quota", field="namespace", namespace=name, live=live, count=count, limit=namespace.live)
-    if namespace.rate and count > namespace.burst:
-        raise Rejection("quota_burst", field="namespace", count=count, limit=namespace.burst, namespace=name)
+    _check_rate_burst(namespace, count)
     if namespace.rate and _tokens(store, namespace) < count * TOKEN:
         raise Rejection("quota_rate", field="namespace", namespace=name, rate=namespace.rate)
+
+
+def check_bursts(known: Mapping[str, NamespaceRecord], counts: Mapping[str, int]) -> None:
+    """Reject the number of new tasks in each namespace if even an idle namespace would not accept them at once."""
+    for name in sorted(counts.keys() & known.keys()):
+        _check_live_burst(known[name], counts[name])
+        _check_rate_burst(known[name], counts[name])
+
+
+def _check_live_burst(namespace: NamespaceRecord, count: int) -> None:
+    if namespace.live and count > namespace.live:
+        name = namespace.name
+        raise Rejection("quota_burst.live", field="namespace", count=count, limit=namespace.live, namespace=name)
+
+
+def _check_rate_burst(namespace: NamespaceRecord, count: int) -> None:
+    if namespace.rate and count > namespace.burst:
+        raise Rejection("quota_burst", field="namespace", count=count, limit=namespace.burst, namespace=namespace.name)
 
 
 def consume_tokens(store: Store, tasks: Iterable[NewTask]) -> None:

@@ -692,8 +692,16 @@ _ALL = (
         (("scheduling", 1),),
         checkers=[("atomic_effects", runs.TASK_OPTIONS)],
     ),
-    Mutant(effects.discard_batches_of_successful_attempt, checkers=[("atomic_effects", runs.STAGED_BATCHES)]),
-    Mutant(effects.create_batches_of_failed_attempt, checkers=[("atomic_effects", runs.STAGED_BATCHES)]),
+    Mutant(
+        effects.discard_batches_of_successful_attempt,
+        seeds=(("staged-batches", 0),),
+        checkers=[("atomic_effects", runs.STAGED_BATCHES)],
+    ),
+    Mutant(
+        effects.create_batches_of_failed_attempt,
+        seeds=(("staged-batches", 0),),
+        checkers=[("atomic_effects", runs.STAGED_BATCHES)],
+    ),
     Mutant(effects.emit_uncommitted_events, "", (), (("scheduling", 1),)),
     Mutant(
         effects.forget_parent_of_staged_tasks,

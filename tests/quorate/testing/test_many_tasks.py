@@ -96,6 +96,20 @@ def test_rejected_batch_fails_the_task_and_creates_none_of_the_earlier_batches(c
     assert cluster.count(handler=visit.name) == 0
 
 
+@pytest.mark.parametrize("quota", [{"live": 25}, {"rate": 1, "burst": 25}], ids=["live", "rate"])
+def test_batches_that_together_exceed_a_quota_fail_the_task_without_a_retry(cluster: Cluster, quota: Any) -> None:
+    @quorate.task("many.all", retry=RETRY)
+    def visit_all() -> None:
+        for number in range(35):
+            visit.submit(number)
+
+    cluster.register(visit, visit_all)
+    cluster.namespaces.set("default", **quota)
+    handle = visit_all.submit()
+    assert "30 tasks exceed" in str(handle.exception())
+    assert (handle.info().attempt, cluster.count(handler=visit.name)) == (1, 0)
+
+
 @pytest.mark.parametrize("action", ["read", "cancel", "depend"])
 def test_last_task_can_be_used_as_soon_as_its_parent_has_succeeded(cluster: Cluster, action: str) -> None:
     @quorate.task("many.all")
