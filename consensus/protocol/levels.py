@@ -10,7 +10,7 @@ Invariants:
   snapshots, sizes and request digests therefore change neither with an upgrade nor when the level rises.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import cache
 from typing import Any, get_args
 
@@ -21,13 +21,15 @@ from quorate.consensus.protocol import commands
 
 Kind = type[msgspec.Struct]
 Encode = Callable[[Any], bytes]
+Strip = Callable[[Any, int], Any]
+"""Takes a value and a feature level, and returns the value without the added fields that must not be encoded."""
 
 
 class FeatureLevel(msgspec.Struct, frozen=True):
-    """The additions of one feature level. A new field must come last and have a default.
+    """The additions of one feature level. A level that only corrects rules has none.
 
-    A struct is given as its class or, like the records that this module cannot import, by the name of its class. An
-    ambiguous name must include the module.
+    A new field must come last and have a default. A struct is given as its class or, like the records that this
+    module cannot import, by the name of its class. An ambiguous name must include the module.
 
     Attributes:
         commands: New commands.
@@ -67,19 +69,70 @@ class AddedField(msgspec.Struct, frozen=True):
     is_hint: bool
 
 
+class _StructStripper:
+    """Removes the added fields from the values of one struct type.
+
+    Args:
+        kind: The struct type.
+        added: The fields that it has gained, which are its last ones.
+        nested: The fields that can contain a struct with added fields.
+        strip_value: Removes the added fields from the value of such a field.
+    """
+
+    def __init__(self, kind: Kind, added: dict[str, AddedField], nested: set[str], strip_value: Strip) -> None:
+        names, defaults, config = kind.__struct_fields__, _defaults(kind), kind.__struct_config__
+        omitted = defaults if config.omit_defaults and not config.array_like else {}
+        self._kind = kind
+        self._is_plain_array = config.array_like and not config.omit_defaults and config.tag is None
+        self._strip_value = strip_value
+        self._added_last_first = [(defaults[name], added[name]) for name in reversed(added)]
+        self._nested = [(position, omitted.get(name)) for position, name in enumerate(names) if name in nested]
+
+    def strip(self, value: msgspec.Struct, level: int) -> Any:
+        """Return what must be encoded in place of `value` at the given feature level, or raise `FeatureLevelError`."""
+        fields: Sequence[Any] = structs.astuple(value)
+        count = len(fields)
+        for default, added in self._added_last_first:
+            if fields[count - 1] != default:
+                if added.level <= level:
+                    break
+                if not added.is_hint:
+                    raise FeatureLevelError(added.level)
+            count -= 1
+        is_changed = count < len(fields)
+        for position, omitted in self._nested:
+            inner = fields[position]
+            if inner is omitted or position >= count:  # msgspec recognizes a default by identity.
+                continue
+            stripped = self._strip_value(inner, level)
+            if stripped is not inner:
+                fields = (*fields[:position], stripped, *fields[position + 1 :])
+                is_changed = True
+        if not is_changed:
+            return value
+        if self._is_plain_array:  # A tuple has the same encoding, and is faster to create.
+            return fields[:count]
+        return _truncate_struct(self._kind, count)(*fields[:count])
+
+
 class LevelCodec:
-    """Encodes values without the unused fields that the given feature levels have added."""
+    """Encodes values without the unused fields that the given feature levels have added.
+
+    Every record is encoded whenever it changes, so the work that depends only on a type is done once, and a value that
+    cannot contain an added field goes to msgspec as it is.
+    """
 
     def __init__(self, levels: Mapping[int, FeatureLevel]) -> None:
         self._levels = levels
         self._newest = max(levels, default=OLDEST)
         self._commands = {kind: number for number, level in levels.items() for kind in level.commands}
+        self._adds_fields = any(level.fields or level.hints for level in levels.values())
         self.added_fields = cache(self._find_added_fields)
-        self._nested_fields = cache(self._find_nested_fields)
+        self._stripper_of: Callable[[type], Strip | None] = cache(self._build_stripper)
 
     def encode_command(self, command: commands.Command, level: int) -> bytes:
         """Encode a command for the given feature level, or raise `FeatureLevelError`."""
-        if not self._levels:
+        if not self._commands and not self._adds_fields:
             return _encode(command)
         known_from = self._commands.get(type(command), OLDEST)
         if known_from > level:
@@ -90,38 +143,40 @@ class LevelCodec:
 
     def wrap(self, encode_value: Encode) -> Encode:
         """Return an encoder that omits the added fields that are unset."""
-        if not self._levels:
+        if not self._adds_fields:
             return encode_value
-        return lambda value: encode_value(self._strip(value, self._newest))
+        stripper_of, newest = self._stripper_of, self._newest
+
+        def encode_stripped(value: Any) -> bytes:
+            strip = stripper_of(type(value))
+            return encode_value(value if strip is None else strip(value, newest))
+
+        return encode_stripped
 
     def _strip(self, value: Any, level: int) -> Any:
-        if isinstance(value, msgspec.Struct):
-            return self._strip_struct(value, level)
-        if isinstance(value, dict) and value:
-            return {key: self._strip(item, level) for key, item in value.items()}
-        if isinstance(value, tuple | list) and value:
-            return [self._strip(item, level) for item in value]
-        return value
+        strip = self._stripper_of(type(value))
+        return value if strip is None else strip(value, level)
 
-    def _strip_struct(self, value: msgspec.Struct, level: int) -> msgspec.Struct:
-        kind = type(value)
-        added, nested = self.added_fields(kind), self._nested_fields(kind)
+    def _strip_items(self, items: Collection[Any], level: int) -> Collection[Any]:
+        if not any(map(self._stripper_of, map(type, items))):
+            return items
+        return [self._strip(item, level) for item in items]
+
+    def _strip_dict(self, items: dict[Any, Any], level: int) -> dict[Any, Any]:
+        return {key: self._strip(item, level) for key, item in items.items()} if items else items
+
+    def _build_stripper(self, kind: type) -> Strip | None:
+        """Return the function that removes added fields from the values of a type, or None if they can have none."""
+        if issubclass(kind, dict):
+            return self._strip_dict
+        if issubclass(kind, tuple | list):
+            return self._strip_items
+        if not issubclass(kind, msgspec.Struct):
+            return None
+        added, nested = self.added_fields(kind), self._find_nested_fields(kind)
         if not added and not nested:
-            return value
-        fields, defaults = structs.asdict(value), _defaults(kind)
-        for name in reversed(added):
-            if fields[name] != defaults[name]:
-                if added[name].level <= level:
-                    break
-                if not added[name].is_hint:
-                    raise FeatureLevelError(added[name].level)
-            del fields[name]
-        config = kind.__struct_config__
-        omits_defaults = config.omit_defaults and not config.array_like
-        for name in nested & fields.keys():
-            if not (omits_defaults and fields[name] is defaults.get(name)):  # msgspec recognizes a default by identity.
-                fields[name] = self._strip(fields[name], level)
-        return _truncate_struct(kind, len(fields))(**fields)
+            return None
+        return _StructStripper(kind, added, nested, self._strip).strip
 
     def _find_added_fields(self, kind: Kind) -> dict[str, AddedField]:
         """Return the fields that a struct has gained since the first level, in the order of their definition."""
@@ -184,16 +239,17 @@ def _defaults(kind: Kind) -> dict[str, Any]:
 
 @cache
 def _truncate_struct(kind: Kind, field_count: int) -> Kind:
-    """Define a struct as it was when it had only its first `field_count` fields."""
+    """Define a struct as it was when it had only its first `field_count` fields. It takes them by position."""
     config = kind.__struct_config__
     fields = []
     for field in _fields_of(kind)[:field_count]:
         options: dict[str, Any] = {"default": field.default, "default_factory": field.default_factory}
+        if field.required:  # It may follow an optional field, so it needs a default that no value is identical to.
+            options["default"] = object()
         fields.append((field.name, Any, msgspec.field(name=field.encode_name, **options)))
     return msgspec.defstruct(
         kind.__name__,
         fields,
-        kw_only=True,
         tag=config.tag,
         tag_field=config.tag_field,
         array_like=config.array_like,

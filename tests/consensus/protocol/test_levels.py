@@ -69,8 +69,11 @@ def test_hint_is_dropped_below_its_feature_level(level: int, expected: int) -> N
 
 @pytest.mark.parametrize("array_like", [False, True])
 @pytest.mark.parametrize("omit_defaults", [False, True])
-def test_record_with_unset_new_field_is_encoded_as_by_previous_release(array_like: bool, omit_defaults: bool) -> None:
-    options: dict[str, Any] = {"array_like": array_like, "omit_defaults": omit_defaults, "frozen": True, "tag": True}
+@pytest.mark.parametrize("tag", [False, True])
+def test_record_with_unset_new_field_is_encoded_as_by_previous_release(
+    array_like: bool, omit_defaults: bool, tag: bool
+) -> None:
+    options: dict[str, Any] = {"array_like": array_like, "omit_defaults": omit_defaults, "frozen": True, "tag": tag}
 
     def define(*added: Any) -> tuple[Any, Any]:
         part: Any = msgspec.defstruct("Part", [("z", int, 0), ("a", str, ""), *added], **options)
@@ -84,6 +87,25 @@ def test_record_with_unset_new_field_is_encoded_as_by_previous_release(array_lik
     part, record = define(("new", int, 0))
     assert encode(examples(part, record)) == levels.canonical(examples(*define()))
     assert msgspec.msgpack.decode(encode(record(part(new=7))), type=record).first.new == 7
+
+
+def test_required_field_may_follow_an_optional_one_in_a_struct_that_gains_a_field() -> None:
+    class Record(msgspec.Struct, kw_only=True, omit_defaults=True):
+        optional: int = 0
+        required: int | None
+        new: int = 0
+
+    encode = LevelCodec({2: FeatureLevel(fields={Record: ("new",)})}).wrap(msgspec.msgpack.encode)
+    assert msgspec.msgpack.decode(encode(Record(required=None))) == {"required": None}
+
+
+def test_level_without_new_fields_leaves_encoding_to_msgspec() -> None:
+    assert LevelCodec({2: FeatureLevel((RevokeJoinToken,))}).wrap(msgspec.msgpack.encode) is msgspec.msgpack.encode
+
+
+@pytest.mark.parametrize("value", [RevokeJoinToken("summer"), ["a", 1, RevokeJoinToken("summer")]])
+def test_value_that_has_no_new_field_is_not_copied(value: object) -> None:
+    assert TRIAL.wrap(lambda encoded: b"same" if encoded is value else b"copy")(value) == b"same"
 
 
 def test_new_field_must_come_last() -> None:
