@@ -11,10 +11,10 @@ import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.formats import directories, files, journals
+from tests.formats import directories, files, journals, unit_logs
 
 UNRELEASED = "unreleased"
-RECORDERS = (files.write, directories.write, journals.write)
+RECORDERS = (files.write, unit_logs.write, directories.write, journals.write)
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
@@ -25,6 +25,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     target = files.GOLDEN_DIR / options.version
     if options.version == UNRELEASED:
         files.add_new_logs(target)
+        unit_logs.add_new_logs(target)
         return
     if not re.fullmatch(r"\d+\.\d+\.\d+", options.version):
         parser.error(f"got the version {options.version!r}, expected one such as 1.2.0")

@@ -3,7 +3,7 @@
 Invariant: every command succeeds in some log, and every table has a record at the end of some log.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 import msgspec
 
@@ -13,6 +13,7 @@ from quorate.consensus.fsm.store.archive import PART_BYTES, RECENT_MS
 from quorate.consensus.fsm.store.backlogs import FIRST_PAGE_SIGNALS
 from quorate.consensus.protocol import commands
 from quorate.consensus.protocol.levels import NEWEST, OLDEST
+from quorate.consensus.replica.digests import hash_output
 from quorate.conversion.blobs import identify
 from quorate.scheduling.model.journal import Restart, WorkflowStatus
 from tests.consensus.fsm.harness import LogHarness, encode, id_of, new
@@ -26,29 +27,33 @@ TABLES_AND_COMMANDS = frozenset([*StateMachine()._store.tables, *(kind.__name__ 
 
 
 class RecordedLog(msgspec.Struct, frozen=True, array_like=True):
-    """Log entries, with the hash of the state after each."""
+    """Log entries, with the hash of the state after each and the hash of its output."""
 
     entries: list[bytes]
     hashes: list[bytes]
+    outputs: list[bytes]
 
     @staticmethod
     def of(entries: list[bytes]) -> "RecordedLog":
-        return RecordedLog(entries, [machine.state_hash for machine in replay(entries)])
+        replayed = list(replay(entries))
+        return RecordedLog(entries, [state for state, _ in replayed], [output for _, output in replayed])
 
     def find_divergence(self) -> str | None:
-        """Describe the first entry after which this version has another state than the recording one."""
-        for machine, entry, recorded in zip(replay(self.entries), self.entries, self.hashes, strict=True):
-            if machine.state_hash != recorded:
-                return f"the state differs after entry {machine.index}, which has {[*_name_commands(entry).values()]}"
+        """Describe the first entry at which this version differs from the recording one."""
+        for position, (state, output) in enumerate(replay(self.entries)):
+            if (state, output) != (self.hashes[position], self.outputs[position]):
+                subject = "the state differs" if state != self.hashes[position] else "the replies or events differ"
+                names = list(_name_commands(self.entries[position]).values())
+                return f"{subject} at entry {position + 1}, which has {names}"
         return None
 
 
-def replay(entries: list[bytes]) -> Iterator[StateMachine]:
-    """Apply entries to a new state machine, and yield it after each."""
-    machine = StateMachine()
+def replay(entries: Iterable[bytes], level: int = OLDEST) -> Iterator[tuple[bytes, bytes]]:
+    """Apply entries to a new state machine. After each, yield the hashes of the state and output, as a peer checks."""
+    machine = LogHarness(level).machine
     for index, entry in enumerate(entries, 1):
-        machine.apply(index, 1, entry)
-        yield machine
+        applied = machine.apply(index, 1, entry)
+        yield machine.state_hash, hash_output(applied)
 
 
 def find_coverage(entries: list[bytes]) -> set[str]:

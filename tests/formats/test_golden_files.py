@@ -7,13 +7,14 @@ import pytest
 
 from quorate.consensus.admin.backup import verify_backup
 from quorate.consensus.fsm import dispatch
+from quorate.consensus.fsm.resources import kv
 from quorate.consensus.fsm.store import archive
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import workflows
 from quorate.consensus.protocol.commands import Cancel, Rejection, SendSignal, Submit
 from tests.consensus.fsm.harness import LogHarness, check_invariants, id_of, new
 from tests.formats import __main__ as recorder
-from tests.formats import files
+from tests.formats import files, unit_logs
 from tests.formats.files import BACKUP, GOLDEN_DIR, LOG, read_log
 from tests.formats.logs import TABLES_AND_COMMANDS, find_coverage
 
@@ -69,6 +70,12 @@ def test_golden_replay_detects_a_longer_retention(monkeypatch: pytest.MonkeyPatc
     assert any(read_log(path).find_divergence() for path in LOGS)
 
 
+def test_golden_replay_detects_a_missing_event(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(kv, "_emit", lambda *_: None)
+    divergence = next(filter(None, (read_log(path).find_divergence() for path in LOGS)))
+    assert divergence.startswith("the replies or events differ")
+
+
 def test_recorder_replaces_a_release_only_on_request(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def record(name: str, *arguments: str) -> None:
         monkeypatch.setattr(recorder, "RECORDERS", [lambda folder: (folder / name).touch()])
@@ -99,6 +106,7 @@ def test_recorder_only_adds_new_logs_between_releases(tmp_path: Path, monkeypatc
         return set(tmp_path.glob("*/*"))
 
     monkeypatch.setattr(files, "GOLDEN_DIR", tmp_path)
+    monkeypatch.setattr(unit_logs, "record", list)
     (first,) = record(1)
     (tmp_path / "1.0.0").mkdir()
     released = first.rename(tmp_path / "1.0.0" / first.name)
