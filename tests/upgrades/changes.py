@@ -1,6 +1,9 @@
 """The changes that the tests plant in the newer wheel."""
 
+import re
+
 from quorate.consensus.protocol.levels import NEWEST
+from tests.live.processes import ROOT
 from tests.upgrades.bank import SAVINGS, pay
 from tests.upgrades.wheels import Patch
 
@@ -88,6 +91,26 @@ def declare_feature_level() -> list[Patch]:
             "    return replace(_render_entry(found), principal=found.origin or found.principal)\n",
         ),
     ]
+
+
+def correct_rule() -> list[Patch]:
+    """Make the changes of the example in the section "Correcting a rule in a patch release" of CONTRIBUTING.md."""
+    (diff,) = re.findall(
+        r"^```diff\n(.*?)^```", (ROOT / "CONTRIBUTING.md").read_text("utf-8"), re.MULTILINE | re.DOTALL
+    )
+    patches = []
+    for change in re.split(r"^--- ", diff, flags=re.MULTILINE)[1:]:
+        path, *lines = change.splitlines(keepends=True)
+        before = "".join(line[1:] for line in lines if not line.startswith("+"))
+        after = "".join(line[1:] for line in lines if not line.startswith("-"))
+        patches.append(Patch(path.strip(), before, after))
+    return patches
+
+
+def correct_rule_at_every_level() -> list[Patch]:
+    """Make the same changes, but forget to keep the old rule."""
+    condition = f"store.level >= {NEXT_LEVEL} and "
+    return [Patch(patch.path, patch.anchor, patch.replacement.replace(condition, "")) for patch in correct_rule()]
 
 
 def skip_a_release() -> list[Patch]:

@@ -128,3 +128,21 @@ class BankCluster(LiveCluster):
         for process in self.processes.values():
             if process.stdin is not None:
                 process.stdin.close()
+
+
+class LoneBank(BankCluster):
+    """The same application on a lone peer, whose command is the same for every release."""
+
+    def __init__(self, directory: Path) -> None:
+        super().__init__(directory)
+        self.data = directory / "data" / "a"
+
+    def command_of(self, release: Release) -> list[str]:
+        return release.command("peer", "--data", str(self.data), "--module", "bank")
+
+    def launch(self, peer: str, release: Release) -> None:
+        self._log_starts[peer] = len(self.log(peer))
+        self.processes.start(peer, self.command_of(release), cwd=self.directory, env=clean_environment())
+
+    def is_ready(self, peer: str) -> bool:
+        return " serving " in self.latest_log(peer)

@@ -11,30 +11,12 @@ from quorate.connections.unix import locate_peer
 from tests.polling import eventually
 from tests.upgrades import bank, changes
 from tests.upgrades.audit import audit
-from tests.upgrades.cluster import TIMEOUT_S, BankCluster
-from tests.upgrades.wheels import Release, build_checkout, build_previous_release, clean_environment, next_version
+from tests.upgrades.cluster import TIMEOUT_S, BankCluster, LoneBank
+from tests.upgrades.wheels import Release, build_checkout, build_previous_release, next_version
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900), pytest.mark.xdist_group("stopped_upgrades")]
 
 LAST_LEVEL = changes.NEXT_LEVEL + 1
-
-
-class LoneBank(BankCluster):
-    """The same application on a lone peer, whose command is the same for every release."""
-
-    def __init__(self, directory: Path) -> None:
-        super().__init__(directory)
-        self.data = directory / "data" / "a"
-
-    def command_of(self, release: Release) -> list[str]:
-        return release.command("peer", "--data", str(self.data), "--module", "bank")
-
-    def launch(self, peer: str, release: Release) -> None:
-        self._log_starts[peer] = len(self.log(peer))
-        self.processes.start(peer, self.command_of(release), cwd=self.directory, env=clean_environment())
-
-    def is_ready(self, peer: str) -> bool:
-        return " serving " in self.latest_log(peer)
 
 
 @pytest.fixture(scope="module")

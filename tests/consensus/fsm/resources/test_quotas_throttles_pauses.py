@@ -301,6 +301,15 @@ def test_pausing_stops_new_tasks_from_starting_but_lets_running_tasks_continue()
         check_invariants(log.machine)
 
 
+def test_repeated_pause_replaces_the_reason_and_principal_but_keeps_the_time() -> None:
+    log = opened()
+    log.done(Pause("queue", "t/q", "maintenance", "ann"))
+    since = log.machine.stamp
+    log.done(Pause("queue", "t/q", "", "bob"))
+    pause = log.machine.pauses["queue", "t/q"]
+    assert (pause.reason, pause.principal, pause.since_stamp) == ("", "bob", since)
+
+
 def test_drain_deadline_applies_only_to_peers_and_survives_a_repeated_pause() -> None:
     log = opened()
     log.rejected(Pause("queue", "t/q", drain_ms=5), "malformed", "kind")
