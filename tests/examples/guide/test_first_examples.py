@@ -11,7 +11,7 @@ from quorate.testing import Cluster
 from tests.live.processes import ROOT
 
 
-@pytest.mark.parametrize("guide", ["retries", "schedules", "types", "workers"])
+@pytest.mark.parametrize("guide", ["client", "retries", "schedules", "types", "workers"])
 def test_first_example_runs(cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, guide: str) -> None:
     page = (ROOT / f"docs/guide/{guide}.md").read_text("utf-8")
     definitions, script, *_ = re.findall(r"^```python\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
