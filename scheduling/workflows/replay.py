@@ -197,6 +197,8 @@ class Replay:
         self._calls_end = 0
         """The position after the last `Called` or `Replied` entry."""
         self._succeeded: set[TaskId] = set()
+        self._rejections: dict[TaskId, Ended] = {}
+        """The latest outcomes that are rejections, without those of the calls that a retry repeats."""
         self._cancelled: set[TaskId] = set()
         self._patches: dict[str, bool] = {}
         self._timers: list[tuple[int, int, Call]] = []
@@ -213,12 +215,7 @@ class Replay:
                 case Called():
                     self._load_call(event, entry.at_ms)
                 case Ended():
-                    self.unfinished_sends.discard(event.call)
-                    if event.error is not None:
-                        self.first_sent_ms.pop(event.call, None)
-                    self.unfinished_children.discard(event.call)
-                    if event.result is not None:
-                        self._succeeded.add(event.call)
+                    self._load_outcome(event)
                 case Started():
                     self.seed, self._limits, self.runtime = event.seed, event.limits, event.runtime
                 case CallCancelled():
@@ -247,6 +244,18 @@ class Replay:
         elif event.kind == "send":
             self.unfinished_sends.add(event.call)
             self.first_sent_ms.setdefault(event.call, at_ms)
+
+    def _load_outcome(self, event: Ended) -> None:
+        self.unfinished_sends.discard(event.call)
+        self.unfinished_children.discard(event.call)
+        if event.error is not None:
+            self.first_sent_ms.pop(event.call, None)
+        if event.result is not None:
+            self._succeeded.add(event.call)
+        if event.rejection:
+            self._rejections[event.call] = event
+        elif self._rejections:
+            self._rejections.pop(event.call, None)
 
     def _void_failure(self, retried_ms: int) -> None:
         """Forget the calls that a retry repeats, and pause its timers from the failure until the retry."""
@@ -283,6 +292,7 @@ class Replay:
                     recorded[call] = replace(record, round=self._last_rounds[call] + 1)
         self.unfinished_children.difference_update(repeated)
         self._cancelled.difference_update(repeated)
+        self._rejections = {call: ended for call, ended in self._rejections.items() if call not in repeated}
 
     def measure_use(self) -> float:
         """Return the fraction of the journal's limits that the delivered entries use, which every replay agrees on.
@@ -658,18 +668,20 @@ class Replay:
 
     def list_ignored_children(self) -> list[TaskId]:
         """List the children that have failed or may still fail, and whose error the code has not taken care of."""
+        calls = [call for call_id, call in self.calls.items() if call_id not in self._succeeded]
+        children = [call.id for call in calls if call.record.kind == "task" and not call.is_cancelled]
+        if not children:
+            return []
         handled: set[TaskId] = set()
         for call in sorted(self.calls.values(), key=lambda call: call.number, reverse=True):
             if call.is_read or call.id in handled:
                 handled.update((call.id, *call.dependencies))
-        children = [call.id for call in self.calls.values() if call.record.kind == "task" and not call.is_cancelled]
-        return [child for child in children if child not in handled and child not in self._succeeded]
+        return [child for child in children if child not in handled]
 
     def find_missing_child(self) -> Ended | None:
         """Return the rejection of a child that exceeded a limit, or of whose rejection the code has not learned."""
-        outcomes = {entry.event.call: entry.event for entry in self.entries if isinstance(entry.event, Ended)}
-        for ended in outcomes.values():
-            call = self.calls.get(ended.call) if ended.rejection else None
+        for ended in self._rejections.values():
+            call = self.calls.get(ended.call)
             if call is not None and not call.is_cancelled and (ended.rejection == "limit" or not call.is_read):
                 return ended
         return None

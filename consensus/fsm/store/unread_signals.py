@@ -171,14 +171,20 @@ def _carry_cancellation(store: Store, record: WorkflowRecord) -> tuple[int, list
 def hand_over(store: Store, task: Task, record: WorkflowRecord, state: State) -> Handover | None:
     """Settle the updates of a workflow that is ending, and pass its unread signals with start to the next run."""
     store.workflows.touch(task.id)
-    _note_progress(record, read_signals(store, record))
+    if state is not State.FAILED and not record.unread_signals and not store.update_index.pending.get(task.id):
+        # This is the usual end, whose caller should not wait until a long journal has been decoded.
+        record.inherited_fate, runtime_of(task).dropped_signals = "pass_on", 0
+        return None
+    found = read_signals(store, record)
+    _note_progress(record, found)
     receiver, is_discarding = find_receiver(store, task, task.id), record.inherited_fate == "discard"
     drops_inherited = is_discarding or (record.inherited_fate == "drop" and receiver is None)
     dropped_until = record.inherited_until if drops_inherited else 0
     record.inherited_fate = "pass_on"  # After a manual retry, the dropped signals get another chance.
-    _keep_in_journal(store, record, dropped_until)
+    if record.backlog_signals:
+        _keep_in_journal(store, record, dropped_until)
+        found = read_signals(store, record)
 
-    found = read_signals(store, record)
     passed = {
         at: each for at, each in found.unread.items() if each.start and not 0 < each.backlog_number <= dropped_until
     }
