@@ -85,7 +85,10 @@ class JournalService:
         return self._add_drain(self._replica.machine.workflows.read(task, start))
 
     def append(self, request: AppendJournal, respond: Respond) -> None:
-        tasks = () if request.tasks is None else self._annotator.annotate(request.tasks.tasks)
+        if request.tasks is None:
+            self._append_looked_up(request, respond, SubmissionLookup((), {}, (), ""))
+            return
+        tasks = self._annotator.annotate(request.tasks.tasks)
         deadline = self._replica.now() + RPC_TIMEOUT_S
         recalled = self._recall_results(request.task, tasks)
         if not recalled:

@@ -428,7 +428,7 @@ def verify_child_request(attempt: Attempt, settings: StagingSettings, request: R
         return denial.detail
     if isinstance(request, FindTask) and request.namespaces != caller.dependency_scope:
         return "namespaces: a handler can find tasks only in its principal's namespaces"
-    if isinstance(request, AppendJournal):
+    if isinstance(request, AppendJournal) and (request.tasks or request.effects):
         return verify_child_effects(attempt, settings, request.tasks.tasks if request.tasks else (), request.effects)
     return ""
 

@@ -258,5 +258,9 @@ def to_staging_error(rejection: Refused) -> TaskError:
 
 def _count_batch(records: Sequence[Record]) -> int:
     """Return how many of the records fit into one write."""
-    sizes = itertools.accumulate(len(msgspec.msgpack.encode(each)) for each in itertools.islice(records, BATCH_RECORDS))
-    return min(len(records), max(1, sum(1 for _ in itertools.takewhile(lambda size: size <= BATCH_BYTES, sizes))))
+    size_bytes = 0
+    for count, record in enumerate(records):
+        size_bytes += len(msgspec.msgpack.encode(record))
+        if count == BATCH_RECORDS or (count and size_bytes > BATCH_BYTES):
+            return count
+    return len(records)
