@@ -36,7 +36,9 @@ def seq_in(number: int) -> int:
 
 def order_key(task: Task) -> int:
     """Return a task's sort key in its queue: its priority, and then the time at which it became ready."""
-    if task.options is None and task.runtime is None and not task.priority:  # Inlined fast path.
+    runtime = task.runtime
+    is_moved = runtime is not None and (runtime.boost_ms or runtime.promoted or runtime.inherited_priority)
+    if task.options is None and not task.priority and not is_moved:  # Inlined fast path.
         return task.ready_elapsed << SEQ_BITS | task.seq
     return with_seq(task.ready_elapsed - priority_offset_of(task), task.seq) - sort_priority(task) * PRIORITY_UNIT
 

@@ -76,9 +76,9 @@ def update_boost(store: Store, task: Task) -> None:
 
     The caller must have marked the task as changed with `touch` and removed it from the ready queue.
     """
-    if task.runtime is None and not (task.deadline_ms or task.failures):
-        return
     runtime = task.runtime or EMPTY_RUNTIME
+    if not (task.deadline_ms or task.failures or runtime.latest_ms or runtime.tail_ms or runtime.boost_ms):
+        return
     inputs = PriorityInputs(
         task.current_handler,
         task.namespace,

@@ -59,14 +59,30 @@ def append(store: Store, command: AppendJournal) -> Done:
     if command.wanted_signal:
         _load_signals(store, task, command)
         return Done()
-    stage = command.tasks or NO_TASKS
     calls = {event.call: event for event in command.records if isinstance(event, Called)}
-    children = [new for new in stage.tasks if new.id in calls and calls[new.id].kind == "task"]
     if calls and journals.used_fraction(store, record) >= 2:
         raise Rejection("journal_full", task=task.id)
+    if _has_side_effects(command):
+        _append_with_side_effects(store, task, record, command, calls)
+    else:
+        _check_stopped(store, task, calls)
+        _settle_calls(store, _append_records(store, task, command), command, {})
+    return Done()
+
+
+def _has_side_effects(command: AppendJournal) -> bool:
+    """Return whether a command has more than its records and status. That of a step usually has not."""
+    return bool(command.tasks or command.effects or command.signal or command.ignored)
+
+
+def _append_with_side_effects(
+    store: Store, task: Task, record: WorkflowRecord, command: AppendJournal, calls: dict[TaskId, Called]
+) -> None:
+    stage = command.tasks or NO_TASKS
+    children = [new for new in stage.tasks if new.id in calls and calls[new.id].kind == "task"]
     if children:
         _check_children(store, record, children)
-    _check_stopped(store, task, [call.call for call in calls.values() if call.round])
+    _check_stopped(store, task, calls)
     repeated = _find_repeated(
         store, record, command, [new.id for new in stage.tasks if new.id in calls and calls[new.id].round]
     )
@@ -81,9 +97,7 @@ def append(store: Store, command: AppendJournal) -> Done:
         command = replace(command, records=name_receivers(command.records, staged.tasks.aliases))
     if command.signal is not None:
         _send_signal(store, task, command.signal)  # This is both the last check and the first change.
-    record = workflows.start(store, task)
-    _append_records(store, task, record, command)
-    _restart_timeout(store, task, command.step_timeout_ms)
+    record = _append_records(store, task, command)
     for child_task in ignored:
         _mark_ignored(store, child_task)
     record.children += [new.id for new in children]
@@ -91,11 +105,10 @@ def append(store: Store, command: AppendJournal) -> Done:
     for child in children:
         _link_child(store, task, child, calls[child.id])
     _settle_calls(store, record, command, repeated)
-    return Done()
 
 
 def _load_signals(store: Store, task: Task, command: AppendJournal) -> None:
-    if command.records or command.tasks or command.effects or command.signal or command.ignored:
+    if command.records or _has_side_effects(command):
         raise Rejection("malformed.wanted_signal", field="wanted_signal")
     record = workflows.start(store, task)
     backlogs.load_page(store, record, command.wanted_signal)
@@ -170,12 +183,12 @@ def _check_children(store: Store, record: WorkflowRecord, children: list[NewTask
         raise Rejection("too_deep", limit=MAX_DEPTH)
 
 
-def _check_stopped(store: Store, task: Task, repeated: list[TaskId]) -> None:
+def _check_stopped(store: Store, task: Task, calls: dict[TaskId, Called]) -> None:
     """Delay a repeated call until its earlier task has stopped, also if the call is cancelled and submits nothing."""
     abandoned = store.abandoned.records.get(task.id)
     stopping = () if abandoned is None else {*abandoned.children, *abandoned.to_cancel}
-    for call in repeated:
-        if call in store.tasks.records or call in store.stopping.records or call in stopping:
+    for call, record in calls.items():
+        if record.round and (call in store.tasks.records or call in store.stopping.records or call in stopping):
             raise Rejection("delayed.unfinished", task=call)
 
 
@@ -258,7 +271,8 @@ def _plan_tasks(
     )
 
 
-def _append_records(store: Store, task: Task, record: WorkflowRecord, command: AppendJournal) -> None:
+def _append_records(store: Store, task: Task, command: AppendJournal) -> WorkflowRecord:
+    record = workflows.start(store, task)
     for event in command.records:
         workflows.append_record(
             store, record, replace(event, peer=task.peer[:TEXT_MAX]) if type(event) is Ended else event
@@ -273,3 +287,5 @@ def _append_records(store: Store, task: Task, record: WorkflowRecord, command: A
     # Every replay can write these again, so they must not excuse the next timeout.
     advanced = any(not isinstance(event, Tick | Raised) for event in command.records)
     workflows.record_status(store, task, record, command.status, advanced=advanced)
+    _restart_timeout(store, task, command.step_timeout_ms)
+    return record

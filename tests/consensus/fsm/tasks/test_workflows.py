@@ -6,6 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from quorate.consensus.execution.planner import find_successors
+from quorate.consensus.fsm.store import journals
 from quorate.consensus.fsm.store.journals import CHUNK_BYTES
 from quorate.consensus.fsm.tasks.tombstones import TOMBSTONE_MS
 from quorate.consensus.protocol.commands import (
@@ -21,6 +22,7 @@ from quorate.consensus.protocol.commands import (
     SendSignal,
     SetError,
     SetLimits,
+    SetResult,
     SetRollout,
     Submit,
 )
@@ -35,6 +37,7 @@ from quorate.scheduling.model.journal import (
     Called,
     CancelRequested,
     Ended,
+    FinalWrite,
     Hold,
     Raised,
     Released,
@@ -686,3 +689,13 @@ def test_workflow_keeps_its_latest_group_size_until_it_suspends() -> None:
         log.suspend()
         log.signal()
         log.claim(1)
+
+
+def test_workflow_that_has_read_its_signals_ends_without_decoding_its_journal(monkeypatch: pytest.MonkeyPatch) -> None:
+    log = WorkflowHarness()
+    log.start()
+    log.signal()
+    outcome = SetResult(b"1", FinalWrite(log.status(go=1), ()))
+    monkeypatch.setattr(journals, "read", lambda *_: pytest.fail("the journal was decoded"))
+    log.end(1, outcome)
+    assert log.ended(1).state == "succeeded"
