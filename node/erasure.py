@@ -1,4 +1,4 @@
-"""The part of an erasure that concerns the history, the task logs, the inbox of large values and the rollback copy.
+"""The part of an erasure that concerns the history, the task logs, the inbox of large values and the copies of files.
 
 Invariant: a failure, such as a lack of disk space, is logged and tried again. It never stops the peer.
 """
@@ -13,12 +13,14 @@ import structlog
 
 from quorate.consensus.fsm.resources.blobs import ERASURE_UPLOAD_MS
 from quorate.consensus.peer import Peer
+from quorate.node import damaged_files
 from quorate.node.admin import rollback_copy
 from quorate.node.disk.blobs import BlobDirectory
 from quorate.node.history import SqliteHistory
 from quorate.node.history.database import HistoryError
 from quorate.node.task_logs.files import LogId
 from quorate.node.task_logs.store import TaskLogStore, can_judge_logs, is_obsolete
+from quorate.platforms import flush_directory
 
 RETRY_S = 30.0
 POLL_S = 0.01
@@ -55,6 +57,7 @@ class FileEraser:
                 await self._task_logs.erase(self._is_obsolete)
                 await self._erase_inbox()
                 await self._erase_history()
+                await asyncio.to_thread(self._erase_damaged_files)
             except (OSError, sqlite3.Error, HistoryError) as error:
                 log.warning("erasure_failed", error=str(error), hint=f"this peer tries again in {RETRY_S:g} s")
                 await asyncio.sleep(RETRY_S)
@@ -62,6 +65,12 @@ class FileEraser:
                 log.info("erasure_completed")
                 on_done()
                 return
+
+    def _erase_damaged_files(self) -> None:
+        """Delete the copies of the history, which a storage plugin does not list."""
+        for path in damaged_files.list_in_directory(self._data):
+            path.unlink(missing_ok=True)
+            flush_directory(self._data)
 
     async def _is_obsolete(self, task_log: LogId) -> bool:
         while not can_judge_logs(self._peer):  # noqa: ASYNC110 - the peer has no event for this

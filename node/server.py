@@ -41,6 +41,7 @@ from quorate.consensus.raft.core.recovery import DataDirContents
 from quorate.consensus.status import ReadinessCheck
 from quorate.node.admin import rollback_copy
 from quorate.node.config import ClusterConfig
+from quorate.node.damaged_files import DamagedFiles
 from quorate.node.disk import blobs
 from quorate.node.disk.backend import StorageFactory
 from quorate.node.disk.blobs import BlobDirectory, ThreadedBlobs
@@ -49,6 +50,7 @@ from quorate.node.driver import EventLoopDriver
 from quorate.node.erasure import FileEraser
 from quorate.node.handlers.registry import Definition, HandlerRegistry, HandlerSources, find_reference
 from quorate.node.history import SqliteHistory
+from quorate.node.history.damage import find_unreadable_row
 from quorate.node.history.database import FILE_NAME as HISTORY_FILE
 from quorate.node.history.store import LIST_READERS
 from quorate.node.http import HttpServer, create_server
@@ -208,7 +210,8 @@ class Node:
         """Lock and verify the data directory without changing it."""
         self.disk = self._open_storage(self.me.data, self._loop, self._on_flushed, self._on_disk_error)
         self._storage.callback(self.disk.close)
-        contents = verify_data_dir(self.disk, self.settings)
+        verify_history = partial(find_unreadable_row, self.me.data / HISTORY_FILE)
+        contents = verify_data_dir(self.disk, self.settings, verify_history=verify_history)
         if contents is not None and contents.snapshot is not None:
             gc.collect()  # Free the state of the verification, which has cycles, before it is loaded again.
         return contents
@@ -255,6 +258,8 @@ class Node:
         self.driver = EventLoopDriver(self._loop, self.peer, self._on_step_error)
         self._services.callback(self.driver.stop)
         self.peer.on_waiting = self.driver.wake
+        self._damaged_files = DamagedFiles(self.me.data, self.disk)
+        self._damaged_files.refresh()
         self.history.on_repaired = self._on_history_repaired
         self.peer.proctor.on_lease_changed = self.pool.supervisor.set_lease
         self.peer.attempts.on_effects_rejected = self._on_effects_rejected
@@ -343,7 +348,7 @@ class Node:
     def _host_status(self) -> HostStatus:
         restarts = self.pool.supervisor.restarts
         expires_at = min(self._tls.expiry_times().values()) if self._tls is not None else None
-        return HostStatus(sum(restarts.values()) - restarts["recycled"], expires_at)
+        return HostStatus(sum(restarts.values()) - restarts["recycled"], expires_at, self._damaged_files.names)
 
     def _readiness_checks(self) -> Mapping[str, ReadinessCheck]:
         """Return the readiness checks that the consensus layer cannot perform, such as disk space and loop lag."""
@@ -465,6 +470,7 @@ class Node:
             self.driver.wake()
 
     def _on_history_repaired(self) -> None:
+        self._damaged_files.refresh()
         self.peer.replica.backfill.refresh()
         self.peer.replica.ticker.request_tick()
         self.driver.wake()
@@ -485,6 +491,8 @@ class Node:
         self._seen_index = self.peer.machine.index
         self._update_slots()
         self._log_faults()
+        if self._damaged_files.names or self.peer.island.offline_log.damaged:
+            self._damaged_files.refresh()
         self.startup.poll(self._check_workers())
         if self.startup.is_done and self._installation.is_changed:
             self._installation.release_diverged(self.peer)

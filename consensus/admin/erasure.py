@@ -16,7 +16,9 @@ from math import inf
 
 from quorate.consensus.fsm.resources.blobs import ERASURE_UPLOAD_MS
 from quorate.consensus.protocol.commands import Outcome, ReportErasure
+from quorate.consensus.protocol.ports import Remove
 from quorate.consensus.replica.replica import Replica
+from quorate.consensus.storage.files import DAMAGED_PREFIX
 from quorate.conversion.blobs import BlobId
 
 POLL_S = 0.1
@@ -75,8 +77,13 @@ class Eraser:
         return self._raft.snapshot_receiver.discard_before(index) and self._raft.compaction.erase(index)
 
     def _await_flush(self) -> bool:
+        """Delete the files that repairs have kept, and wait until all deletions are durable."""
+        try:
+            kept = [name for name in self._replica.ports.disk.names() if name.startswith(DAMAGED_PREFIX)]
+        except OSError:  # The process may have no file descriptor left.
+            return False
         self._is_waiting = True
-        self._raft.write_durably([], self._resume)
+        self._raft.write_durably([Remove(name) for name in kept], self._resume)
         return True
 
     def _await_blobs(self) -> bool:

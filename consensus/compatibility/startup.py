@@ -6,8 +6,11 @@ Invariants:
 - A directory that another build or interpreter has written is replayed in full on a scratch state machine, and compared
   with every stored digest. A large one that this build has written is not replayed twice: the peer verifies the last
   digest during its ordinary replay (see `replica/digests.py`).
+- Only the build that wrote the history may repair it. Another build must be able to read all of it.
 - An undecodable entry that is not known to be committed does not prevent startup if a leader can still replace it.
 """
+
+from collections.abc import Callable
 
 from quorate.consensus.admin.undecodable import find_decoding_error
 from quorate.consensus.compatibility.schemas import find_schema_difference, fingerprint_schemas
@@ -37,13 +40,16 @@ def describe_writer(settings: PeerSettings) -> WriterBuild:
     return WriterBuild(settings.build, settings.runtime, fingerprint_schemas())
 
 
-def verify_data_dir(disk: Disk, settings: PeerSettings, *, is_recovery: bool = False) -> DataDirContents | None:
+def verify_data_dir(
+    disk: Disk, settings: PeerSettings, *, is_recovery: bool = False, verify_history: Callable[[], str] = str
+) -> DataDirContents | None:
     """Verify a data directory, and return its contents for `Peer.open`, or None if it is empty.
 
     Args:
         disk: The data directory.
         settings: The settings of the peer that owns it.
         is_recovery: Whether a forced recovery is about to commit all entries in the log.
+        verify_history: Reads the history, and returns why it cannot, or "". It is called only after a change of build.
 
     Raises:
         IncompatibleDataDirError: This build cannot continue from the directory. `Raft.open` lists the other errors.
@@ -67,6 +73,9 @@ def verify_data_dir(disk: Disk, settings: PeerSettings, *, is_recovery: bool = F
         voters = contents.open_log(identity, RaftState(), settings.segment_bytes).config.voters
         if is_recovery or voters.keys() == {settings.me}:
             _check_tail(contents)
+        if not is_same_build and (problem := verify_history()):
+            advice = _advise(identity, settings, "it cannot read the task history")
+            raise IncompatibleDataDirError(f"{advice}. If that build cannot read or repair it either: {problem}")
     except ReplayError as error:
         raise IncompatibleDataDirError(_advise(identity, settings, str(error))) from error
     return contents
@@ -97,6 +106,8 @@ def _check_island_files(disk: Disk) -> None:
                 list(offline_log.read_records(disk.read(name)))
             elif name.startswith(outbox.PREFIX) and not name.endswith(".tmp"):
                 outbox.check_format(disk.read(name))
+            elif name in (outbox.LAST, outbox.SENT):
+                int(disk.read(name))
         except DECODE_ERRORS as error:
             raise ReplayError(f"it cannot decode the file {name} ({error})") from error
 

@@ -180,7 +180,8 @@ class Island:
         entries = [entry for entry in self._outbox.entries.values() if entry.state == "waiting"]
         results = [result for episode in self.offline_log.episodes.values() for result in episode.results]
         tasks = [task for entry in entries for task in entry.tasks]
-        return set(blobs_in(*results, *tasks, *[entry.remote.body for entry in entries if entry.remote]))
+        bodies = [entry.remote.body for entry in entries if entry.remote]
+        return set(blobs_in(*results, *tasks, *bodies)).union(*self._outbox.unreadable_blobs.values())
 
     def shut_down(self) -> None:
         """End island mode permanently, and cancel the attempts that would otherwise keep running without a lease."""

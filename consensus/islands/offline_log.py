@@ -6,8 +6,8 @@ Invariants:
 
 - A result is durable before it is reported. It is deleted once the cluster has committed its whole episode.
 - An episode is stored in files of checksummed records, and each restart of the peer begins a new file. Records after a
-  corrupt one are ignored, and their tasks run again.
-- The log is bounded. Callers check `capacity` before they start a task.
+  corrupt one are ignored, and their tasks run again. Such a file is renamed and kept instead of deleted.
+- The log is bounded, together with the kept files. Callers check `capacity` before they start a task.
 """
 
 import struct
@@ -19,8 +19,9 @@ import msgspec
 
 from quorate.consensus.protocol.commands.reconciliation import OfflineResult, PartitionEpisode
 from quorate.consensus.protocol.levels import pack
-from quorate.consensus.protocol.ports import Create, Disk, DiskOp, PeerId, Remove, Sync, Write
+from quorate.consensus.protocol.ports import Create, Disk, DiskOp, PeerId, Remove, Rename, Sync, Write
 from quorate.consensus.replica.proposer import ignore
+from quorate.consensus.storage.files import DAMAGED_PREFIX
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import TaskId
 
@@ -83,18 +84,26 @@ class OfflineLog:
         """The log of each network partition by start time, oldest first. The last partition may be ongoing."""
         self.results: dict[TaskId, OfflineResult] = {}
         """The latest durable result of each task, across all network partitions."""
+        self.damaged: dict[str, int] = {}
+        """The size of each file that could not be read to its end at startup, by its name at that time."""
         for name in disk.names():
             if name.startswith(PREFIX):
                 self._read(name, disk.read(name))
+            elif name.startswith(DAMAGED_PREFIX + PREFIX):
+                self.damaged[name] = len(disk.read(name))
 
     def _read(self, name: str, data: bytes) -> None:
         started_ms = int(name.split("-")[1])
         episode = self.episodes.setdefault(started_ms, EpisodeLog(started_ms))
         episode.files.append(name)
+        read_bytes = 0
         for record, size in read_records(data):
+            read_bytes += size
             self._apply_record(episode, record, size)
             if record.result is not None:
                 self._mark_durable(episode, record.result)
+        if read_bytes < len(data):
+            self.damaged[name] = len(data)
 
     @property
     def size_bytes(self) -> int:
@@ -108,7 +117,7 @@ class OfflineLog:
     @property
     def capacity(self) -> int:
         """The number of additional results that fit in the log."""
-        if self.size_bytes >= MAX_BYTES:
+        if self.size_bytes + sum(self.damaged.values()) >= MAX_BYTES:
             return 0
         return max(0, MAX_RESULTS - sum([len(episode.results) for episode in self.episodes.values()]))
 
@@ -168,7 +177,10 @@ class OfflineLog:
             if self.results.get(result.task) is result:
                 del self.results[result.task]
         if episode.files:
-            self._writer.write_durably([Remove(name) for name in episode.files], ignore)
+            self._writer.write_durably([self._dispose_of(name) for name in episode.files], ignore)
+
+    def _dispose_of(self, name: str) -> DiskOp:
+        return Rename(name, DAMAGED_PREFIX + name) if name in self.damaged else Remove(name)
 
     def _write(self, episode: EpisodeLog, record: OfflineRecord, on_durable: Callable[[], None]) -> None:
         payload = pack(record)

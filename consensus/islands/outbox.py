@@ -8,6 +8,7 @@ Invariants:
 - A task that ran during the network partition is not submitted to the cluster until its result has been uploaded.
 - This module delivers only to its own Raft group. The node delivers the entries for other shards.
 - An entry that may have reached its shard cannot be withdrawn. That is recorded on disk before the entry is sent.
+- A corrupt entry and its large values are retained until an operator deletes the entry.
 - A full outbox rejects submissions. Entry numbers are never reused.
 """
 
@@ -28,6 +29,7 @@ from quorate.consensus.replica.lookup import check_dependency_scopes
 from quorate.consensus.replica.proposer import Reply, ignore
 from quorate.consensus.replica.replica import Replica
 from quorate.consensus.storage.files import decode_checked, encode_checked, read_checked, write_atomically
+from quorate.conversion.blobs import BlobId, find_blobs
 from quorate.scheduling.model.hlc import to_datetime
 from quorate.scheduling.model.hooks import OutboxDelivery
 from quorate.scheduling.model.task import NewTask, TaskId
@@ -166,6 +168,8 @@ class Outbox:
         self._pause_until = 0.0
         self._full_until: dict[str, float] = {}
         """The retry time of each namespace that is over its quota."""
+        self.unreadable_blobs: dict[int, list[BlobId]] = {}
+        """The large values to which the file of each corrupt entry still refers."""
         disk, names = replica.ports.disk, sorted(replica.ports.disk.names())
         self._last_sent = int(disk.read(SENT)) if SENT in names else 0
         self._last = max(self._last_sent, int(disk.read(LAST)) if LAST in names else 0)
@@ -184,6 +188,8 @@ class Outbox:
         self._last = max(self._last, number)
         if entry.state == "waiting":
             self._enqueue(entry)
+        elif entry.state == "unreadable":
+            self.unreadable_blobs[number] = find_blobs(data)
 
     def _enqueue(self, entry: OutboxEntry) -> None:
         if entry.remote is not None:
@@ -417,6 +423,7 @@ class Outbox:
 
     def _delete(self, number: int) -> list[DiskOp]:
         del self.entries[number], self._sizes[number]
+        self.unreadable_blobs.pop(number, None)
         save_last = write_atomically(LAST, str(number).encode()) if number == self._last else []
         return [*save_last, Remove(_name(number))]
 

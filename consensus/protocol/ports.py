@@ -295,8 +295,11 @@ class HistoryPort(Protocol):
     def last_end(self) -> int:
         """Return the highest completion sequence number (`end_seq`) up to which no task is missing, or 0."""
 
-    def discard_after(self, end_seq: int, index: int) -> None:
-        """Forget the tasks after `end_seq`, because the log will be replayed from `index`. Use it only at startup."""
+    def discard_after(self, end_seq: int, index: int, replayed_after: int) -> None:
+        """Forget the tasks after `end_seq`, because the log will be replayed from `index`. Use it only at startup.
+
+        The replay restores only the tasks after `replayed_after`, so a copy of any others must be kept.
+        """
 
     def fill(self, rows: Sequence[HistoryRow]) -> None:
         """Insert finished tasks that were missing from the local history. This is idempotent."""

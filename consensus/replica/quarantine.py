@@ -40,10 +40,10 @@ class Quarantine:
             return
         if record.is_overruled:  # No other peer could supply the rows from before the snapshot.
             self.pending = record
-            replica.ports.history.discard_after(machine.end_seq, machine.index)
+            replica.ports.history.discard_after(machine.end_seq, machine.index, machine.end_seq)
         elif record.build != replica.settings.build and record.expected_hash:
             self.pending = record
-            replica.ports.history.discard_after(min(record.end_seq, machine.end_seq), machine.index)
+            replica.ports.history.discard_after(min(record.end_seq, machine.end_seq), machine.index, machine.end_seq)
 
     def open(self) -> None:
         """Resume a stored quarantine."""

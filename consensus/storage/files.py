@@ -11,6 +11,9 @@ from quorate.consensus.protocol.codec import DECODE_ERRORS
 from quorate.consensus.protocol.levels import pack
 from quorate.consensus.protocol.ports import Create, DiskOp, Rename, Sync, Write
 
+DAMAGED_PREFIX = "damaged-"
+"""Begins the name of a file that a repair has kept. Only an operator or an erasure deletes it."""
+
 T = TypeVar("T")
 
 

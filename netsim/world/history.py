@@ -154,7 +154,7 @@ class SimHistory:
     def last_end(self) -> int:
         return self._complete_to
 
-    def discard_after(self, end_seq: int, index: int) -> None:
+    def discard_after(self, end_seq: int, index: int, replayed_after: int) -> None:  # noqa: ARG002 - it has no files
         self._durable_end, self._durable_index = min(self._durable_end, end_seq), min(self._durable_index, index)
         self.restart()
 

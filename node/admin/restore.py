@@ -9,6 +9,7 @@ import secrets
 import time
 from collections.abc import Iterator
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from typing import TypeVar, cast
 
@@ -26,6 +27,7 @@ from quorate.node.config import ClusterConfig
 from quorate.node.config.files import read_disk_identity
 from quorate.node.disk import blobs
 from quorate.node.disk.directory import LockedDirectory
+from quorate.node.history.damage import find_unreadable_row
 from quorate.node.history.database import FILE_NAME, open_for_writing
 from quorate.node.history.writer import HistoryBatch, HistoryWriter
 from quorate.node.system.build import BUILD, RUNTIME
@@ -55,7 +57,8 @@ def recover(config: ClusterConfig, peer_id: str) -> None:
     with closing(LockedDirectory(config.peer(peer_id).data)) as directory:
         rollback_copy.check_finished(config.peer(peer_id).data)
         identity = _require_identity(config, peer_id)
-        verify_data_dir(directory, _offline_settings(config, peer_id), is_recovery=True)
+        verify_history = partial(find_unreadable_row, config.peer(peer_id).data / FILE_NAME)
+        verify_data_dir(directory, _offline_settings(config, peer_id), is_recovery=True, verify_history=verify_history)
         _force_new_cluster(directory, identity, wall_ms)
 
 

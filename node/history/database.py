@@ -1,7 +1,7 @@
 """The schema of the history database, and functions to open it.
 
 Invariants:
-- A missing database is recreated, so an operator can repair a corrupt one by deleting it.
+- A missing database is recreated, so an operator can repair a corrupt one by moving it away.
 - A database that cannot be opened, is incompatible or belongs to another application is rejected and never replaced.
 - An older database is migrated in place, in one transaction, from any earlier format.
 - A newer database is used as it is if its last migration declares that this release can use it.
@@ -148,13 +148,10 @@ def checksum_of(record: bytes) -> int:
 def corruption_error(path: Path, detail: object) -> CorruptHistoryError:
     fix = (
         "if this is the only peer, keep the file and restore a backup; otherwise stop the peer, "
-        f"{_describe_deletion(path)}, and restart it so that it fetches the history from another peer"
+        f"move {path.name}, {path.name}-wal and {path.name}-shm out of the data directory, and restart it so that it "
+        "fetches the history from another peer; keep the files, because they may be the only copy"
     )
     return CorruptHistoryError(f"{path} is corrupt ({detail}); {fix}", detail)
-
-
-def _describe_deletion(path: Path) -> str:
-    return f"delete {path.name}, {path.name}-wal and {path.name}-shm"
 
 
 def translate_error(path: Path, error: sqlite3.Error) -> HistoryError:
@@ -189,23 +186,43 @@ def open_for_writing(path: Path) -> sqlite3.Connection:
         connection.execute("PRAGMA synchronous = FULL")
         connection.execute("PRAGMA fullfsync = ON")  # On macOS, a plain fsync leaves the data in the drive's cache.
         connection.execute("PRAGMA wal_autocheckpoint = 4000")  # In pages. Fewer, larger checkpoints are cheaper.
-        if _query_int(connection, "PRAGMA schema_version") == 0:
-            header = f"PRAGMA application_id = {_APPLICATION_ID}; PRAGMA user_version = 1;"
-            connection.executescript(f"BEGIN; {_SCHEMA} {header} COMMIT;")
-        _check_format(connection, path)
-        _migrate(connection, path)
+        prepare_schema(connection, path)
     return connection
+
+
+def prepare_schema(connection: sqlite3.Connection, path: Path) -> None:
+    """Create or migrate the tables. Raises HistoryError or sqlite3.Error."""
+    if _query_int(connection, "PRAGMA schema_version") == 0:
+        header = f"PRAGMA application_id = {_APPLICATION_ID}; PRAGMA user_version = 1;"
+        connection.executescript(f"BEGIN; {_SCHEMA} {header} COMMIT;")
+    _check_format(connection, path)
+    _migrate(connection, path)
 
 
 def check_format(path: Path) -> None:
     """Raise HistoryError if the database is incompatible, without changing it. Opening it reports any other problem."""
+    with contextlib.suppress(sqlite3.Error), contextlib.closing(_connect_read_only(path)) as connection:
+        if _query_int(connection, "PRAGMA schema_version"):
+            _check_format(connection, path)
+
+
+def open_unchanged(path: Path) -> sqlite3.Connection | None:
+    """Open the database without changing a file, or return None if it has no tables yet. Raises HistoryError."""
+    if not path.exists():
+        return None
+    with contextlib.ExitStack() as unless_returned, translate_errors(path):
+        connection = unless_returned.enter_context(contextlib.closing(_connect_read_only(path)))
+        if not _query_int(connection, "PRAGMA schema_version"):
+            return None
+        unless_returned.pop_all()
+        return connection
+
+
+def _connect_read_only(path: Path) -> sqlite3.Connection:
     _, wal, shared_memory = _list_files(path)
     # An ordinary connection would create these two files, or move the contents of the first into the database.
     options = f"readonly_shm={shared_memory.exists():d}" if wal.exists() else "immutable=1"
-    uri = f"{path.absolute().as_uri()}?mode=ro&{options}"
-    with contextlib.suppress(sqlite3.Error), contextlib.closing(sqlite3.connect(uri, uri=True)) as connection:
-        if _query_int(connection, "PRAGMA schema_version"):
-            _check_format(connection, path)
+    return sqlite3.connect(f"{path.absolute().as_uri()}?mode=ro&{options}", uri=True)
 
 
 def disk_bytes(path: Path) -> int:

@@ -9,7 +9,7 @@ Invariants:
 
 import sqlite3
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from itertools import islice
 from pathlib import Path
 from typing import NamedTuple, TypeVar
@@ -226,6 +226,10 @@ _BETWEEN = """
 SELECT checksum, record, end_seq FROM ended WHERE end_seq > ?1 AND end_seq <= ?2
 UNION ALL SELECT checksum, record, end_seq FROM archived WHERE end_seq > ?1 AND end_seq <= ?2 ORDER BY end_seq
 """
+_SALVAGE = {
+    "ended": "SELECT checksum, CAST(record AS BLOB), end_seq FROM ended WHERE end_seq > ? ORDER BY end_seq",
+    "archived": "SELECT checksum, CAST(record AS BLOB), end_seq FROM archived WHERE end_seq > ? ORDER BY end_seq",
+}
 _RECORD_BY_END = "SELECT checksum, record FROM archived WHERE end_seq = ?"
 _RECORD_BY_NAME = "SELECT checksum, record FROM archived {} WHERE name = ? AND name <> '' ORDER BY end_seq DESC LIMIT 1"
 _RECORDS_OF_TASK = """
@@ -258,9 +262,9 @@ def take_bytes(rows: Iterable[Row], limit_bytes: int) -> list[Row]:
 class HistoryReader:
     """A read connection, used by one thread at a time. Any query can raise HistoryError."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, connection: sqlite3.Connection | None = None) -> None:
         self._path = path
-        self._connection = open_for_reading(path)
+        self._connection = connection or open_for_reading(path)
 
     def find(self, task: TaskId, *, scan: bool = False) -> Task | None:
         """Look up a task by ID. With `scan`, this and the next three methods read the table instead of an index."""
@@ -356,6 +360,35 @@ class HistoryReader:
                 raise corruption_error(self._path, "the stored tasks are out of order")
             yield rows
             after_end = scanned_to
+
+    def salvage(self) -> Iterator[list[HistoryRow]]:
+        """Yield the intact rows of a damaged database in batches, each table in turn."""
+        for sql in _SALVAGE.values():
+            after_end, leap = 0, 1
+            while after_end < MAX_END_SEQ:
+                rows, scanned_to = self._salvage_batch(sql, after_end)
+                if rows:
+                    yield rows
+                if scanned_to > after_end:
+                    after_end, leap = scanned_to, 1
+                else:  # A page is unreadable, and nothing tells how many rows it has.
+                    after_end, leap = after_end + leap, leap + 1 + leap // 8
+
+    def _salvage_batch(self, sql: str, after_end: int) -> tuple[list[HistoryRow], int]:
+        """Return the next intact rows, and the `end_seq` up to which the table could be read."""
+        rows: list[HistoryRow] = []
+        size_bytes = 0
+        with suppress(CorruptHistoryError), self._cursor(sql, (after_end,)) as cursor:
+            for checksum, record, end_seq in cursor:
+                # A damaged key could be far too high, so the next batch follows the last intact record.
+                with suppress(CorruptHistoryError):
+                    if (row := self._decode(decode_row, checksum, record or b"")).end_seq == end_seq > after_end:
+                        rows.append(row)
+                        after_end, size_bytes = end_seq, size_bytes + len(record)
+                if size_bytes >= SCAN_BYTES:
+                    return rows, after_end
+            return rows, MAX_END_SEQ
+        return rows, after_end
 
     def query(self, task_filter: TaskFilter, window: SeqRange, limit: int, floor: RetentionFloor) -> list[Task]:
         """Return up to `limit` matching tasks that have not expired, in the sort order that `window` specifies."""

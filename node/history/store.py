@@ -13,7 +13,8 @@ Invariants:
 - Damage makes the history unavailable until the writer thread has rebuilt it. Lookups detect changed index entries, a
   count at startup detects missing ones, and a background check finds everything else.
 - The damaged database is replaced in one transaction, so a crash leaves either it or the rebuilt one.
-- If any record may be lost, the rebuilt database claims to have none, so that the peer fetches all of them again.
+- If any record may be lost, a copy of the damaged database is kept. The rebuilt one has every intact record, but claims
+  to have none, so that the peer fetches all of them again.
 """
 
 import asyncio
@@ -28,7 +29,7 @@ from concurrent.futures import Future
 from contextlib import closing, contextmanager
 from functools import partial
 from heapq import merge
-from itertools import islice
+from itertools import islice, takewhile
 from operator import attrgetter
 from pathlib import Path
 from typing import TypeVar
@@ -94,7 +95,7 @@ class SqliteHistory:
     ) -> None:
         """Open the database and start the writer and integrity-check threads. Raises HistoryError.
 
-        A repair may drop damaged rows only if other peers have copies of them, as `has_other_copies` says.
+        A repair may leave damaged rows out only if other peers should have them, as `has_other_copies` says.
         """
         self._path = directory / FILE_NAME
         self._loop = loop
@@ -127,6 +128,7 @@ class SqliteHistory:
             queue.SimpleQueue()
         )
         self._scratch = directory / f"{FILE_NAME}.rebuilt"
+        self._scratch_copy = directory / f"{self._scratch.name}.copy"
         self._remove_scratch_files()
         with translate_errors(self._path):
             self._writer = HistoryWriter(open_for_writing(self._path))
@@ -251,9 +253,11 @@ class SqliteHistory:
     def last_end(self) -> int:
         return self._spans.complete_to()
 
-    def discard_after(self, end_seq: int, index: int) -> None:
+    def discard_after(self, end_seq: int, index: int, replayed_after: int) -> None:
         self._readable_index = min(self._readable_index, index)
         with translate_errors(self._path):  # The writer thread has not been given a batch yet.
+            if any(max(first, end_seq + 1) <= min(last, replayed_after) for first, last in self._spans.ranges):
+                self._writer.keep_copy(self._path, self._scratch_copy)
             self._writer.discard_after(end_seq, self._readable_index)
         self._spans = Spans(self._writer.spans.ranges)
 
@@ -531,8 +535,13 @@ class SqliteHistory:
                 copy = HistoryWriter(scratch)
                 with closing(HistoryReader(self._path)) as reader:
                     is_complete = self._copy_records(reader, copy)
+                    if not is_complete and self._has_other_copies:
+                        for rows in takewhile(lambda _rows: not self._closed, reader.salvage()):
+                            copy.execute(HistoryBatch(rows, [], 0))
                 if self._closed or not (is_complete or self._has_other_copies):
                     raise damage
+                if not is_complete:
+                    self._writer.keep_copy(self._path, self._scratch_copy)
                 spans = self._writer.spans.ranges if is_complete else []
                 copy.execute(HistoryBatch([], spans, self._writer.stored_index()))
                 self._writer.replace_contents(scratch)

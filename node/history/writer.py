@@ -21,6 +21,7 @@ import msgspec
 
 from quorate.consensus.protocol.levels import pack
 from quorate.node.history.buffer import Spans
+from quorate.node.history.damage import keep_copy
 from quorate.node.history.database import BUSY_TIMEOUT_S, checksum_of
 from quorate.node.system.private_files import open_private
 from quorate.scheduling.model.failures import failure_group_of, was_retried
@@ -151,6 +152,10 @@ class HistoryWriter:
             self._connection.execute(_PROGRESS, (readable_index,))
             self._connection.execute("COMMIT")
         self.spans = Spans(self._connection.execute(_SPANS))
+
+    def keep_copy(self, path: Path, scratch: Path) -> None:
+        """Keep a copy of the database at `path` next to it. Raises HistoryError or sqlite3.Error."""
+        keep_copy(path, self._connection, scratch)
 
     def replace_contents(self, source: sqlite3.Connection) -> None:
         """Overwrite the database with another one in one transaction. Open readers then see the new contents."""

@@ -123,10 +123,14 @@ SummarizeFailures = Callable[[FailureQuery], Awaitable[FailureSummary]]
 
 
 class HostStatus(NamedTuple):
-    """The number of workers that this peer has lost since it started, and the first expiry among its certificates."""
+    """What the process knows about its workers, certificates and files."""
 
     worker_restarts: int = 0
+    """The number of workers that this peer has lost since it started."""
     certificate_expires_at: datetime | None = None
+    """The first expiry among its certificates."""
+    damaged_files: tuple[str, ...] = ()
+    """The names of the files that repairs have kept."""
 
 
 IdentifyCertificate = Callable[[Mapping[str, object]], Certificate | None]

@@ -289,6 +289,8 @@ def test_damaged_history_is_repaired_without_breaking_idempotency(tmp_path: Path
         assert submit_all("c") == tasks
         assert {task.get("state") for task in cluster.wait_for_tasks("c", tasks).values()} == {"succeeded"}
         assert "history_corrupt" in cluster.log("c")
+        health = str(cluster.request("c", "GET", "/v1/health")[1])
+        assert ("damaged_file_kept" in cluster.log("c")) == ("files_damaged" in health) == (tree == "ended")
     finally:
         cluster.stop()
 

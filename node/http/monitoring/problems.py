@@ -118,16 +118,22 @@ def _check_host(service: HttpService, status: PeerStatus) -> Iterator[Finding]:
             verb = "expires" if days > 0 else "expired"
             when = f"on {expires_at:%Y-%m-%d}" + ("" if days > 0 else ", unless the peer's clock is wrong")
             yield "certificate_expiring", f"A certificate of peer {status.peer} {verb} {when}."
-    if damaged := len(service.peer.blobs.damaged.difference(service.peer.blobs.list_lost())):
-        yield "values_damaged", f"Peer {status.peer} has not yet replaced its copy of {_count(damaged, 'large value')}."
-    is_voter = any(member.id == status.peer and member.role != "nonvoter" for member in status.members)
-    if is_voter and (missing := service.peer.blobs.count_without_room()):
-        yield "disk_full", f"Peer {status.peer} has no room for its copy of {_count(missing, 'large value')}."
+    yield from _check_files(service, status)
     incidents, period = service.monitor.recent_incidents(), f"in the last {RECENT_S // 60} minutes"
     if incidents.worker_restarts:
         yield "workers_restarting", f"Peer {status.peer} lost {_count(incidents.worker_restarts, 'worker')} {period}."
     if incidents.rejections:
         yield "overloaded", f"Peer {status.peer} rejected {_count(incidents.rejections, 'request')} {period}."
+
+
+def _check_files(service: HttpService, status: PeerStatus) -> Iterator[Finding]:
+    if kept := service.monitor.host_status().damaged_files:
+        yield "files_damaged", f"Peer {status.peer} has kept {_join(kept)}, which it could not use in full."
+    if damaged := len(service.peer.blobs.damaged.difference(service.peer.blobs.list_lost())):
+        yield "values_damaged", f"Peer {status.peer} has not yet replaced its copy of {_count(damaged, 'large value')}."
+    is_voter = any(member.id == status.peer and member.role != "nonvoter" for member in status.members)
+    if is_voter and (missing := service.peer.blobs.count_without_room()):
+        yield "disk_full", f"Peer {status.peer} has no room for its copy of {_count(missing, 'large value')}."
 
 
 def _check_lost_values(service: HttpService, namespace: str | None) -> Iterator[Finding]:

@@ -118,7 +118,7 @@ RUNBOOKS: Final = {
         "monitoring",
         Step("Find out why every peer's history file was damaged or deleted.", _READ_LOG.command),
         Step("Check the affected work before you repeat a request, because its idempotency key may be lost."),
-        Step("Keep your earlier backups, which have the only copy of the lost tasks."),
+        Step("Keep your earlier backups and each peer's `damaged-*` files, which have the only copy of those tasks."),
     ),
     "expired_early": _warning(
         "Finished tasks have expired early",
@@ -128,6 +128,13 @@ RUNBOOKS: Final = {
         Step("The expired tasks can no longer be retried, and a repeated request with their keys runs again."),
     ),
     "retention_at_risk": _warning("The history is almost full", "monitoring", *_MAKE_ROOM),
+    "files_damaged": _warning(
+        "A repair has kept damaged files",
+        "restarts.md",
+        Step("Look for `damaged_file_kept` and `history_lost`, which say what was given up.", _READ_LOG.command),
+        Step("Check that this peer's disk reports no errors.", "journalctl -k --since=-1d"),
+        Step("Move the files out of the data directory. Keep them if data was given up."),
+    ),
     "values_damaged": _warning(
         "Large values are damaged",
         "monitoring",

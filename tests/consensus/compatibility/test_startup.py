@@ -165,3 +165,17 @@ def test_intact_island_file_of_another_format_is_not_discarded(cluster: Scenario
     cluster.run(0.5)
     with pytest.raises(IncompatibleDataDirError, match=f"cannot decode the file {name}"):
         verify(cluster.world)
+
+
+def test_only_another_build_is_rejected_for_an_unreadable_history(cluster: ScenarioCluster) -> None:
+    disk, settings = cluster.world.hosts["a"].disk, cluster.world.settings_of("a")
+    verify_data_dir(disk, settings, verify_history=lambda: "a row is corrupt")
+    with pytest.raises(IncompatibleDataDirError, match=r"cannot read the task history.* written by .*a row is corrupt"):
+        verify_data_dir(disk, replace(settings, build="1.0+new"), verify_history=lambda: "a row is corrupt")
+
+
+def test_corrupt_outbox_counter_is_named(cluster: ScenarioCluster) -> None:
+    cluster.peer("a").raft.write_durably(write_atomically(outbox.SENT, b"\0"), lambda: None)
+    cluster.run(0.5)
+    with pytest.raises(IncompatibleDataDirError, match=f"cannot decode the file {outbox.SENT}"):
+        verify(cluster.world)

@@ -2,9 +2,12 @@
 
 from collections.abc import Callable, Sequence
 
+import pytest
+
+from quorate.consensus.islands import offline_log
 from quorate.consensus.islands.offline_log import OfflineLog
 from quorate.consensus.protocol.commands import OfflineResult, SetResult
-from quorate.consensus.protocol.ports import Create, DiskOp, Remove, Write
+from quorate.consensus.protocol.ports import Create, DiskOp, Remove, Rename, Write
 from quorate.scheduling.model.task import TaskId
 
 
@@ -37,6 +40,8 @@ class InstantDisk:
                 self.files[op.name][op.offset : op.offset + len(op.data)] = op.data
             elif isinstance(op, Remove):
                 self.files.pop(op.name, None)
+            elif isinstance(op, Rename):
+                self.files[op.new] = self.files.pop(op.old)
         done()
 
 
@@ -108,3 +113,18 @@ def test_id_of_network_partition_is_never_reused_after_clock_goes_back() -> None
     log = open_log(InstantDisk(), heard_ms=5_000)
     assert log.begin(4_000).started_ms == 5_001
     assert open_log(InstantDisk(), heard_ms=5_000).begin(6_000).started_ms == 6_000
+
+
+def test_file_with_unreadable_results_is_kept_and_counts_against_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    disk = InstantDisk()
+    append_results(open_log(disk), 1, 2, 3)
+    ((name, data),) = disk.files.items()
+    data[len(data) // 2] ^= 1
+    log = open_log(disk)
+    (episode,) = log.episodes.values()
+    assert episode.results == [make_result(1)]
+    log.delete(episode)
+    assert disk.files == {f"damaged-{name}": data}
+    assert not open_log(disk).episodes
+    monkeypatch.setattr(offline_log, "MAX_BYTES", len(data))
+    assert log.capacity == open_log(disk).capacity == 0

@@ -201,7 +201,8 @@ async def test_changed_record_is_found_before_a_lookup_needs_it(harness: History
         connection.execute("UPDATE ended SET checksum = checksum + 1 WHERE end_seq = 300")
     history = harness.open(has_other_copies=True)
     await wait_for_repair(history)
-    assert (history.find(ROWS[299].id), history.last_end(), harness.failures) == (None, 0, [])
+    assert (history.last_end(), harness.failures) == (0, [])
+    assert [each for each in ROWS if history.find(each.id) != each] == [ROWS[299]]
 
 
 async def test_replay_of_a_task_on_a_damaged_page_does_not_prevent_the_repair(harness: HistoryHarness) -> None:

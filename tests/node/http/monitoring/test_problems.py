@@ -1,19 +1,24 @@
 """Detection of health problems, and their runbooks."""
 
 from datetime import UTC, datetime, timedelta
-from typing import Any
+from pathlib import Path
+from typing import Any, cast
 
 import msgspec
 import pytest
+from structlog.testing import capture_logs
 
 from quorate.consensus.fsm.records.resources import Breaker
+from quorate.consensus.protocol.ports import Disk
 from quorate.consensus.status import ReadinessCheck
+from quorate.node.damaged_files import DamagedFiles
 from quorate.node.http import HttpSettings
 from quorate.node.http.monitoring.monitor import RECENT_S
 from quorate.node.http.monitoring.runbooks import RUNBOOKS
 from quorate.node.http.settings import HostStatus
 from quorate.node.security.authorization import Permissions
 from quorate.node.security.tokens import hash_token
+from quorate.node.system.data_directory import DirectoryReader
 from quorate.scheduling.model.breaker import BreakerRule
 from tests.node.http.access_cases import CALLER, FOREIGN, OTHER, OWN, Scene, conflict, outbox_entry
 from tests.node.http.conftest import OpenSite, Site
@@ -165,6 +170,20 @@ async def test_certificate_is_reported_30_days_before_it_expires(site: Site, day
     expires_at = datetime.fromtimestamp(START_MS / 1000, UTC) + timedelta(days=days)
     site.server._service.monitor.host_status = lambda: HostStatus(certificate_expires_at=expires_at)
     assert list(await problems(site)) == expected
+
+
+async def test_kept_file_is_logged_once_and_reported_until_it_is_removed(site: Site, tmp_path: Path) -> None:
+    files = DamagedFiles(tmp_path, cast(Disk, DirectoryReader(tmp_path)))
+    site.server._service.monitor.host_status = lambda: HostStatus(damaged_files=files.names)
+    (kept := tmp_path / "damaged-history-1.sqlite").touch()
+    with capture_logs() as logs:
+        files.refresh()
+        files.refresh()
+    assert [(each["log_level"], each["file"]) for each in logs] == [("error", str(kept))]
+    assert await problems(site) == {"files_damaged": f"Peer a has kept {kept.name}, which it could not use in full."}
+    kept.unlink()
+    files.refresh()
+    assert await problems(site) == {}
 
 
 @pytest.mark.parametrize("kind", RUNBOOKS)

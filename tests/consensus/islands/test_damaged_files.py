@@ -1,0 +1,39 @@
+"""A peer keeps what it cannot read until an operator or an erasure deletes it."""
+
+from quorate.consensus.islands import outbox
+from quorate.consensus.protocol.commands import StartErasure
+from quorate.consensus.storage.files import encode_checked, write_atomically
+from quorate.conversion.blobs import identify, pack
+from quorate.conversion.plain import encode_json
+from tests.mutation.scenarios.harness import ScenarioCluster
+
+
+def restart_with_file(name: str, data: bytes) -> ScenarioCluster:
+    cluster = ScenarioCluster(1, peers=1)
+    cluster.peer("a").raft.write_durably(write_atomically(name, data), lambda: None)
+    cluster.run(0.5)
+    cluster.world.kill("a")
+    cluster.world.start("a")
+    cluster.run(3.0)
+    return cluster
+
+
+def test_large_values_of_a_corrupt_outbox_entry_are_needed_until_it_is_deleted() -> None:
+    blob = identify("default", b"value")
+    arguments = encode_json(pack([bytes(1_000_000)], lambda _data: blob, is_arguments=True))
+    peer = restart_with_file("outbox-000000000001", encode_checked(outbox.MAGIC, [arguments]) + b"damage").peer("a")
+    assert peer.outbox.entries[1].state == "unreadable"
+    assert peer.blobs.offline_blobs() == {blob}
+    assert peer.outbox.delete(1)
+    assert not peer.blobs.offline_blobs()
+
+
+def test_corrupt_offline_results_are_kept_until_an_erasure() -> None:
+    name = "island-000000000000001-00000"
+    cluster = restart_with_file(name, b"not a record")
+    peer, disk = cluster.peer("a"), cluster.world.hosts["a"].disk
+    cluster.run(3.0)
+    assert disk.read(f"damaged-{name}") == b"not a record"
+    peer.propose(StartErasure(), peer.now() + 5, lambda _outcome, _index: None)
+    cluster.run(5.0)
+    assert [each for each in disk.names() if name in each] == []
