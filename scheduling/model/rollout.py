@@ -72,5 +72,9 @@ def active_variants(rollout: RolloutView) -> tuple[str, ...]:
 
 
 def oldest_version(versions: Iterable[str]) -> str:
-    """Return the lowest version in natural order, in which 9 precedes 10."""
-    return min(versions, key=lambda version: [(part.isdigit(), part.zfill(32)) for part in re.split(r"(\d+)", version)])
+    """Return the lowest version in natural order, in which 9 precedes 9.1 and 10."""
+
+    def split(version: str) -> list[str]:
+        return [part.zfill(32) if part.isdigit() else part for part in re.split(r"(\d+)", version)]
+
+    return min(versions, key=split)
