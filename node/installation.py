@@ -1,7 +1,8 @@
 """Check an installation of Quorate, Python and the conversion libraries when it first starts on a data directory.
 
-The log does not show how a release encodes arguments or orders the calls of a workflow, so a correct replay of the log
-proves neither. `quorate.selftest` does. It runs in a child process, which has none of the application's state.
+The log does not show how a release encodes arguments, orders the calls of a workflow or derives a name, so a correct
+replay of the log proves none of that. `quorate.selftest` compares samples of each. It runs in a child process, which
+has none of the application's state.
 
 Invariants:
 - An installation that fails the self-test changes no file of an existing data directory.
@@ -29,7 +30,7 @@ from quorate.scheduling.model.lifecycle import DIVERGED
 from quorate.scheduling.model.task import TaskId
 
 FILE_NAME = "installation"
-LIBRARIES = ("msgspec", "pydantic", "attrs")
+LIBRARIES = ("msgspec", "pydantic", "attrs", "cronsim")
 SELF_TEST_TIMEOUT_S = 300.0
 SELF_TEST_FAILED = 7
 """The exit code of a self-test that has found a change. Any other failure means that the test could not run."""
@@ -42,7 +43,7 @@ log = structlog.get_logger("quorate.peer")
 
 
 class SelfTestError(QuorateError):
-    """The installation does not keep the stored format of workflow journals."""
+    """The installation stores or reads the samples of the self-test differently."""
 
 
 class _NotRunError(Exception):
@@ -86,7 +87,7 @@ class InstallationCheck:
             return
         if changes:
             raise SelfTestError(
-                f"{self._current} does not keep the stored format of workflow journals, so it could not replay running "
+                f"{self._current} does not keep the stored formats, so it could misread existing data or running "
                 f"workflows: {changes}. Roll back to {self._previous or 'the previous installation'}"
             )
         self.problem, self.is_changed = "", True
@@ -152,7 +153,7 @@ async def _find_changes() -> str:
     try:
         output, errors = await asyncio.wait_for(asyncio.to_thread(child.communicate), SELF_TEST_TIMEOUT_S)
     except TimeoutError:
-        return f"the sample workflows did not finish within {SELF_TEST_TIMEOUT_S:g} s"
+        return f"the samples did not finish within {SELF_TEST_TIMEOUT_S:g} s"
     finally:
         child.kill()
     if child.returncode == SELF_TEST_FAILED:

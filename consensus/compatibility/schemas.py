@@ -1,4 +1,4 @@
-"""Fingerprint the schemas of stored and replicated data, to detect a field that no feature level declares.
+"""Fingerprint the schemas of stored data and peer messages, to detect a field that no feature level declares.
 
 Such a field is harmless until a peer writes it, and then the previous release can no longer read the log. The
 fingerprints are therefore compared at startup and in every handshake, before anything is written.
@@ -23,6 +23,9 @@ from xxhash import xxh3_64_hexdigest
 from quorate.consensus.compatibility.layouts import write_samples
 from quorate.consensus.fsm.codec import DecodedEntry
 from quorate.consensus.fsm.records.archives import TaskArchive
+from quorate.consensus.fsm.records.keys import KeyRecord
+from quorate.consensus.fsm.records.updates import UpdateRecord
+from quorate.consensus.fsm.snapshot import StateChunk
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.islands.offline_log import OfflineRecord
 from quorate.consensus.islands.outbox import OutboxEntry
@@ -30,7 +33,12 @@ from quorate.consensus.protocol import levels
 from quorate.consensus.protocol.commands import Command, LogEntry
 from quorate.consensus.protocol.commands.entry import RecoveryEntry
 from quorate.consensus.protocol.members import RaftConfig
-from quorate.consensus.protocol.messages import SchemaFingerprints
+from quorate.consensus.protocol.messages import Hello, Message, SchemaFingerprints
+from quorate.consensus.raft.core.identity import DiskIdentity
+from quorate.consensus.storage.backup_format import BackupHeader
+from quorate.consensus.storage.snapshot import SnapshotHeader
+from quorate.consensus.storage.wal_format import SegmentHeader
+from quorate.scheduling.model.history import ArchivedRecord
 from quorate.scheduling.model.journal import JournalEntry
 from quorate.scheduling.model.task import TimelineEvent
 
@@ -47,10 +55,19 @@ def list_stored_types() -> dict[str, Any]:
         "Raft configurations": RaftConfig,
         "journal entries": JournalEntry,
         "archives": TaskArchive,
+        "archived records": ArchivedRecord | KeyRecord | UpdateRecord,
         "timeline events": TimelineEvent,
         "outbox entries": OutboxEntry,
         "offline results": OfflineRecord,
         **{f"table {name}": table.kind for name, table in Store().tables.items()},
+    }
+
+
+def list_envelope_types() -> dict[str, Any]:
+    """Return the types of messages and headers. Unlike stored records, they ignore the fields of later releases."""
+    return {
+        "peer messages": Message | Hello,
+        "file headers": DiskIdentity | SegmentHeader | SnapshotHeader | StateChunk | BackupHeader,
     }
 
 
@@ -61,7 +78,7 @@ def fingerprint_schemas() -> SchemaFingerprints:
 
 
 def _fingerprint_level(level: int) -> dict[str, str]:
-    types = {name: fingerprint(kind, level) for name, kind in list_stored_types().items()}
+    types = {name: fingerprint(kind, level) for name, kind in (list_stored_types() | list_envelope_types()).items()}
     return types | {name: _digest(sample) for name, sample in write_samples(level).items()}
 
 

@@ -95,7 +95,8 @@ def _check_schemas(identity: DiskIdentity, contents: DataDirContents) -> None:
         return  # A build that the cluster never admitted must not bind the directory to its schemas.
     difference = find_schema_difference(identity.writer.schemas)
     if difference:
-        raise ReplayError(f"the data up to log index {contents.log.tail.last_index} has another format: {difference}")
+        last_index = contents.log.tail.last_index
+        raise ReplayError(f"it is incompatible with the build that reached log index {last_index}: {difference}")
 
 
 def _check_island_files(disk: Disk) -> None:

@@ -7,7 +7,8 @@ Invariants:
 - Every number, string and collection has a declared bound (see `bounds.py`). Rules that relate several fields or
   depend on the receiver are in `consensus/admin/validation.py`.
 - A later release may append fields with defaults, which this one ignores. It may send a new message, or rely on a new
-  field, only once the cluster has reached the feature level that introduced it.
+  field, only once the cluster has reached the feature level that introduced it. It must list both under that level, as
+  it does commands and their fields, because peers compare the fingerprints of their messages.
 """
 
 from typing import Annotated

@@ -97,8 +97,7 @@ class Bootstrap(RaftComponent):
 
     def _bootstrap_with(self, disks: dict[PeerId, str]) -> None:
         self._failpoints.hit("bootstrap.agree")
-        text = repr((self._voters.identity.cluster, sorted(disks.items())))
-        bootstrap_id = hashlib.blake2b(text.encode(), digest_size=16).hexdigest()
+        bootstrap_id = derive_bootstrap_id(self._voters.identity.cluster, disks)
         self._join(bootstrap_id, disks, Lineage(bootstrap_id))
 
     def _join(self, bootstrap_id: str, disks: dict[PeerId, str], lineage: Lineage) -> None:
@@ -112,3 +111,8 @@ class Bootstrap(RaftComponent):
 
     def wake_at(self) -> float:
         return inf if self._state.bootstrapped else self._announce_at
+
+
+def derive_bootstrap_id(cluster: str, disks: dict[PeerId, str]) -> str:
+    """Return the ID that every founding peer computes for a new cluster."""
+    return hashlib.blake2b(repr((cluster, sorted(disks.items()))).encode(), digest_size=16).hexdigest()

@@ -7,6 +7,6 @@ try:
 
     changes = find_changes()
 except Exception as error:  # noqa: BLE001 - the application's workflows would meet the same error
-    changes = [f"the sample workflows raised {error!r}"]
+    changes = [f"the samples raised {error!r}"]
 sys.stdout.writelines([f"{change}\n" for change in changes])
 sys.exit(7 if changes else 0)

@@ -24,7 +24,8 @@ from quorate.node.handlers.registry import HandlerRegistry
 from quorate.node.workers.workflows.check import MemoryFiles
 from quorate.scheduling.model import ulid
 from quorate.scheduling.model.task import TaskId
-from quorate.selftest.recorder import Recorder, SampleError
+from quorate.selftest import derivations, formats, orderings
+from quorate.selftest.recorder import Recorder
 from quorate.selftest.values import NUMBERS
 from quorate.selftest.workflows import HANDLERS, Sample, echo, list_samples
 
@@ -49,8 +50,30 @@ DIGESTS: dict[int, dict[str, str]] = {
         "builtin.worker_pool": "2308d4ddcebf8b32",
         "builtin.map_reduce": "a461acafcf2d28a4",
         "builtin.batch": "c37c7803804ef8b8",
+        "buffered signals and updates": "8c2e77a0117c9270",
+        "signals before the start": "892241e942bb7ff3",
+        "backlog of signals": "c3f14100016eb04f",
+        "cancellation among signals": "2e50edb77ee5d75a",
+        "cancellation before the start": "953957345bd142ee",
+        "order of completions": "b3f623627f0563c1",
+        "simultaneous events": "da2e0b06ba25f18c",
+        "signals after a retry": "7bb826aa542ec3d9",
         "idempotency keys": "4ffd21f715299427",
         "derived names": "bb060281694f617a",
+        "file names": "6204630a618679a9",
+        "log files": "90b60f1ccb81d47f",
+        "snapshot files": "6edaa2d697affdde",
+        "backup files": "d5c1b06c441fdab6",
+        "outbox and island files": "cf60af0c629826bc",
+        "history rows": "8bb9be5af4630c39",
+        "large values": "32eedf7268e78ed9",
+        "peer frames": "fbaef027e7f79a7f",
+        "names in requests": "cd41637a6b832344",
+        "names of records": "e2b60f5bd99359ae",
+        "stored hashes": "52fb2e0742995fe8",
+        "shard routing": "d2925f17c14af3f0",
+        "schedules": "5776a41a02aaeaee",
+        "rollouts and retry delays": "9d3ac7b658b53ba4",
     },
 }
 """The digest of each sample, by runtime version."""
@@ -68,29 +91,39 @@ def find_changes() -> list[str]:
     return changes
 
 
-def compute_digests(runtime: int) -> dict[str, str]:
-    """Return the digest of each sample, or the reason why it has none."""
-    registry = HandlerRegistry([*ready_made_workflows(), *HANDLERS])
-    sources: dict[str, Callable[[], Any]] = {
-        **{name: partial(_record, registry, runtime, sample) for name, sample in list_samples().items()},
+def list_sources(runtime: int) -> dict[str, Callable[[], Any]]:
+    """Return a function for each sample, which returns what the sample stores."""
+    registry = HandlerRegistry([*ready_made_workflows(), *HANDLERS, *orderings.HANDLERS])
+    workflows = list_samples() | orderings.list_samples()
+    return {
+        **{name: partial(_record, registry, runtime, sample) for name, sample in workflows.items()},
         "idempotency keys": _list_request_digests,
         "derived names": _list_derived_names,
+        **formats.SAMPLES,
+        **derivations.SAMPLES,
     }
-    digests = {}
-    for name, source in sources.items():
-        try:
-            transcript = contextvars.Context().run(source)
-        except SampleError as error:
-            digests[name] = str(error)
-        else:
-            digests[name] = blake2b(msgspec.json.encode(transcript), digest_size=8).hexdigest()
-    return digests
+
+
+def compute_digests(runtime: int) -> dict[str, str]:
+    return {name: compute_sample_digest(source) for name, source in list_sources(runtime).items()}
+
+
+def compute_sample_digest(source: Callable[[], Any]) -> str:
+    """Return the digest of a sample, or the reason why it has none."""
+    try:
+        transcript = contextvars.Context().run(source)
+    except Exception as error:  # noqa: BLE001 - a faulty build can raise anything
+        return repr(error)
+    return blake2b(msgspec.json.encode(transcript), digest_size=8).hexdigest()
 
 
 def _record(registry: HandlerRegistry, runtime: int, sample: Sample) -> list[Any]:
     request = normalize_request(sample.request)
     recorder = Recorder(registry, runtime, TASK, request["handler"], encode_json(request.get("args", {})))
     recorder.messages.extend(sample.messages)
+    recorder.bursts.extend(sample.bursts)
+    recorder.precede_start(sample.early)
+    recorder.may_cache = sample.may_cache
     recorder.run()
     return recorder.transcript
 

@@ -8,8 +8,8 @@ Invariants:
 import asyncio
 import contextvars
 from collections import deque
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple
 
 from quorate.consensus.protocol.commands import AppendJournal, Unknown
 from quorate.consensus.protocol.handler_rpc import FindTask, RpcRequest, RpcResponse, TaskReply
@@ -21,7 +21,9 @@ from quorate.node.workers.invocation import invoke_handler
 from quorate.node.workers.workflows.check import create_context, dry_run
 from quorate.node.workers.workflows.run import create_execution
 from quorate.node.workers.workflows.step_runs import StepRun
+from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.journal import (
+    AcceptCancel,
     CallCancelled,
     Called,
     Ended,
@@ -30,6 +32,7 @@ from quorate.scheduling.model.journal import (
     JournalPage,
     Observed,
     Patched,
+    Raised,
     Record,
     Replied,
     Signalled,
@@ -48,14 +51,25 @@ class SampleError(Exception):
     """A sample workflow did not succeed."""
 
 
-class Recorder:
-    """The host, the peer and the clock of one task. A workflow stays cached, and receives one event for each wait."""
+class Burst(NamedTuple):
+    """Events that are committed together while a workflow is suspended."""
 
-    may_cache = True
+    events: Sequence[JournalEvent] = ()
+    """A `Raised` event stands for a failure that has interrupted every timer."""
+    delay_s: int = 0
+    """The time that passes first."""
+    ends_children: bool = False
+    """Whether all children end after the events, beginning with the newest one."""
+
+
+class Recorder:
+    """The host, the peer and the clock of one task. At each wait, a workflow receives a burst, or else one event."""
 
     def __init__(self, registry: HandlerRegistry, runtime: int, task: TaskId, handler: str, args: bytes) -> None:
         self.transcript: list[Any] = [handler, args]
         self.messages: deque[tuple[str, Any]] = deque()
+        self.may_cache = True
+        self.bursts: deque[Burst] = deque()
         self._registry = registry
         self._runtime = runtime
         self._task = task
@@ -71,21 +85,37 @@ class Recorder:
         self._steps: deque[StepRun] = deque()
         self._outcome: AttemptOutcome | None = None
 
+    def precede_start(self, events: Sequence[JournalEvent]) -> None:
+        self._entries[:0] = [JournalEntry(START_MS, event) for event in events]
+
     def run(self) -> AttemptOutcome:
-        """Run the task. Raise `SampleError` if it is a workflow that does not succeed, or whose replay differs."""
+        """Run the task. Raise `SampleError` if it is a workflow that fails or is held, or whose replay differs."""
         handler = self._registry.get(self._handler)
         assert handler is not None
         if not handler.is_workflow:
             return invoke_handler(handler, self._create_context())
-        self._execution = create_execution(handler, self._create_context(), self, contextvars.Context())
-        while self._execution.run() is not None:
-            self.block(None)
+        self._execute(handler)
+        while isinstance(self._outcome, Suspend) and not self._outcome.hold:
+            self._commit((), self._outcome.status)
+            self._wake(self._outcome)
+            self._execute(handler)
+        if isinstance(self._outcome, AcceptCancel):
+            replay = dry_run(handler, self._create_context(), self._entries, reads_ahead=False)
+            self.transcript += [isinstance(replay.outcome, AcceptCancel), replay.published, self._published]
+            return self._outcome
         outcome = _require_success(self._outcome)
         if outcome.final_write is not None:
             self._commit(outcome.final_write.records, outcome.final_write.status)
         replay = dry_run(handler, self._create_context(), self._entries, reads_ahead=False)
         self.transcript += [outcome.result, _require_success(replay.outcome).result, self._published]
         return outcome
+
+    def _execute(self, handler: Handler) -> None:
+        """Run a workflow from its start, until it ends or suspends without being cached."""
+        self._delivered = 0
+        self._execution = create_execution(handler, self._create_context(), self, contextvars.Context())
+        while self._execution.run() is not None:
+            self.block(None)
 
     def _create_context(self) -> Context:
         context = create_context(self._create_attempt(), {}, self._registry)
@@ -158,7 +188,11 @@ class Recorder:
         return JournalPage(tuple(self._entries[start:]), len(self._entries), ROOM, start=start)
 
     def _wake(self, wait: Suspend) -> None:
-        if self._children:
+        if len(self._entries) > ROOM:
+            raise SampleError("it never ends")
+        if self.bursts:
+            self._commit_burst(self.bursts.popleft())
+        elif self._children:
             self._run_child(self._children.pop(next(iter(self._children))))
         elif self.messages and self.messages[0][0] in wait.status.awaited:
             name, value = self.messages.popleft()
@@ -168,6 +202,15 @@ class Recorder:
             self._append(Tick())
         else:
             raise SampleError(f"it waits forever for {wait.reason}")
+
+    def _commit_burst(self, burst: Burst) -> None:
+        self._now_ms += burst.delay_s * 1000
+        calls = [entry.event for entry in self._entries if isinstance(entry.event, Called)]
+        timers = tuple([call.call for call in calls if call.kind == "timer"])
+        for event in burst.events:
+            self._append(Raised(timers) if isinstance(event, Raised) else event)
+        while burst.ends_children and self._children:
+            self._run_child(self._children.popitem()[1])
 
     def _run_child(self, task: NewTask) -> None:
         child = Recorder(self._registry, self._runtime, task.id, task.handler, task.args)

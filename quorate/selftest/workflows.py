@@ -5,14 +5,16 @@ Invariant: a released sample never changes. To cover more, add a sample.
 
 import asyncio
 import contextlib
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from decimal import Decimal
 from typing import Any, NamedTuple
 
 from quorate import patterns
 from quorate.client.handle import as_completed, gather
 from quorate.context import current
+from quorate.scheduling.model.journal import JournalEvent
 from quorate.scheduling.model.task import Retry
+from quorate.selftest.recorder import Burst
 from quorate.selftest.values import NUMBERS, Line, Order, Samples, list_groups
 from quorate.tasks import TaskFunction, task
 from quorate.workflows import Published, Signal, Update, patched, saga, sleep, step, workflow
@@ -24,10 +26,17 @@ MESSAGES = (("payment", {"unit_price": "2.50"}), ("quote", 2), ("quote", 3), ("p
 
 
 class Sample(NamedTuple):
-    """A task request, and the name and value of each signal and update that its workflow needs."""
+    """A task request, and what its workflow receives."""
 
     request: Mapping[str, Any]
     messages: tuple[tuple[str, Any], ...] = ()
+    """The name and value of each signal and update that is sent when the workflow waits for it."""
+    early: Sequence[JournalEvent] = ()
+    """The events that precede the start."""
+    bursts: Sequence[Burst] = ()
+    """What happens at the first waits, whatever the workflow waits for."""
+    may_cache: bool = True
+    """If False, every attempt replays the journal."""
 
 
 @task("sample.echo")

@@ -103,6 +103,23 @@ def test_peer_claims_nothing_until_it_is_restarted_on_the_build_of_its_workers(s
     assert workflow.result(PATIENCE_S) == isolated.result(PATIENCE_S) == "done"
 
 
+def test_build_that_cannot_read_the_history_changes_no_file_and_can_be_rolled_back(site: Site) -> None:
+    site.start()
+    task = site.client.options(key="order").submit("app.pid")
+    result = task.result(PATIENCE_S)
+    site.stop()
+    before = site.read_data()
+    site.install("node/history/database.py", "checksum_of = lambda record: xxh3_64_intdigest(record) & 0xFFFFFFFF\n")
+    site.cluster.start_from(site.tree, "a")
+    assert site.cluster.wait_for_exit("a", PATIENCE_S) != 0
+    assert "it cannot read the task history" in site.cluster.log("a")
+    assert site.read_data() == before
+    site.install("node/history/database.py")
+    site.start()
+    repeated = site.client.options(key="order").submit("app.pid")
+    assert (repeated.id, repeated.result(PATIENCE_S)) == (task.id, result)
+
+
 @pytest.mark.parametrize(
     ("addition", "reason"),
     [("# patched\n", "has been installed over it"), ("import not_installed\n", "before it had imported Quorate")],

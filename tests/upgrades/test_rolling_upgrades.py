@@ -103,7 +103,7 @@ def test_undeclared_change_stops_the_first_peer_before_it_changes_a_file(
         (changes.add_record_field, old.version, cluster.shut_down, "different formats for table values"),
         (changes.change_used_rule, old.version, cluster.kill, r"different state at log index \d+"),
         (changes.omit_history_rows, next_version(), cluster.kill, "different replies, events or task history"),
-        (changes.change_argument_encoding, next_version(), cluster.shut_down, "stored format of workflow journals"),
+        (changes.change_argument_encoding, next_version(), cluster.shut_down, "does not keep the stored formats"),
     ]
     for change, version, stop, reason in cases:
         faulty = build_checkout(tmp_path / change.__name__, version, change())

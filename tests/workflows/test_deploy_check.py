@@ -18,8 +18,10 @@ from quorate import patterns
 from quorate.cli import main
 from quorate.cli.common.connection import CliConnection
 from quorate.errors import InvalidResponseError
+from quorate.scheduling.workflows.replay import Replay
 from quorate.testing import Cluster, JournalError, ReplayError, ReplayWarning, replay_journals, save_journal
 from quorate.testing.journals import download
+from tests.planting import plant
 
 pytestmark = [pytest.mark.exhaustive, pytest.mark.quorate(peers=1)]
 
@@ -598,6 +600,35 @@ def test_finished_workflow_that_would_end_differently_is_reported(
     actual, output = app.replay("--id", handle.id)
     assert (actual, message in output, "Warning" in output) == (code, True, bool(message) and not code), output
     assert not [record for record in caplog.records if record.name == "quorate.worker"]
+
+
+TALLY = """
+import quorate
+
+number = quorate.Signal("number", int)
+seen = quorate.Published("seen", list[int])
+
+@quorate.workflow
+def tally():
+    seen.set([])
+    quorate.sleep(60)
+    seen.set([number.get() for _ in range(3)])
+    quorate.sleep(86_400)
+"""
+
+
+@pytest.mark.parametrize("elapsed_s", [3_600, 2 * DAY], ids=["waiting", "succeeded"])
+def test_published_value_that_a_changed_runtime_computes_differently_is_reported(
+    app: Application, monkeypatch: pytest.MonkeyPatch, elapsed_s: int
+) -> None:
+    handle = app.deploy(TALLY).tally.submit()
+    for number in (1, 2, 3):
+        handle.signal("number", number)
+    app.cluster.run(elapsed_s)
+    assert "Warning" not in app.replay("--id", handle.id, "--save", app.journals)[1]
+    plant(monkeypatch, Replay._deliver, "self.signals[event.name].append(", "self.signals[event.name].appendleft(")
+    for options in (("--id", handle.id), ("--from", app.journals)):
+        assert "publishes another value for seen than the workflow did" in app.replay(*options)[1]
 
 
 def test_task_without_a_journal_cannot_be_saved(app: Application) -> None:

@@ -46,7 +46,7 @@ async def create_join_token(service: HttpService, request: HttpRequest, body: Jo
     request.audit.target = name
     secret = secrets.token_urlsafe(32)
     command = CreateJoinToken(
-        name, _hash_secret(secret), body.uses, round(body.ttl * 1_000), body.role, request.principal
+        name, hash_secret(secret), body.uses, round(body.ttl * 1_000), body.role, request.principal
     )
     value = await service.gateway.propose(command, request.timeout_s())
     fingerprint = issuer.fingerprint()
@@ -97,12 +97,12 @@ async def get_authorities(service: HttpService, _request: HttpRequest) -> web.St
 
 @route(api.JOIN)
 async def join(service: HttpService, request: HttpRequest, body: JoinRequest) -> JoinInfo:
-    issuer, peer_hash = _require_issuer(service), _hash_secret(body.peer_secret)
+    issuer, peer_hash = _require_issuer(service), hash_secret(body.peer_secret)
     if not (found := TOKEN.fullmatch(body.token)):
         raise _invalid_token(service)
     await service.gateway.read_index(request.timeout_s())
     token = service.peer.machine.join_tokens.get(found[1])
-    if token is None or not hmac.compare_digest(token.secret, _hash_secret(found[2])):
+    if token is None or not hmac.compare_digest(token.secret, hash_secret(found[2])):
         raise _invalid_token(service)
     requested_id = body.id or "peer-" + "".join(secrets.choice(ID_ALPHABET) for _ in range(5))
     members = {member.id: member for member in service.peer.status().members}
@@ -145,5 +145,5 @@ def _invalid_token(service: HttpService) -> ProblemError:
     return ProblemError(403, "unknown_join_token", detail, field="token")
 
 
-def _hash_secret(secret: str) -> bytes:
+def hash_secret(secret: str) -> bytes:
     return sha256(secret.encode("utf-8", "surrogateescape")).digest()

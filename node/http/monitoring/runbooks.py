@@ -130,7 +130,7 @@ RUNBOOKS: Final = {
     "retention_at_risk": _warning("The history is almost full", "monitoring", *_MAKE_ROOM),
     "files_damaged": _warning(
         "A repair has kept damaged files",
-        "restarts.md",
+        "restarts",
         Step("Look for `damaged_file_kept` and `history_lost`, which say what was given up.", _READ_LOG.command),
         Step("Check that this peer's disk reports no errors.", "journalctl -k --since=-1d"),
         Step("Move the files out of the data directory. Keep them if data was given up."),

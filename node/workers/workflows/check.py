@@ -51,6 +51,8 @@ class DryRun:
     """By name, the latest object with which the code has read or awaited a signal."""
     unread_signals: dict[int, Signalled] = field(default_factory=dict)
     """The signals that the workflow may still read, by position."""
+    published: dict[str, bytes] = field(default_factory=dict)
+    """By name, the latest JSON value that the code has published."""
 
 
 class MemoryFiles(DetachedFiles):
@@ -156,6 +158,7 @@ def dry_run(handler: Handler, context: Context, entries: Sequence[JournalEntry],
     if isinstance(run.outcome, Failed) and run.outcome.error.type == "KeyboardInterrupt":
         raise KeyboardInterrupt  # An attempt turns every exception into its outcome.
     run.has_accepted_arguments = context.args is not unconverted
+    run.published = {name: each.value for name, each in replay.publications.pending.items()}
     for record in replay.outbox:
         if isinstance(record, SignalSkipped):
             skipped = entries[record.position].event

@@ -149,6 +149,7 @@ class DeployChecker:
                 findings.problems.append(run.outcome.reason)
                 return
             _compare_outcomes(journal, run, findings)
+            _compare_published(journal, run, findings)
             for number, signal in run.unread_signals.items():
                 self._check_signal(journal, number, signal, [handler], run, findings)
 
@@ -195,6 +196,15 @@ def _compare_outcomes(journal: SavedJournal, run: DryRun, findings: Findings) ->
         findings.warnings.append(f"the workflow failed with {journal.error_type}, but the local code succeeds")
     elif isinstance(outcome, Succeeded) and status == "succeeded" and not _is_same_json(outcome.result, recorded):
         findings.warnings.append("the local code returns another result than the workflow did")
+
+
+def _compare_published(journal: SavedJournal, run: DryRun, findings: Findings) -> None:
+    """Report a committed value that the code no longer computes. A name that it does not set may precede a restart."""
+    if journal.status not in ("waiting", "succeeded"):
+        return  # The workflow may not have published what follows from its last entries.
+    for name, value in run.published.items():
+        if name in journal.published and not _is_same_json(value, encode_json(journal.published[name])):
+            findings.warnings.append(f"the local code publishes another value for {name} than the workflow did")
 
 
 def _is_same_json(first: bytes, second: bytes) -> bool:

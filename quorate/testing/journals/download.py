@@ -81,6 +81,7 @@ def download_journal(client: Client, task: str) -> SavedJournal:
         status=status,
         result=info.result if status == "succeeded" else None,
         error_type=info.error.type if status == "failed" and info.error else "",
+        published={name: each.value for name, each in info.workflow.published.items()},
         entries=entries,
         gaps=gaps,
     )

@@ -111,6 +111,8 @@ class SavedJournal(_Header, kw_only=True, omit_defaults=True):
     """The result of a workflow that has succeeded."""
     error_type: str = ""
     """The type of the error of a workflow that has failed."""
+    published: dict[str, Any] = {}
+    """The committed published values, by name."""
     entries: list[JournalEntryInfo]
     children: list[SavedTask] = []
     """The unfinished children that are plain tasks. A child workflow has a journal of its own."""

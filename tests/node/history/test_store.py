@@ -202,7 +202,7 @@ async def test_corrupt_database_is_left_untouched_and_is_recreated_once_the_user
     harness.open().close()
     harness.file.write_bytes(b"this is no database" * 1000)
     before = harness.file.read_bytes()
-    with pytest.raises(HistoryError, match=rf"{FILE_NAME} is corrupt.*delete.*fetches the history from another peer"):
+    with pytest.raises(HistoryError, match=rf"{FILE_NAME} is corrupt.*move.*fetches the history from another peer"):
         harness.open()
     assert harness.file.read_bytes() == before
     for name in os.listdir(harness.directory):
