@@ -24,6 +24,7 @@ TEXT_SUFFIXES |= {".yaml", ".yml"}
 DYNAMIC_CODE: dict[str, str] = {
     "consensus/raft/core/pysyncobj_adapter.py": "the audited source of an installed package, known by its SHA-256",
     "tests/consensus/raft/stock.py": "the same source, unguarded, to show what it does",
+    "tests/examples/guide/test_first_examples.py": "runs the code blocks of the guides",
     "tests/examples/guide/test_workflows.py": "runs the code blocks of a guide",
     "tests/examples/test_celery_guide.py": "runs the code blocks of a guide",
     "tests/formats/test_coverage.py": "evaluates the types that the package passes to its decoders",
