@@ -1,6 +1,9 @@
 """Print each sample whose stored form has changed, and exit with code 7 if there is one."""
 
+import logging
 import sys
+
+logging.disable(logging.WARNING)  # Some samples skip an invalid signal on purpose.
 
 try:
     from quorate.selftest.digests import find_changes
