@@ -408,7 +408,7 @@ class Peer:
             leader.step(now)
         if now >= ticker.due:
             ticker.begin(now)
-        elif replica.machine.ready_count or attempts.busy or attempts.delegated.due != inf:
+        elif replica.machine.claimable.counts or attempts.busy or attempts.delegated.due != inf:
             attempts.step(now)
         if replica.machine.schedules.records:
             self.cron.step(now)
@@ -485,7 +485,7 @@ class Peer:
             replica.reactor.wake_readers(applied.published)
         self.ports.history.advance(index)
         replica.compact_if_state_shrank()
-        is_urgent = machine.ready_count or machine.stopping or applied.journal_news or not machine.was_routine
+        is_urgent = machine.claimable.has_news or machine.stopping or applied.journal_news or not machine.was_routine
         if is_urgent and self.raft.leading:
             self.raft.replication.expedite(None)  # Any peer may have to claim, deliver, stop or enforce something.
         self.journals.on_applied(applied)

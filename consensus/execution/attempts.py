@@ -274,6 +274,8 @@ class AttemptManager(Tickable):
                 finish()
         if self._urgent:
             self._claim_urgent()
+        if self._replica.machine.claimable.unchecked:
+            self._replica.machine.claimable.check_code()
         if self.planner.is_idle(self._replica.machine):
             self.busy = bool(self._finish_retries or self._urgent)
             return
@@ -297,7 +299,7 @@ class AttemptManager(Tickable):
         self.busy = True
 
     def claim_with_submission(self, tasks: Sequence[NewTask], *, is_awaited: bool = False) -> None:
-        """Claim newly submitted tasks in the same batch as their submission, if no ready task is ahead of them.
+        """Claim newly submitted tasks in the same batch as their submission, if that overtakes no claimable task.
 
         Short tasks stay on this peer, and any other is claimed for the least loaded peer. A task then needs only two
         Raft commits: one to submit and claim it, and one for its result. If the submission is rejected, the claim is
@@ -308,17 +310,28 @@ class AttemptManager(Tickable):
         session = machine.sessions.get(self._settings.me)
         if session is None or len(tasks) > ENTRY_WORK:
             return
-        if self.planner.has_backlog(machine):
-            urgent = [
-                task
-                for task in tasks
-                if task.priority > 0 and task.handler in session.info.handlers and self._can_claim_immediately(task)
-            ]
-            if urgent:
-                self._urgent.add(urgent, machine, session, self._replica.cluster_time.elapsed())
-                self.busy = True
-                self._claim_urgent()
+        if not machine.claimable.counts:
+            self._claim_new(tasks, session, is_awaited=is_awaited)
             return
+        planner, handlers = self.planner, {task.handler for task in tasks}
+        queued = {handler for handler in handlers if planner.has_backlog_everywhere(machine, handler)}
+        self._claim_new([task for task in tasks if task.handler not in queued], session, is_awaited=is_awaited)
+        urgent = [
+            task
+            for task in tasks
+            if task.priority > 0
+            and task.handler in session.info.handlers
+            and planner.has_backlog(machine, session.peer, task.handler)
+            and not planner.is_claiming(task.id)
+            and self._can_claim_immediately(task)
+        ]
+        if urgent:
+            self._urgent.add(urgent, machine, session, self._replica.cluster_time.elapsed())
+            self.busy = True
+            self._claim_urgent()
+
+    def _claim_new(self, tasks: Sequence[NewTask], session: PeerSession, *, is_awaited: bool) -> None:
+        """Claim those of the new tasks for which a peer without a backlog has a free worker."""
         claimable = [task for task in tasks if self._can_claim_immediately(task)]
         if not claimable:
             return
@@ -327,7 +340,7 @@ class AttemptManager(Tickable):
             self._claim(session.peer, [(task.id, 0, task.handler) for task in claimable], self._replica.propose)
             return
         claimable.sort(key=lambda task: -task.priority)
-        placed = self.planner.place_new(machine, claimable, self._nearby_peers(), len(self._held), free)
+        placed = self.planner.place_new(self._replica.machine, claimable, self._nearby_peers(), len(self._held), free)
         for peer, assigned in placed.items():
             self._claim(peer, [(task.id, 0, task.handler) for task in assigned], self._replica.propose)
 
@@ -341,6 +354,8 @@ class AttemptManager(Tickable):
         for handler in handlers:
             if handler not in session.info.handlers or held > self._ports.work.short_slots_for(handler):
                 return False
+            if self.planner.has_backlog(machine, session.peer, handler):
+                return False
         return len(tasks) <= free and machine.takes_tasks(session.peer)
 
     def _claim_successors(self, task: TaskId, children: Sequence[NewTask] = ()) -> None:
@@ -350,7 +365,7 @@ class AttemptManager(Tickable):
             self._claim_in_advance(successors, self._replica.propose_reserved)
 
     def claim_with_signal(self, task: TaskId) -> None:
-        """Claim a workflow in the same batch as a signal that wakes it, if no ready task is ahead of it."""
+        """Claim a workflow in the same batch as a signal that wakes it, if that overtakes no claimable task."""
         self._claim_in_advance(find_woken(self._replica.machine, task), self._replica.propose)
 
     def _claim_in_advance(self, successors: Sequence[Task | NewTask], propose: ProposeFunction) -> None:
@@ -358,7 +373,7 @@ class AttemptManager(Tickable):
         machine, me = self._replica.machine, self._settings.me
         # A workflow that still runs here receives the event, or is claimed again when it suspends.
         successors = [successor for successor in successors if successor.id not in self._held]
-        if not successors:
+        if not successors or any(self.planner.has_backlog_everywhere(machine, task.handler) for task in successors):
             return
         peers = [me, *self._nearby_peers()] if self.free_slots() > 0 else self._nearby_peers()
         # The leader is the first to learn of a commit, so a chain advances fastest there.

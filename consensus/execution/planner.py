@@ -12,6 +12,8 @@ Invariants:
 - Workflows that their timers have woken are claimed as fast as they wake, and leave a tenth of each peer's workers.
   Thousands of them would otherwise fill all async slots at once, and a new task would wait until the first had ended.
 - A task that fits nowhere is skipped at first. One peer later reserves capacity for it, so it does not starve.
+- A task is claimed in advance, before it is ready, only for a pool of slots that no claimable task is waiting for.
+  Tasks that cannot run, or that wait for other pools, do not prevent that (see `fsm/queries/claimable.py`).
 """
 
 from collections import Counter, deque
@@ -32,7 +34,7 @@ from quorate.consensus.execution.placement import (
 from quorate.consensus.fsm import PeerSession, StateMachine
 from quorate.consensus.fsm.records.sort_keys import sort_priority, start_key
 from quorate.consensus.fsm.records.sorted_index import Counts
-from quorate.consensus.fsm.store.capacity import SlotUsage
+from quorate.consensus.fsm.store.capacity import Pool, SlotUsage
 from quorate.consensus.fsm.store.throttles import queue_key_of
 from quorate.consensus.protocol.commands import PeerDescriptor
 from quorate.consensus.protocol.ports import ISOLATED_TASK, PeerId
@@ -97,6 +99,7 @@ class UrgentQueue:
 
 Loads = Mapping[PeerId, PeerLoad]
 NO_RESOURCES: Mapping[str, int] = {}
+NO_POOLS: frozenset[Pool] = frozenset()
 AVOID_S = 30.0
 LOOK_AHEAD = 64
 """How many more ready tasks a peer inspects than it has free slots, since some will be left to other peers."""
@@ -251,6 +254,9 @@ class Planner:
         self._superseded: Counts[TaskId] = Counts()
         """The number of unresolved claims for each task that a later claim has replaced in `_claiming`."""
         self._claim_counts: Counter[PendingClaim] = Counter()
+        self._backlogged: frozenset[Pool] = frozenset()
+        self._backlog_inputs: tuple[int, int] | None = None
+        """The log index and the `check_count` of the claimable tasks when `_backlogged` was computed."""
         self.claiming = 0
         """The number of uncommitted claims for this peer's own slots."""
         self._last_chosen: dict[PeerId, int] = {}
@@ -276,13 +282,37 @@ class Planner:
             self.due = min(self.due, until)
         return until > now
 
-    def has_backlog(self, machine: StateMachine) -> bool:
-        """Return whether more tasks are ready than this peer is claiming."""
-        return machine.ready_count > len(self._claiming)
+    def find_backlogged(self, machine: StateMachine) -> frozenset[Pool]:
+        """Return the pools for which a task is claimable that this peer is not already claiming."""
+        claimable = machine.claimable
+        if not claimable.counts:
+            return NO_POOLS
+        inputs = (machine.index, claimable.check_count)
+        if inputs != self._backlog_inputs:
+            unclaimed = Counter(claimable.counts)
+            if min(unclaimed.values()) <= len(self._claiming):
+                for task in filter(None, map(machine.tasks.get, self._claiming)):
+                    unclaimed.subtract(claimable.pools_of(task))
+            self._backlogged, self._backlog_inputs = frozenset(+unclaimed), inputs
+        return self._backlogged
+
+    def has_backlog(self, machine: StateMachine, peer: PeerId, handler: str) -> bool:
+        """Return whether a claim for a new task of `handler` on `peer` would overtake a claimable task."""
+        backlogged = self.find_backlogged(machine)
+        return bool(backlogged) and machine.pool_of(machine.sessions[peer], handler) in backlogged
+
+    def has_backlog_everywhere(self, machine: StateMachine, handler: str) -> bool:
+        """Return whether `has_backlog` is true for every peer that has a handler."""
+        return bool(machine.claimable.counts) and all(
+            self.has_backlog(machine, peer, handler)
+            for peer, session in machine.sessions.items()
+            if handler in session.info.handlers
+        )
 
     def is_idle(self, machine: StateMachine) -> bool:
-        """Return True, and clear the caches, if every ready task is already being claimed."""
-        if self.has_backlog(machine):
+        """Return True, and clear the caches, if this peer is already claiming every task that is claimable for it."""
+        backlogged = self.find_backlogged(machine)
+        if backlogged and any(pool.peer == self._me for pool in backlogged):
             return False
         self.due = inf
         self._last_empty_plan = None
@@ -470,7 +500,7 @@ class Planner:
             held: The number of attempts that this peer's workers hold.
             free: The number of tasks that this peer can claim for itself.
         """
-        me, sessions, last_chosen = self._me, machine.sessions, self._last_chosen
+        me, last_chosen = self._me, self._last_chosen
         peers = [me, *others] if free > 0 else others
         ledgers: dict[bool, SlotLedger] = {}
         own = {kind: held + self._claim_counts[PendingClaim(me, kind)] for kind in (False, True)}
@@ -480,13 +510,14 @@ class Planner:
             handler = task.handler
             if handler in full:
                 continue
-            serving = [peer for peer in peers if handler in sessions[peer].info.handlers]
+            serving = self._list_open_peers(machine, peers, handler)
             kind = bool(serving) and machine.is_async(handler, serving[0])
             slots = ledgers.get(kind)
             if slots is None:
                 slots = ledgers[kind] = self._slot_ledger(machine, kind)
             # Only a peer itself knows how many tasks of a handler it can prefetch without delaying them.
-            idle = serving if serving == [me] else [peer for peer in serving if slots.has_idle_worker(peer)]
+            may_prefetch = serving == [me] and machine.takes_tasks(me)
+            idle = serving if may_prefetch else [peer for peer in serving if slots.has_idle_worker(peer)]
             if me in idle and (len(placed.get(me, ())) >= free or own[kind] >= self._slots_for(handler)):
                 idle.remove(me)
             if not idle:
@@ -498,6 +529,13 @@ class Planner:
             own[kind] += peer == me
             placed.setdefault(peer, []).append(task)
         return placed
+
+    def _list_open_peers(self, machine: StateMachine, peers: Iterable[PeerId], handler: str) -> list[PeerId]:
+        """Return those of `peers` that have a handler, and no backlog for the slots that it uses."""
+        serving = [peer for peer in peers if handler in machine.sessions[peer].info.handlers]
+        if not machine.claimable.counts:
+            return serving
+        return [peer for peer in serving if not self.has_backlog(machine, peer, handler)]
 
     def place_successors(
         self, machine: StateMachine, tasks: Sequence[Task | NewTask], preferred: Sequence[PeerId], finishing: int
@@ -525,7 +563,7 @@ class Planner:
             slots.assign(self._me, -min(finishing, slots.running[self._me]))
             for peer in placed:
                 slots.assign(peer)
-            idle = self._find_idle_peers(machine, task, serving, slots)
+            idle = self._list_open_peers(machine, self._find_idle_peers(machine, task, serving, slots), task.handler)
             best = min(idle, key=lambda peer: (slots.load(peer), rank.get(peer, len(rank))), default="")
             if best not in rank or best in placed:
                 return {}
@@ -564,10 +602,15 @@ class Planner:
             return False
         if options is not None and (options.expires_in_ms or options.expires_at_ms):
             return False  # A claim ends the expiry, but one that is made in advance may be withdrawn.
+        if machine.claimable.is_held_back(task):
+            return False
         in_rollout = any(
             rollout.kind == "strategy" or name == task.handler for name, rollout in machine.rollouts.items()
         )
         return self._policy.default == SPREAD and not in_rollout and not machine.router.is_mixed(task.handler)
+
+    def is_claiming(self, task: TaskId) -> bool:
+        return task in self._claiming
 
     def on_claim_sent(self, task: TaskId, peer: PeerId, is_async: bool) -> None:
         if task in self._claiming:
@@ -585,7 +628,7 @@ class Planner:
         self._pending_resources.pop(task, None)
 
     def _forget_claim(self, task: TaskId) -> None:
-        self._last_empty_plan = None
+        self._last_empty_plan = self._backlog_inputs = None
         if (claim := self._claiming.pop(task, None)) is not None:
             self._claim_counts[claim] -= 1
             self.claiming -= claim.peer == self._me
@@ -598,21 +641,21 @@ MAX_INSPECTED = 64
 def find_successors(machine: StateMachine, task: TaskId, children: Sequence[NewTask]) -> list[Task | NewTask]:
     """Return the tasks that become ready when `task` succeeds and submits `children`, highest priority first.
 
-    The list is empty unless these tasks may start at once without overtaking any other task. The peer that ran the
-    attempt proposes claims for them directly after its `Finish` command. Both normally share one log entry, so each
-    link of a chain needs one Raft commit instead of two.
+    The list is empty unless these tasks may start at once, and the end of `task` lets no earlier task start. The peer
+    that ran the attempt proposes claims for them directly after its `Finish` command. Both normally share one log
+    entry, so each link of a chain needs one Raft commit instead of two.
 
     A wrong prediction is harmless. The state machine checks these claims like any other, and the planners claim the
     tasks that were missed. That allows a claim for a parent that is still running, whose suspension may be committed
     first. `may_wake_at_once` covers the opposite order.
     """
-    if machine.ready_count or (record := machine.tasks.get(task)) is None:
+    if (record := machine.tasks.get(task)) is None:
         return []
     parent = None if record.lineage is None else machine.workflows.waiting_parent(record)
     if not 0 < machine.dependent_count(task) + len(children) + (parent is not None) <= MAX_INSPECTED:
         return []
-    if record.throttle is not None:
-        return []  # The end of a throttled attempt can admit a task that has waited longer.
+    if machine.claimable.is_awaited(record):
+        return []
     unblocked = [
         dependent
         for dependent in machine.dependents_of(task)
@@ -639,11 +682,8 @@ def find_successors(machine: StateMachine, task: TaskId, children: Sequence[NewT
 
 
 def find_woken(machine: StateMachine, task: TaskId) -> list[Task]:
-    """Return the workflow that an uncommitted signal or suspension may make ready, as its only successor.
-
-    As with `find_successors`, the list is empty if the workflow would overtake another task.
-    """
-    workflow = None if machine.ready_count else machine.workflows.wakeable(task)
+    """Return the workflow that an uncommitted signal or suspension may make ready, as its only successor."""
+    workflow = machine.workflows.wakeable(task)
     if workflow is None or queue_key_of(workflow) is not None or _has_failure_handler(workflow):
         return []
     return [workflow]

@@ -20,6 +20,7 @@ from quorate.consensus.fsm.dispatch import apply_op
 from quorate.consensus.fsm.housekeeping import Housekeeper
 from quorate.consensus.fsm.proposal_dedup import ACKNOWLEDGED, ProposalDedup
 from quorate.consensus.fsm.queries import kv, reservations, tasks
+from quorate.consensus.fsm.queries.claimable import ClaimableTasks
 from quorate.consensus.fsm.queries.coordination import CoordinationQueries
 from quorate.consensus.fsm.queries.deploys import find_expected_types
 from quorate.consensus.fsm.queries.explain import cluster_blocking_reason, explain_task, peer_eligibility
@@ -91,6 +92,7 @@ class StateMachine:
         self.reconciliation = ReconciliationQueries(store)
         self.shards = ShardQueries(store)
         router = self.router = ArgumentRouter(store)
+        self.claimable = ClaimableTasks(store, router)
 
         self.live_in, self.ready_in, self.running_in = store.live_in, store.ready_in, store.running_in
         self.held_by = store.resource_usage.on_peer
@@ -112,8 +114,11 @@ class StateMachine:
         self.find_expected_types = partial(find_expected_types, store)
         self.accepts_joins = partial(join_tokens.accepts_joins, store)
         self.is_async = partial(capacity.is_async, store)
+        self.pool_of = partial(capacity.pool_of, store)
         self.slot_usage = partial(capacity.slot_usage, store)
-        self.assignment_candidates = partial(reservations.assignment_candidates, store, router)
+        self.assignment_candidates = partial(
+            reservations.assignment_candidates, store, router, self.claimable.candidates
+        )
         self.reserving_peer = partial(reservations.reserving_peer, store, router)
         self.explain = partial(explain_task, store, router)
         self.peer_eligibility = partial(peer_eligibility, store, router)
@@ -158,6 +163,7 @@ class StateMachine:
             recompute_priorities(store)
         if store.conflict_index.disputed:
             record_ended_tasks(store)
+        self.claimable.update()
         store.end_entry()
         if not store.is_routine:
             self.defaults_index = index
@@ -261,7 +267,7 @@ class StateMachine:
         return rejection_of(blobs.check_capacity, self._store, namespace, size_bytes)
 
     def ready_for(self, session: PeerSession, limit: int) -> list[Task]:
-        """Return the first `limit` ready tasks that the peer with this session may claim now."""
+        """Return the first `limit` ready tasks that a peer may claim now. This does not rely on `claimable`."""
         store = self._store
         by_seq = store.by_seq
 

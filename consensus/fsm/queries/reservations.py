@@ -14,6 +14,7 @@ from quorate.consensus.fsm.queries.routing import ArgumentRouter
 from quorate.consensus.fsm.records.core import PeerSession
 from quorate.consensus.fsm.records.sort_keys import SEQ_MASK, SortedInts
 from quorate.consensus.fsm.store.capacity import NO_FREE_PEER, slot_usage_for
+from quorate.consensus.fsm.store.ready_queue import ClassSelection
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks.eligibility import class_blocking_reason
 from quorate.scheduling.model.task import Task
@@ -32,6 +33,7 @@ one task at a time.
 def assignment_candidates(
     store: Store,
     router: ArgumentRouter,
+    candidates: ClassSelection,
     session: PeerSession,
     handlers: Collection[str],
     limit: int,
@@ -60,7 +62,7 @@ def assignment_candidates(
 
     found: list[Task] = []
     starved_count = 0
-    for seq in store.ready.iter_seqs(handlers, select):
+    for seq in store.ready.iter_seqs(candidates, handlers, select):
         if seq not in starved or starved_count < MAX_STARVED_CLASSES:
             found.append(by_seq[seq])
             starved_count += seq in starved

@@ -107,6 +107,13 @@ class SortedIndex(Generic[T]):
         value: T = head[position] if position < len(head) else self._tail[position - len(head)]
         return value
 
+    def __contains__(self, value: T) -> bool:
+        head = self.head
+        if self._tail is not None and value > head[-1]:
+            return value in self._tail
+        position = bisect_left(head, value)
+        return position < len(head) and head[position] == value
+
     def __len__(self) -> int:
         return len(self.head) if self._tail is None else len(self.head) + len(self._tail)
 
@@ -121,12 +128,7 @@ class SortedSet(SortedIndex[T]):
 
     def include(self, value: T, is_member: object) -> None:
         """Add a value if `is_member` is true, and otherwise remove it. Repeating either has no effect."""
-        head = self.head
-        if self._tail is not None and value > head[-1]:
-            was_member = value in self._tail
-        else:
-            position = bisect_left(head, value)
-            was_member = position < len(head) and head[position] == value
+        was_member = value in self
         if was_member != bool(is_member):
             (self.remove if was_member else self.add)(value)
 

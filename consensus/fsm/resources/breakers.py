@@ -37,16 +37,23 @@ def start_probe(store: Store, task: Task) -> None:
     """Register a new attempt as a trial (probe) if the circuit breaker of its handler or peer is half-open."""
     for breaker in _tripped_for(store, task):
         if breaker.state == "half_open":
-            store.breakers.touch(breaker.key)
-            breaker.probe_fences.append(task.fence)
+            with store.breakers.edit(breaker):
+                breaker.probe_fences.append(task.fence)
 
 
 def end_probe(store: Store, task: Task) -> None:
     """If a finishing attempt was a trial (probe) of a half-open circuit breaker, remove it from the running trials."""
     for breaker in _tripped_for(store, task):
         if task.fence in breaker.probe_fences:
-            store.breakers.touch(breaker.key)
-            breaker.probe_fences.remove(task.fence)
+            with store.breakers.edit(breaker):
+                breaker.probe_fences.remove(task.fence)
+
+
+def is_probe(store: Store, task: Task) -> bool:
+    """Return whether a running attempt is a trial (probe) of a half-open circuit breaker."""
+    return bool(store.breaker_index.tripped) and any(
+        task.fence in breaker.probe_fences for breaker in _tripped_for(store, task)
+    )
 
 
 def _tripped_for(store: Store, task: Task) -> list[Breaker]:
@@ -73,15 +80,16 @@ def _update_breaker(store: Store, kind: BreakerKind, name: str, fence: int, tota
         return
     breaker = _get_or_create(store, kind, name, rule)
     store.breakers.touch(breaker.key)
-    is_probe = breaker.state == "half_open" and fence in breaker.probe_fences
+    was_probe = breaker.state == "half_open" and fence in breaker.probe_fences
     if breaker.state == "closed":
         _count(store, breaker, totals)
-    if totals.failed and (is_probe or (breaker.state == "closed" and _should_open(store, breaker))):
+    if totals.failed and (was_probe or (breaker.state == "closed" and _should_open(store, breaker))):
         _set_state(store, breaker, "open", store.now.elapsed + rule.open_ms)
         breaker.opened += 1
         _emit(store, breaker, "opened")
-    elif is_probe:
-        breaker.probes_passed += 1
+    elif was_probe:
+        with store.breakers.edit(breaker):
+            breaker.probes_passed += 1
         if breaker.probes_passed >= rule.probes:
             _emit(store, store.breakers.drop(breaker.key), "closed")
 

@@ -17,6 +17,7 @@ from quorate.consensus.protocol.commands.resources import MAX_NAMESPACES, SetNam
 from quorate.scheduling.model.limits import MAX_QUEUE_WEIGHTS
 from quorate.scheduling.model.task import NewTask, Task
 
+QUOTA = "quota"
 TOKEN = 1_000
 """Number of tokens that one submitted task takes from the namespace's rate limit bucket.
 
@@ -114,4 +115,4 @@ def consume_tokens(store: Store, tasks: Iterable[NewTask]) -> None:
 def blocking_reason(store: Store, task: Task, _session: PeerSession | None) -> str:
     """Return `quota` if the task's namespace has reached its limit of running tasks, otherwise ""."""
     namespace = store.namespaces.records.get(task.namespace)
-    return "quota" if namespace is not None and 0 < namespace.running <= store.attempts_in(task.namespace) else ""
+    return QUOTA if namespace is not None and 0 < namespace.running <= store.attempts_in(task.namespace) else ""

@@ -156,8 +156,8 @@ def _roll_back_if_failing(store: Store, rollout: RolloutRecord) -> None:
 
 
 def _finish(store: Store, rollout: RolloutRecord, state: RolloutState, principal: str, reason: Detail) -> None:
-    store.rollouts.touch(rollout.name)
-    rollout.state = state
+    with store.rollouts.edit(rollout):
+        rollout.state = state
     rollout.old_stats, rollout.new_stats = _without_window(rollout.old_stats), _without_window(rollout.new_stats)
     _record_step(store, rollout, state, principal, reason)
 

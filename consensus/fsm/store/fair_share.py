@@ -14,7 +14,7 @@ Virtual times and the clock are stored as integers, and everything else is deriv
 only one member is active.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from heapq import heappop, heappush
 from typing import Generic, Protocol, TypeVar
 
@@ -28,6 +28,8 @@ SCALE = 1_000_000
 The amount is divided by the weight. It is large enough to keep rounding errors small for weights up to 1,000.
 """
 MAX_LAG = 4 * SCALE
+SORT_COST = 8
+"""Sorting a member takes about as long as skipping this many in the index."""
 IDLE_DROP_BATCH = 16
 """Maximum number of fair-share records deleted at once when no namespace or queue has ready tasks any more."""
 
@@ -123,14 +125,24 @@ class FairScheduler(Generic[C]):
             if self._idle.head and self._idle.head[0][0] <= self.clock:
                 self._drop_first_idle()
 
-    def iter_keys(self, keys_of: Callable[[C], Iterator[int]], weight_of: Callable[[str], int]) -> Iterator[int]:
-        """Lazily yield the sort keys of the ready tasks in the order in which fair sharing would start them."""
-        if len(self.members) == 1:
-            for only in self.members.values():
-                return keys_of(only)
-        return self._merge_keys(keys_of, weight_of)
+    def iter_keys(
+        self, names: Collection[str], keys_of: Callable[[C], Iterator[int]], weight_of: Callable[[str], int]
+    ) -> Iterator[int]:
+        """Lazily yield the sort keys of the named members' tasks, in the order in which fair sharing starts them."""
+        if len(names) == 1:
+            (only,) = names
+            return keys_of(self.members[only])
+        return self._merge_keys(self._order(names), keys_of, weight_of)
 
-    def _merge_keys(self, keys_of: Callable[[C], Iterator[int]], weight_of: Callable[[str], int]) -> Iterator[int]:
+    def _order(self, names: Collection[str]) -> Iterable[tuple[int, str]]:
+        """Return (virtual time, name) of the named members, least served first."""
+        if SORT_COST * len(names) < len(self.members):
+            return sorted([(self.members[name].virtual_time, name) for name in names])
+        return (member for member in self._active if member[1] in names)
+
+    def _merge_keys(
+        self, order: Iterable[tuple[int, str]], keys_of: Callable[[C], Iterator[int]], weight_of: Callable[[str], int]
+    ) -> Iterator[int]:
         heap: list[tuple[int, str, int, Iterator[int]]] = []
 
         def push(virtual_time: int, name: str, keys: Iterator[int]) -> None:
@@ -143,7 +155,7 @@ class FairScheduler(Generic[C]):
                 yield key
                 push(virtual_time + SCALE // weight_of(name), name, keys)
 
-        for virtual_time, name in self._active:
+        for virtual_time, name in order:
             start = max(virtual_time, self.clock - MAX_LAG)
             yield from pop_before((start, name))
             push(start, name, keys_of(self.members[name]))

@@ -13,7 +13,7 @@ Invariants:
 - Only virtual times are stored. Everything else is rebuilt on restore.
 """
 
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from heapq import merge
@@ -55,27 +55,29 @@ class QueueNode:
     count: int = 0
     by_handler: dict[str, list["SchedulingClass"]] = field(default_factory=dict)
 
-    def keys(self, handlers: Collection[str], select: ClassFilter, fence: int) -> Iterator[int]:
-        """Yield the sort keys of the ready tasks for `handlers` that pass `select`, in the order of their starts."""
-        by_handler = self.by_handler
-        names = handlers if len(handlers) <= len(by_handler) else filter(handlers.__contains__, by_handler)
-        woken: list[Iterable[int]] = []
-        workflows: list[Iterable[int]] = []
-        plain: list[Iterable[int]] = []
-        for name in names:
-            for task_class in by_handler.get(name, ()):
-                part = select(task_class.keys) if task_class.keys.head else None
-                if part is not None:
-                    is_plain = task_class.by_wait is None
-                    (woken if task_class.is_woken_by_timer else plain if is_plain else workflows).append(part)
-        others = workflows or plain
-        if workflows and plain:
-            # Doubling the token makes these turns independent of those below.
-            others = [_take_turns(merge(*workflows), merge(*plain), may_overtake=is_turn(2 * fence, 2))]
-        if woken and others:
-            return _take_turns(merge(*woken), merge(*others), may_overtake=is_turn(fence, 2))
-        parts = woken or others
-        return iter(parts[0]) if len(parts) == 1 else merge(*parts)
+
+def _merge_classes(
+    by_handler: Mapping[str, Iterable["SchedulingClass"]], handlers: Collection[str], select: ClassFilter, fence: int
+) -> Iterator[int]:
+    """Yield the sort keys of one queue's tasks for `handlers` that pass `select`, in the order of their starts."""
+    names = handlers if len(handlers) <= len(by_handler) else filter(handlers.__contains__, by_handler)
+    woken: list[Iterable[int]] = []
+    workflows: list[Iterable[int]] = []
+    plain: list[Iterable[int]] = []
+    for name in names:
+        for task_class in by_handler.get(name, ()):
+            part = select(task_class.keys)
+            if part is not None:
+                is_plain = task_class.by_wait is None
+                (woken if task_class.is_woken_by_timer else plain if is_plain else workflows).append(part)
+    others = workflows or plain
+    if workflows and plain:
+        # Doubling the token makes these turns independent of those below.
+        others = [_take_turns(merge(*workflows), merge(*plain), may_overtake=is_turn(2 * fence, 2))]
+    if woken and others:
+        return _take_turns(merge(*woken), merge(*others), may_overtake=is_turn(fence, 2))
+    parts = woken or others
+    return iter(parts[0]) if len(parts) == 1 else merge(*parts)
 
 
 def _take_turns(leading: Iterable[int], others: Iterable[int], *, may_overtake: bool) -> Iterator[int]:
@@ -107,6 +109,8 @@ class SchedulingClass:
     """For workflows and their children, the `order_key` of each. That of a plain task is the same as in `keys`."""
     keys: SortedInts = field(default_factory=SortedIndex)
     """The `start_key` of each task."""
+    had_journals: bool = False
+    """Whether the class has ever had a started workflow, which needs the version of its first attempt."""
 
 
 @dataclass(slots=True, eq=False)
@@ -121,6 +125,27 @@ class NamespaceNode:
     """The namespace's queues by name, including cached queues that currently have no ready tasks."""
 
 
+class ClassSelection(dict[str, dict[str, dict[str, dict[SchedulingClass, None]]]]):
+    """Some of the scheduling classes that have tasks, by namespace, queue and handler."""
+
+    def include(self, task_class: SchedulingClass, is_member: bool) -> None:
+        """Add a class if `is_member` is true, and otherwise remove it. Repeating either has no effect."""
+        namespace, queue, handler = task_class.queue.parent.name, task_class.queue.name, task_class.handler
+        queues = self.setdefault(namespace, {})
+        by_handler = queues.setdefault(queue, {})
+        classes = by_handler.setdefault(handler, {})
+        if is_member:
+            classes[task_class] = None
+            return
+        classes.pop(task_class, None)
+        if not classes:
+            del by_handler[handler]
+        if not by_handler:
+            del queues[queue]
+        if not queues:
+            del self[namespace]
+
+
 class ReadyQueue:
     """All ready tasks, in the order in which they should start. `last_fence` returns the latest fencing token."""
 
@@ -130,6 +155,10 @@ class ReadyQueue:
         """Number of ready workflows that their timers have woken."""
         self.active = 0
         """Number of queues, across all namespaces, that have ready tasks."""
+        self.added: dict[int, SchedulingClass] = {}
+        """The `start_key` and class of each task that the current log entry has added and not removed again."""
+        self.removed: dict[int, SchedulingClass] = {}
+        """The same for the earlier tasks that it has removed. `ClaimableTasks` reads and clears both."""
         self._shares = shares
         self._weight_of = weight_of
         self._last_fence = last_fence
@@ -143,13 +172,20 @@ class ReadyQueue:
         is_plain = task.options is None and task.runtime is None
         key = (task.namespace, task.queue, task.handler) if is_plain else _class_key(task)
         task_class = self._classes.get(key) or self._open(key, task)
+        if task.runtime is not None and task.runtime.has_journal:
+            task_class.had_journals = True
+        sort_key = order_key(task)
         if task_class.by_wait is not None:
-            task_class.by_wait.adjust(order_key(task), change)
-            task_class.keys.adjust(start_key(task), change)
-        elif change > 0:
-            task_class.keys.add(order_key(task))
+            task_class.by_wait.adjust(sort_key, change)
+            sort_key = start_key(task)
+        if change > 0:
+            task_class.keys.add(sort_key)
+            if not self._loading:
+                self.added[sort_key] = task_class
         else:
-            task_class.keys.remove(order_key(task))
+            task_class.keys.remove(sort_key)
+            if self.added.pop(sort_key, None) is None:
+                self.removed[sort_key] = task_class
         queue = task_class.queue
         parent = queue.parent
         if not queue.count:
@@ -201,23 +237,38 @@ class ReadyQueue:
         self._scheduler.charge(parent, self._weight_of(parent.name, ""))
         parent.scheduler.charge(queue, self._weight_of(parent.name, queue.name))
 
-    def iter_seqs(self, handlers: Collection[str], select: ClassFilter) -> Iterator[int]:
+    def iter_seqs(self, among: ClassSelection, handlers: Collection[str], select: ClassFilter) -> Iterator[int]:
         """Yield the sequence numbers of the ready tasks for `handlers`, in the order in which they should start.
 
-        The filter `select` is called once per set of tasks with identical requirements. Each task costs O(log n).
+        The filter `select` is called at most once for each class in `among`. Each task costs O(log n).
         """
         offered, weight_of, fence = dict.fromkeys(handlers), self._weight_of, self._last_fence()
 
         def keys_in(parent: NamespaceNode) -> Iterator[int]:
+            queues = among[parent.name]
             return parent.scheduler.iter_keys(
-                lambda queue: queue.keys(offered, select, fence), partial(weight_of, parent.name)
+                queues,
+                lambda queue: _merge_classes(queues[queue.name], offered, select, fence),
+                partial(weight_of, parent.name),
             )
 
-        return (key & SEQ_MASK for key in self._scheduler.iter_keys(keys_in, lambda name: weight_of(name, "")))
+        return (key & SEQ_MASK for key in self._scheduler.iter_keys(among, keys_in, lambda name: weight_of(name, "")))
 
     def head(self, handlers: Collection[str], limit: int, select: ClassFilter) -> list[int]:
-        """Return the sequence numbers of the first `limit` ready tasks for `handlers` that pass `select`."""
-        return list(islice(self.iter_seqs(handlers, select), limit))
+        """Return the sequence numbers of the first `limit` tasks for `handlers` that pass `select`, in any class."""
+        every_class = ClassSelection()
+        for task_class in self.list_classes():
+            every_class.include(task_class, True)
+        return list(islice(self.iter_seqs(every_class, handlers, select), limit))
+
+    def list_classes(self) -> list[SchedulingClass]:
+        """Return the scheduling classes that have tasks."""
+        return [task_class for task_class in self._classes.values() if task_class.keys.head]
+
+    def find_class(self, task: Task) -> SchedulingClass | None:
+        """Return the class of a ready task, or None if the task waits outside the queue, for example in a throttle."""
+        task_class, key = self._classes.get(_class_key(task)), start_key(task)
+        return task_class if task_class is not None and key in task_class.keys else None
 
     def ahead_of(self, task: Task, key: int) -> int:
         """Count the ready tasks in the queue of `task` whose `start_key` is lower than `key`."""
@@ -238,11 +289,7 @@ class ReadyQueue:
 
         The tasks of a set share their queue, handler, resource requests and constraints.
         """
-        return (
-            (task_class.keys.head[0] & SEQ_MASK, len(task_class.keys))
-            for task_class in self._classes.values()
-            if task_class.keys.head
-        )
+        return ((task_class.keys.head[0] & SEQ_MASK, len(task_class.keys)) for task_class in self.list_classes())
 
     def cached_queues(self) -> Iterator[tuple[str, str]]:
         """Yield the namespace and name of each queue that has ready tasks, or had some and is still cached."""

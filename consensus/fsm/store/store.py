@@ -9,7 +9,7 @@ Invariants:
 from array import array
 from bisect import bisect_left
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
 from operator import attrgetter
@@ -98,6 +98,11 @@ PENDING, COMPLETE = NotifyState.PENDING, NotifyState.COMPLETE
 """Reading a global is several times faster than reading a member of an enum."""
 ResultsKey = tuple[str, int, int]
 ChunkKey = tuple[TaskId, int]
+Scope = tuple[str, str]
+"""The kind and name of a set of ready tasks: those that a pause can apply to, or `RESOURCES_SCOPE`."""
+CLUSTER_SCOPE: Scope = ("cluster", "")
+RESOURCES_SCOPE: Scope = ("resources", "")
+"""The tasks that compete for the resources of peers."""
 MAX_UNHASHED = 4_096
 """The state hash is updated once a table has more than this many changed records.
 
@@ -229,12 +234,16 @@ class Store(Tables):
         self.conflict_index = ConflictIndex()
         self.recovering: Lookup[TaskId, int] = Lookup()
         """Maps each task that a peer failure interrupted to the ID of that failure, until the task runs again."""
+        self.changed_scopes: dict[Scope, None] = {}
+        """The scopes in which the current log entry may have added or removed an obstacle to starting tasks."""
+        self.changed_code: dict[Scope, None] = {}
+        """Those in which it may have changed the code that tasks need or peers have. `ClaimableTasks` clears both."""
 
         # The tables are restored in this order, so an index may read only the tables above its own.
         self.counters = StateTable[str, StateCounters](StateCounters)
         self.limits = StateTable[str, Limits](Limits)
         self.handlers = StateTable[str, HandlerRecord](HandlerRecord, "name")
-        self.sessions = StateTable[str, PeerSession](PeerSession, "peer")
+        self.sessions = StateTable[str, PeerSession](PeerSession, "peer", index=self._index_session)
         self.stopping = StateTable[TaskId, StoppingAttempt](StoppingAttempt, "task", index=self._index_stopping)
         self.client_sessions = StateTable[str, ClientSession](ClientSession, "id")
         self.proposers = StateTable[str, ProposerRecord](ProposerRecord, "peer")
@@ -247,10 +256,10 @@ class Store(Tables):
         self.values = StateTable[Key, KvRecord](KvRecord, "namespace", "key", index=self._index_value)
         self.checkpoints = StateTable[TaskId, TaskCheckpoints](TaskCheckpoints, "task", index=self._index_checkpoints)
         self.configs = StateTable[str, TaskConfigRecord](TaskConfigRecord, "name")
-        self.breakers = StateTable[Key, Breaker](Breaker, "kind", "name", index=self.breaker_index.adjust)
+        self.breakers = StateTable[Key, Breaker](Breaker, "kind", "name", index=self._index_breaker)
         self.shares = StateTable[ShareKey, VirtualTime](VirtualTime, "kind", "namespace", "queue")
-        self.namespaces = StateTable[str, NamespaceRecord](NamespaceRecord, "name")
-        self.pauses = StateTable[Key, PauseRecord](PauseRecord, "kind", "name")
+        self.namespaces = StateTable[str, NamespaceRecord](NamespaceRecord, "name", index=self._index_namespace)
+        self.pauses = StateTable[Key, PauseRecord](PauseRecord, "kind", "name", index=self._index_pause)
         self.throttles = StateTable[Key, ThrottleState](ThrottleState, "namespace", "key")
         self.run_times = StateTable[str, RunTime](RunTime, "handler")
         self.primitives = StateTable[Address, Primitive](Primitive, "address", index=self.lock_index.adjust_primitive)
@@ -265,9 +274,9 @@ class Store(Tables):
             ReconciliationRecord, "key", index=self.conflict_index.adjust_episode
         )
         self.conflicts = StateTable[int, ConflictRecord](ConflictRecord, "number", index=self._index_conflict)
-        self.rollouts = StateTable[str, RolloutRecord](RolloutRecord, "name")
+        self.rollouts = StateTable[str, RolloutRecord](RolloutRecord, "name", index=self._index_rollout)
         self.failures = StateTable[int, PeerFailure](PeerFailure, "number", index=self._index_failure)
-        self.shard = StateTable[str, ShardRecord](ShardRecord)
+        self.shard = StateTable[str, ShardRecord](ShardRecord, index=self._index_shard)
         self.owners = StateTable[str, OwnerRecord](OwnerRecord, "namespace")
         self.workflows = StateTable[TaskId, WorkflowRecord](WorkflowRecord, "task", index=self._index_journal)
         self.journal_chunks = StateTable[ChunkKey, JournalChunk](
@@ -576,8 +585,10 @@ class Store(Tables):
             _adjust_nested(self.running, task.peer, task.id, task if change > 0 else None)
             handler = task.handler if task.runtime is None else task.current_handler
             self.resource_usage.attempts.adjust((task.peer, handler), change)
+            if task.namespace in self.namespaces.records:
+                self._note_quota_usage(task.namespace)
             if task.options is not None:
-                self.resource_usage.count_resources(task.peer, task.options.requires, change)
+                self._count_resources(task.peer, task.options.requires, change)
                 self.throttle_index.adjust_holder(key_of(task), task.id, change)
         if state is SCHEDULED or (state is RUNNING and task.due_ms):
             self.timers.adjust(task, change)
@@ -617,9 +628,45 @@ class Store(Tables):
         self.stopping_in.adjust(attempt.namespace, change)
         if attempt.schedule:
             self.schedule_index.adjust_run(attempt.schedule, attempt.task, self.schedules.records, change)
-        self.resource_usage.count_resources(attempt.peer, attempt.requires, change)
+        self._note_quota_usage(attempt.namespace)
+        self._count_resources(attempt.peer, attempt.requires, change)
         if attempt.throttle is not None:  # The attempt keeps its throttle even if its task has ended.
             self.throttle_index.adjust_holder((attempt.namespace, attempt.throttle), attempt.task, change)
+
+    def _note_quota_usage(self, namespace: str) -> None:
+        """Record a change if the attempt that has just been counted or released can have crossed a quota."""
+        known = self.namespaces.records.get(namespace)
+        if known is not None and 0 < known.running <= self.attempts_in(namespace) + 1:
+            self.changed_scopes["namespace", namespace] = None
+
+    def _count_resources(self, peer: str, requires: Mapping[str, int], change: int) -> None:
+        if requires:
+            self.resource_usage.count_resources(peer, requires, change)
+            self.changed_scopes[RESOURCES_SCOPE] = None
+
+    def _note_obstacle(self, kind: str, name: str) -> None:
+        """Record a change of a pause or circuit breaker. That of a peer can concern any task."""
+        self.changed_scopes[CLUSTER_SCOPE if kind == "peer" else (kind, name)] = None
+
+    def _index_pause(self, pause: PauseRecord, _change: int) -> None:
+        self._note_obstacle(pause.kind, pause.name)
+
+    def _index_breaker(self, breaker: Breaker, change: int) -> None:
+        self.breaker_index.adjust(breaker, change)
+        if breaker.state != "closed":
+            self._note_obstacle(breaker.kind, breaker.name)
+
+    def _index_namespace(self, namespace: NamespaceRecord, _change: int) -> None:
+        self.changed_scopes["namespace", namespace.name] = None
+
+    def _index_shard(self, _shard: ShardRecord, _change: int) -> None:
+        self.changed_scopes[CLUSTER_SCOPE] = None
+
+    def _index_session(self, _session: PeerSession, _change: int) -> None:
+        self.changed_scopes[CLUSTER_SCOPE] = self.changed_code[CLUSTER_SCOPE] = None
+
+    def _index_rollout(self, rollout: RolloutRecord, _change: int) -> None:
+        self.changed_scopes["handler", rollout.name] = self.changed_code["handler", rollout.name] = None
 
     def _index_tombstone(self, tombstone: Tombstone, change: int) -> None:
         if tombstone.result and REFERENCE_MARKER in tombstone.result:

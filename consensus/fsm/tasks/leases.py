@@ -242,9 +242,9 @@ def _drop_session(store: Store, session: PeerSession, kind: str) -> None:
 
 
 def _update(store: Store, session: PeerSession, command: OpenSession, info: PeerDescriptor) -> None:
-    store.sessions.touch(session.peer)
     changed = session.info != info
-    session.ttl_ms, session.info, session.slots = command.ttl_ms, info, info.slots
+    with store.sessions.edit(session):
+        session.ttl_ms, session.info, session.slots = command.ttl_ms, info, info.slots
     session.opened_index = store.now.index
     if changed:
         _emit(store, "renewed", session)

@@ -1,5 +1,6 @@
 """A test harness that applies commands to one state machine, and checks for the state's invariants."""
 
+from collections import Counter
 from collections.abc import Collection
 from typing import Any
 
@@ -10,11 +11,14 @@ from quorate.consensus.fsm import ApplyResult, SnapshotRestore, StateMachine
 from quorate.consensus.fsm.codec import read_command
 from quorate.consensus.fsm.records.core import Tombstone
 from quorate.consensus.fsm.records.history import HistoryIndex
+from quorate.consensus.fsm.records.sort_keys import seq_in
 from quorate.consensus.fsm.records.sorted_index import SortedIndex
+from quorate.consensus.fsm.store.capacity import Pool
 from quorate.consensus.fsm.store.retention import purge_target
 from quorate.consensus.fsm.store.tables import AnyTable, Tables
 from quorate.consensus.fsm.store.throttles import ThrottleQueue
 from quorate.consensus.fsm.tasks import deadlocks
+from quorate.consensus.fsm.tasks.eligibility import class_blocking_reason
 from quorate.consensus.protocol.commands import (
     Applied,
     Cancel,
@@ -334,6 +338,24 @@ def check_journals(machine: StateMachine) -> None:
     assert sum([record.backlog_signals for record in records]) == len(store.backlog_signals.records)
 
 
+def check_claimable(machine: StateMachine) -> None:
+    """Assert that the counts of claimable tasks equal those that result from examining every task on every peer."""
+    store, claimable = machine._store, machine.claimable
+    while claimable.unchecked:
+        claimable.check_code()
+    expected = Counter[Pool]()
+    for task_class in store.ready.list_classes():
+        for task in [store.by_seq[seq_in(key)] for key in task_class.keys]:
+            pools = [
+                machine.pool_of(session, task.current_handler)
+                for session in machine.router.sessions_for(task).values()
+                if task.current_handler in session.info.handlers and not class_blocking_reason(store, task, session)
+            ]
+            assert sorted(claimable.pools_of(task)) == sorted(pools), task.id
+            expected.update(pools)
+    assert claimable.counts == expected
+
+
 def check_invariants(machine: StateMachine) -> None:
     """Assert that the state hash is correct and that all indexes equal those rebuilt from a snapshot."""
     store = machine._store
@@ -380,6 +402,9 @@ def check_invariants(machine: StateMachine) -> None:
     heads = [ready_head(item, handlers, 1 << 20) for item in (machine, rebuilt)]
     assert [task.id for task in heads[0]] == [task.id for task in heads[1]]
     assert len(heads[0]) == machine.ready_count
+    check_claimable(machine)
+    check_claimable(rebuilt)
+    assert rebuilt.claimable._awaited == machine.claimable._awaited
     assert dump_index(restored.throttle_index._queues) == dump_index(store.throttle_index._queues)
     assert restored.throttle_index.held_back == store.throttle_index.held_back
     assert not any(deadlocks._find_knot(store, key, ()) for key in store.throttles.records), "a deadlock was missed"

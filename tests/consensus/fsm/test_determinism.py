@@ -14,7 +14,7 @@ from quorate.consensus.fsm import ApplyResult, StateMachine
 from quorate.consensus.protocol.commands import Refused
 from quorate.consensus.protocol.events import TaskEvent
 from quorate.scheduling.model.task import State, TaskId
-from tests.consensus.fsm.harness import check_invariants, copy_of
+from tests.consensus.fsm.harness import check_claimable, check_invariants, copy_of
 from tests.consensus.fsm.traffic.generator import Traffic
 from tests.scheduling.model.transitions import TRANSITIONS
 
@@ -43,6 +43,7 @@ def test_replica_restored_from_snapshot_behaves_identically(seed: int) -> None:
         log = generator.log
         change = other.apply(step + 1, 1, log.entries[-1])
         assert encode_result(change) == encode_result(log.changes[-1])
+        check_claimable(log.machine)
         if step % 40 == 0:
             check_invariants(log.machine)
             other = copy_of(log.machine, 300 + step)

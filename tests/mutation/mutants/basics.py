@@ -251,8 +251,8 @@ def skew_history_timestamps(patch: Patcher) -> None:
 def serve_namespaces_alphabetically(patch: Patcher) -> None:
     """Serve namespaces in alphabetical order instead of fairly."""
 
-    def in_name_order(self: Any, keys_of: Callable[[Any], Any], _weight_of: object) -> Any:
-        for name in sorted(self.members):
+    def in_name_order(self: Any, names: Any, keys_of: Callable[[Any], Any], _weight_of: object) -> Any:
+        for name in sorted(names):
             yield from keys_of(self.members[name])
 
     patch.setattr(fair_share.FairScheduler, "iter_keys", in_name_order)

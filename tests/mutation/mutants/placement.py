@@ -1,16 +1,17 @@
 """Deliberate bugs in delegated claims, in claims for successors and in routing tasks by their arguments."""
 
-from collections.abc import Sequence
-
-from quorate.consensus.execution import attempts, delegation
+from quorate.consensus.execution import delegation
 from quorate.consensus.execution.attempts import AttemptManager
 from quorate.consensus.execution.delegation import DelegatedClaims
-from quorate.consensus.fsm import StateMachine, dispatch
+from quorate.consensus.execution.planner import Planner
+from quorate.consensus.fsm import dispatch
+from quorate.consensus.fsm.queries.claimable import ClaimableTasks
 from quorate.consensus.fsm.records.core import HandlerRecord
+from quorate.consensus.fsm.records.resources import PauseRecord
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import claims, leases, transitions
 from quorate.consensus.protocol.commands import PeerDescriptor, WithdrawClaim
-from quorate.scheduling.model.task import NewTask, Task, TaskId
+from quorate.scheduling.model.task import Task
 from tests.mutation.mutants.replication import always
 from tests.mutation.patch import Patcher
 
@@ -48,11 +49,24 @@ def start_without_free_worker(patch: Patcher) -> None:
 
 def claim_successors_ahead_of_ready_tasks(patch: Patcher) -> None:
     """Claim the dependents of a finished task although other tasks have been ready for longer."""
+    patch.setattr(Planner, "has_backlog", always(False))
 
-    def all_dependents(machine: StateMachine, task: TaskId, _children: Sequence[NewTask]) -> list[Task]:
-        return list(machine.dependents_of(task))
 
-    patch.setattr(attempts, "find_successors", all_dependents)
+def claim_ahead_of_tasks_behind_a_quota(patch: Patcher) -> None:
+    """Give the quota that an attempt frees to its successor, although other tasks are waiting for it."""
+    patch.setattr(ClaimableTasks, "is_awaited", always(False))
+    patch.setattr(ClaimableTasks, "is_held_back", always(False))
+
+
+def overlook_lifted_pauses(patch: Patcher) -> None:
+    """Keep counting the tasks of a queue, handler or peer as unable to run after it has been resumed."""
+    index_pause = Store._index_pause
+
+    def ignore_removal(self: Store, pause: PauseRecord, change: int) -> None:
+        if change > 0:
+            index_pause(self, pause, change)
+
+    patch.setattr(Store, "_index_pause", ignore_removal)
 
 
 def unblock_claimed_tasks(patch: Patcher) -> None:

@@ -663,7 +663,9 @@ _ALL = (
     ),
     Mutant(placement.wait_forever_for_confirmation, "", ("confirmation_is_lost",)),
     Mutant(placement.start_without_free_worker, "", ("chosen_peer_has_no_free_worker",)),
-    Mutant(placement.claim_successors_ahead_of_ready_tasks, "", ("chain_competes_with_ready_task",)),
+    Mutant(placement.claim_successors_ahead_of_ready_tasks, "", ("chain_competes_for_a_slot",)),
+    Mutant(placement.claim_ahead_of_tasks_behind_a_quota, "", ("chain_competes_for_a_quota",)),
+    Mutant(placement.overlook_lifted_pauses, "", ("queue_is_resumed",)),
     Mutant(placement.unblock_claimed_tasks, "", ("result_is_rejected_after_successor_is_claimed",)),
     Mutant(
         placement.keep_only_latest_declaration,

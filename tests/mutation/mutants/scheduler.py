@@ -59,8 +59,8 @@ def skip_fair_share_charge(patch: Patcher) -> None:
 def schedule_in_global_fifo_order(patch: Patcher) -> None:
     """Put the ready tasks of all namespaces in one queue."""
 
-    def mutated(self: Any, keys_of: Any, _weight_of: Any) -> Iterator[int]:
-        return merge(*[keys_of(member) for member in self.members.values()])
+    def mutated(self: Any, names: Any, keys_of: Any, _weight_of: Any) -> Iterator[int]:
+        return merge(*[keys_of(self.members[name]) for name in names])
 
     patch.setattr(fair_share.FairScheduler, "iter_keys", mutated)
 

@@ -5,7 +5,7 @@ from unittest.mock import patch
 
 from msgspec.structs import replace
 
-from quorate.consensus.protocol.commands import SetNamespace
+from quorate.consensus.protocol.commands import Pause, Resume, SetNamespace
 from quorate.consensus.protocol.messages import ConfirmClaims
 from quorate.consensus.protocol.ports import PeerId
 from quorate.scheduling.model.task import NewTask, State, Task
@@ -97,11 +97,37 @@ def _chain(cluster: ScenarioCluster, via: PeerId, length: int) -> list[NewTask]:
     return chain
 
 
-def chain_competes_with_ready_task() -> None:
+def queue_is_resumed() -> None:
+    """Resume a queue that has a ready task, which must then run although nothing else happens."""
+    cluster, leader, _, _ = _cluster(137)
+    peer, task = cluster.peer(leader), cluster.new_task(leader)
+    peer.propose(Pause("queue", "default/default"), peer.now() + 10.0, ReplyRecorder())
+    cluster.submit(leader, [task])
+    cluster.run(0.5)
+    peer.propose(Resume("queue", "default/default"), peer.now() + 10.0, ReplyRecorder())
+    cluster.run(PROMPT_S)
+    require(cluster.ended_everywhere(task.id), "claimed_in_time", "the task of a resumed queue has not run")
+    cluster.finish()
+
+
+def chain_competes_for_a_slot() -> None:
+    """Leave the cluster one slot. A chain must not keep it while an older task is ready."""
+    cluster, leader, _, _ = _cluster(137)
+    for peer in cluster.ids:
+        cluster.peer(peer).set_slots(int(peer == leader))
+    cluster.run(1.5)
+    _run_chain_and_other_task(cluster, leader)
+
+
+def chain_competes_for_a_quota() -> None:
     """Allow one running task at a time. A chain must not keep that quota while an older task is ready."""
     cluster, leader, _, _ = _cluster(137)
     peer = cluster.peer(leader)
     peer.propose(SetNamespace("default", running=1), peer.now() + 10.0, ReplyRecorder())
+    _run_chain_and_other_task(cluster, leader)
+
+
+def _run_chain_and_other_task(cluster: ScenarioCluster, leader: PeerId) -> None:
     chain, waiting = _chain(cluster, leader, 5), cluster.new_task(leader)
     cluster.submit(leader, chain)
     cluster.run_until(lambda: bool(cluster.world.started_attempts), PROMPT_S, "the chain starts")

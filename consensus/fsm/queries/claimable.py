@@ -1,0 +1,274 @@
+"""The claimable tasks: the ready tasks that lack nothing but a free slot, counted for each pool of slots.
+
+A task is claimable for a peer if the peer has its code and `class_blocking_reason` finds no obstacle. Only these tasks
+make a peer plan, keep it from claiming other tasks in advance, and make the leader announce a commit at once. A task
+that cannot run therefore costs nothing until its obstacle changes.
+
+Invariants:
+
+- The index is not replicated, and applying an entry never reads it.
+- A scheduling class is evaluated when it gets its first task, and again only if the store reports a change in one of
+  its scopes. The cost of an entry does not depend on the tasks and classes that it leaves alone.
+- The counts are never too low. They are exact, except that a task counts for peers that lack its version or reject its
+  arguments until `check_code` has examined it.
+"""
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+
+from quorate.consensus.fsm.queries.routing import CHECK_BUDGET_BYTES, CHECK_OVERHEAD_BYTES, ArgumentRouter
+from quorate.consensus.fsm.records.sort_keys import seq_in, start_key
+from quorate.consensus.fsm.records.sorted_index import Counts
+from quorate.consensus.fsm.resources import breakers, namespaces, pauses
+from quorate.consensus.fsm.store.capacity import NO_FREE_PEER, Pool, pool_of
+from quorate.consensus.fsm.store.ready_queue import ClassSelection, SchedulingClass
+from quorate.consensus.fsm.store.store import READY, RESOURCES_SCOPE, Scope, Store
+from quorate.consensus.fsm.store.versions import handler_rollout
+from quorate.consensus.fsm.tasks.eligibility import class_blocking_reason
+from quorate.scheduling.model.task import NewTask, Task
+
+MIN_CHECK_BYTES = 256
+"""Each task uses at least this much of the budget of `check_code`, because it may have to be unpacked."""
+
+
+@dataclass(slots=True)
+class CodeChecks:
+    """Which peers lack the code for which tasks, in a class whose tasks can differ in that."""
+
+    next_key: int | None
+    """The tasks from this sort key on are unchecked. It is None once the scan has reached the end of the class."""
+    arrivals: dict[int, None] = field(default_factory=dict)
+    """The unchecked tasks that have arrived behind the scan."""
+    lacking: dict[int, tuple[str, ...]] = field(default_factory=dict)
+    """The peers that lack the code for each checked task, if any do."""
+    lacking_counts: Counts[str] = field(default_factory=Counts)
+
+    @property
+    def is_complete(self) -> bool:
+        return self.next_key is None and not self.arrivals
+
+    def add(self, key: int) -> None:
+        if self.next_key is None or key < self.next_key:
+            self.arrivals[key] = None
+
+    def remove(self, key: int) -> None:
+        self.arrivals.pop(key, None)
+        for peer in self.lacking.pop(key, ()):
+            self.lacking_counts.adjust(peer, -1)
+
+    def record(self, key: int, lacking: tuple[str, ...]) -> None:
+        if lacking:
+            self.lacking[key] = lacking
+        for peer in lacking:
+            self.lacking_counts.adjust(peer, 1)
+
+    def take_unchecked(self, task_class: SchedulingClass) -> Iterator[int]:
+        """Yield the keys of the unchecked tasks. Each counts as checked once it has been yielded."""
+        while self.arrivals:
+            yield self.arrivals.popitem()[0]
+        if self.next_key is not None:
+            for key in task_class.keys.irange(self.next_key, None):
+                self.next_key = key + 1
+                yield key
+            self.next_key = None
+
+
+@dataclass(slots=True)
+class ClassStatus:
+    """What the index knows about a scheduling class that has tasks."""
+
+    code: CodeChecks | None
+    pools: tuple[Pool, ...] = ()
+    """The pools whose peers have the handler and no obstacle."""
+    awaited: frozenset[Scope] = frozenset()
+    """The quota or the resources that running attempts must release before the class can start on further peers."""
+    scopes: tuple[Scope, ...] = ()
+    """The scopes in which a change can alter `pools` or `awaited`."""
+    counts: dict[Pool, int] = field(default_factory=dict)
+    """The share of this class in `ClaimableTasks.counts`."""
+
+
+class ClaimableTasks:
+    """Keeps the counts up to date from the changes that the store and the ready queue have recorded."""
+
+    def __init__(self, store: Store, router: ArgumentRouter) -> None:
+        self._store = store
+        self._router = router
+        self.counts: Counts[Pool] = Counts()
+        """The number of claimable tasks for each pool that has any. A task counts for every pool that it could use."""
+        self.has_news = False
+        """Whether the last entry changed the tasks of a pool that still has some, or made tasks wait for attempts."""
+        self.check_count = 0
+        """The number of calls of `check_code`, which is all that changes the counts between two entries."""
+        self.candidates = ClassSelection()
+        """The classes that a planner must consider: those that are claimable or wait for resources."""
+        self.unchecked: dict[SchedulingClass, CodeChecks] = {}
+        """The classes for which `check_code` has work."""
+        self._statuses: dict[SchedulingClass, ClassStatus] = {}
+        self._by_scope: dict[Scope, dict[SchedulingClass, None]] = {}
+        self._awaited: Counts[Scope] = Counts()
+        self._changed_pools: set[Pool] = set()
+        for task_class in store.ready.list_classes():
+            self._evaluate(task_class)
+        self._forget_changes()
+
+    def update(self) -> None:
+        """Take account of the log entry that has just been applied."""
+        store, statuses = self._store, self._statuses
+        added, removed = store.ready.added, store.ready.removed
+        self.has_news = False
+        if not (added or removed or store.changed_scopes):
+            return
+        self._changed_pools.clear()
+        for key, task_class in removed.items():
+            if (code := statuses[task_class].code) is not None:
+                code.remove(key)
+        for key, task_class in added.items():
+            if (status := statuses.get(task_class)) is not None and status.code is not None:
+                status.code.add(key)
+        for task_class in dict.fromkeys([*removed.values(), *added.values()]):
+            self._resize(task_class)
+        for task_class in self._list_classes_in(store.changed_code):
+            statuses[task_class].code = self._begin_code_checks(task_class)
+        for task_class in self._list_classes_in(store.changed_scopes):
+            self._evaluate(task_class)
+        self.has_news |= not self._changed_pools.isdisjoint(self.counts)
+        self._forget_changes()
+
+    def check_code(self) -> None:
+        """Examine the versions and arguments of a bounded number of unchecked tasks."""
+        self.check_count += 1
+        budget = CHECK_BUDGET_BYTES
+        while self.unchecked and budget > 0:
+            task_class, code = next(iter(self.unchecked.items()))
+            reads_arguments = self._router.is_mixed(task_class.handler)
+            for key in code.take_unchecked(task_class):
+                task = self._store.by_seq[seq_in(key)]
+                with_code = self._router.sessions_for(task)
+                code.record(key, tuple([peer for peer in self._store.sessions.records if peer not in with_code]))
+                budget -= max(MIN_CHECK_BYTES, CHECK_OVERHEAD_BYTES + reads_arguments * len(task.current_args))
+                if budget <= 0:
+                    break
+            self._count(task_class, self._statuses[task_class])
+
+    def pools_of(self, task: Task) -> Iterable[Pool]:
+        """Return the pools for which an unfinished task is counted."""
+        task_class = self._store.ready.find_class(task) if task.state is READY else None
+        if task_class is None:
+            return ()
+        status = self._statuses[task_class]
+        lacking = () if status.code is None else status.code.lacking.get(start_key(task), ())
+        return [pool for pool in status.pools if pool.peer not in lacking] if lacking else status.pools
+
+    def is_held_back(self, task: Task | NewTask) -> bool:
+        """Return whether a task that is about to become ready must wait behind an obstacle, like those before it.
+
+        The obstacle may be gone by the time that a claim is applied, and the claim would then overtake those tasks.
+        """
+        store = self._store
+        if self._awaited and ("namespace", task.namespace) in self._awaited:
+            return True
+        if store.breaker_index.tripped and breakers.blocks(store, "handler", task.handler):
+            return True
+        paused = store.pauses.records
+        return bool(paused) and not paused.keys().isdisjoint(
+            pauses.pause_scopes(task.namespace, task.queue, task.handler)
+        )
+
+    def is_awaited(self, running: Task) -> bool:
+        """Return whether the end of an attempt can make other ready tasks claimable."""
+        if running.throttle is not None or ("namespace", running.namespace) in self._awaited:
+            return True
+        if running.options is not None and running.options.requires and RESOURCES_SCOPE in self._awaited:
+            return True
+        return breakers.is_probe(self._store, running)
+
+    def _forget_changes(self) -> None:
+        store = self._store
+        for changes in (store.ready.added, store.ready.removed, store.changed_scopes, store.changed_code):
+            changes.clear()
+
+    def _list_classes_in(self, scopes: Iterable[Scope]) -> Iterable[SchedulingClass]:
+        return {task_class: None for scope in scopes for task_class in self._by_scope.get(scope, ())}
+
+    def _resize(self, task_class: SchedulingClass) -> None:
+        """Update a class that has gained or lost tasks."""
+        status = self._statuses.get(task_class)
+        if status is None:
+            self._evaluate(task_class)
+            return
+        self._changed_pools.update(status.counts)  # The tasks are different even if their number is the same.
+        if not task_class.keys.head:
+            self._set_obstacles(task_class, status, (), frozenset(), ())
+            del self._statuses[task_class]
+        elif status.code is None and task_class.had_journals:
+            status.code = self._begin_code_checks(task_class)
+        self._count(task_class, status)
+
+    def _begin_code_checks(self, task_class: SchedulingClass) -> CodeChecks | None:
+        store, handler = self._store, task_class.handler
+        can_differ = task_class.had_journals or handler_rollout(store, handler) or self._router.is_mixed(handler)
+        return CodeChecks(task_class.keys.head[0]) if can_differ else None
+
+    def _evaluate(self, task_class: SchedulingClass) -> None:
+        """Find the peers on which the tasks of a class can start."""
+        store, handler = self._store, task_class.handler
+        status = self._statuses.get(task_class)
+        if status is None:
+            status = self._statuses[task_class] = ClassStatus(self._begin_code_checks(task_class))
+        task = store.by_seq[seq_in(task_class.keys.head[0])]
+        pools: list[Pool] = []
+        awaited: set[Scope] = set()
+        for session in store.sessions.records.values():
+            if handler not in session.info.handlers:
+                continue
+            reason = class_blocking_reason(store, task, session)
+            if not reason:
+                pools.append(pool_of(store, session, handler))
+            elif reason == namespaces.QUOTA:
+                awaited.add(("namespace", task.namespace))
+            elif reason == NO_FREE_PEER:
+                awaited.add(RESOURCES_SCOPE)
+        scopes = pauses.pause_scopes(task.namespace, task.queue, handler)
+        if RESOURCES_SCOPE in awaited or (pools and task.options is not None and task.options.requires):
+            scopes += (RESOURCES_SCOPE,)
+        self._set_obstacles(task_class, status, tuple(pools), frozenset(awaited), scopes)
+        self._count(task_class, status)
+
+    def _set_obstacles(
+        self,
+        task_class: SchedulingClass,
+        status: ClassStatus,
+        pools: tuple[Pool, ...],
+        awaited: frozenset[Scope],
+        scopes: tuple[Scope, ...],
+    ) -> None:
+        for scope in awaited ^ status.awaited:
+            self._awaited.adjust(scope, 1 if scope in awaited else -1)
+            self.has_news |= scope in awaited
+        if scopes != status.scopes:
+            for scope in status.scopes:
+                del self._by_scope[scope][task_class]
+                if not self._by_scope[scope]:
+                    del self._by_scope[scope]
+            for scope in scopes:
+                self._by_scope.setdefault(scope, {})[task_class] = None
+        status.pools, status.awaited, status.scopes = pools, awaited, scopes
+
+    def _count(self, task_class: SchedulingClass, status: ClassStatus) -> None:
+        """Bring the share of a class in `counts`, `candidates` and `unchecked` up to date."""
+        size, code = len(task_class.keys), status.code
+        lacking = {} if code is None else code.lacking_counts
+        counts = {pool: count for pool in status.pools if (count := size - lacking.get(pool.peer, 0))}
+        if counts != status.counts:
+            for pool, count in status.counts.items():
+                self.counts.adjust(pool, -count)
+            for pool, count in counts.items():
+                self.counts.adjust(pool, count)
+            self._changed_pools.update(status.counts, counts)
+            status.counts = counts
+        self.candidates.include(task_class, bool(counts) or RESOURCES_SCOPE in status.awaited)
+        if code is not None and status.pools and not code.is_complete:
+            self.unchecked[task_class] = code
+        else:
+            self.unchecked.pop(task_class, None)
