@@ -105,8 +105,10 @@ def find_overtaken(store: Store, task: Task) -> Task | None:
     """
     if task.runtime is not None and task.runtime.promoted:
         return None
-    queues = store.ready.queued_with(task) + store.throttle_index.queued_with(task)
     priority, ready_before = sort_priority(task), store.now.elapsed - PROMOTION_AGE_MS
+    queues = store.throttle_index.queued_with(task)
+    if store.ready.has_lower_priority(task, priority):
+        queues += store.ready.queued_with(task)
     found = [oldest_below(priority, ready_before, queues)]
     if task.start_rank:
         workflow_queues = store.ready.queued_with(task, only_workflows=True)

@@ -27,7 +27,7 @@ from quorate.consensus.fsm.records.sort_keys import (
     priority_in,
     start_key,
 )
-from quorate.consensus.fsm.records.sorted_index import SortedIndex
+from quorate.consensus.fsm.records.sorted_index import Counts, SortedIndex
 from quorate.consensus.fsm.store.fair_share import FairScheduler, Shares
 from quorate.scheduling.model.task import Task
 from quorate.scheduling.policy.priority import is_turn
@@ -54,6 +54,8 @@ class QueueNode:
     virtual_time: int = 0
     count: int = 0
     by_handler: dict[str, list["SchedulingClass"]] = field(default_factory=dict)
+    priorities: Counts[int] = field(default_factory=Counts)
+    """The number of tasks that have each `sort_priority`."""
 
 
 def _merge_classes(
@@ -193,6 +195,7 @@ class ReadyQueue:
             if not parent.count:
                 self._scheduler.add(parent, self._loading)
             parent.scheduler.add(queue, self._loading)
+        queue.priorities.adjust(priority_in(sort_key), change)
         queue.count += change
         parent.count += change
         self.count += change
@@ -273,6 +276,10 @@ class ReadyQueue:
     def ahead_of(self, task: Task, key: int) -> int:
         """Count the ready tasks in the queue of `task` whose `start_key` is lower than `key`."""
         return sum([task_class.keys.bisect_left(key) for task_class in self._list_classes_with(task)])
+
+    def has_lower_priority(self, task: Task, priority: int) -> bool:
+        """Return whether the queue of a ready task has a task below a priority, without examining its classes."""
+        return min(self._classes[_class_key(task)].queue.priorities) < priority
 
     def queued_with(self, task: Task, *, only_workflows: bool = False) -> list[SortedInts]:
         """Return the `order_key`s of each scheduling class in the queue of a ready task."""
