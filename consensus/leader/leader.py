@@ -105,7 +105,8 @@ class Leader:
         if self._bulk.index:
             self._bulk.observe(self._replica.raft.applied_index, now)
             self._batch.max_bulk_work = self._bulk.max_queued_work
-        if now < self._check_at and not (self._replica.stopping or self._replica.machine.pauses):
+        may_leave = self._replica.stopping or ("peer", self._replica.settings.me) in self._replica.machine.pauses
+        if now < self._check_at and not may_leave:
             return
         self._check_at, self._should_check_timestamps = now + self._replica.settings.heartbeat_s / 2, True
         self._expiry_at = self.leases.next_expiry(now)
