@@ -147,6 +147,7 @@ nav:
       - reference/types.md
       - reference/cli.md
       - reference/http.md
+      - reference/channel.md
       - reference/configuration.md
       - reference/limits.md
       - reference/metrics.md

@@ -78,8 +78,12 @@ class PeerHttpClient:
             return PeerResponse(0, REFUSED, f"no connection: {error}")
         except OSError as error:  # This includes a timeout.
             return PeerResponse(0, UNKNOWN, type(error).__name__)
-        decoded = _decode_body(bytes(received))
-        return PeerResponse(response.status, _outcome(response.status, decoded), decoded)
+        return classify_response(response.status, bytes(received))
+
+
+def classify_response(status: int, body: bytes) -> PeerResponse:
+    decoded = _decode_body(body)
+    return PeerResponse(status, _outcome(status, decoded), decoded)
 
 
 def _outcome(status: int, decoded: object) -> str:

@@ -5,6 +5,7 @@ Invariant: a run has a time limit, and all its processes are gone however it end
 
 import random
 from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager, nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +15,7 @@ from quorate.netsim.live.checks import run_checks
 from quorate.netsim.live.evidence import ORDER, history_events
 from quorate.netsim.live.faults import MECHANISMS, LiveFaultInjector
 from quorate.netsim.live.harness import LiveHarness, LiveRunResult, LiveRunSettings
+from quorate.netsim.live.http_client import PeerHttpClient
 from quorate.netsim.live.managed import launch_cluster
 from quorate.netsim.live.plan import plan
 from quorate.netsim.live.workload import TaskWorkload
@@ -27,17 +29,26 @@ FAILURE_PROBABILITY = 0.15
 WORKFLOW_PROBABILITY = 0.2
 
 
-async def run(settings: LiveRunSettings, size: int, keep: Path | None, write: Callable[[str], None]) -> LiveRunResult:
-    """Run a chaos test on `size` new peers, and leave its files in `keep`. May raise `ClusterNotReadyError`."""
+async def run(
+    settings: LiveRunSettings,
+    size: int,
+    keep: Path | None,
+    write: Callable[[str], None],
+    connect: Callable[[PeerHttpClient], AbstractAsyncContextManager[PeerHttpClient]] = nullcontext,
+) -> LiveRunResult:
+    """Run a chaos test on `size` new peers, and leave its files in `keep`. May raise `ClusterNotReadyError`.
+
+    `connect` can give the workload another route to the peers than that of the checks, such as one through a proxy.
+    """
     peers = peer_names(size)
     schedule = plan(settings.seed, peers, settings.seconds, settings.families)
     async with launch_cluster({peer: {} for peer in peers}, {"modules": [APPLICATION]}, keep) as cluster:
         harness = LiveHarness(cluster.http, write, KEY_PREFIX)
         faults = LiveFaultInjector(cluster, harness)
         await faults.wait_for_startup()
-        async with harness.watch():
+        async with connect(cluster.http) as route, harness.watch():
             harness.report(f"{size} peers are up; faults for {settings.seconds:g} s, seed {settings.seed}")
-            clients = TaskWorkload(cluster.http, settings.seed, CLIENTS, settings.rate, KEY_PREFIX, generate_task)
+            clients = TaskWorkload(route, settings.seed, CLIENTS, settings.rate, KEY_PREFIX, generate_task)
             await faults.run_and_heal(settings.seconds, clients, schedule)
             evidence = await faults.collect_evidence(clients.requests)
     if keep is not None:

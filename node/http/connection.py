@@ -130,6 +130,10 @@ class HttpConnection(web.RequestHandler):
         self._expects_head, self._head_bytes, self._head_tail = True, 0, b""
         self._limiter.mark_idle(self.slot)
 
+    def mark_idle(self) -> None:
+        """Record that a channel waits for its next request. Unlike `end_request`, this keeps its credentials."""
+        self._limiter.mark_idle(self.slot)
+
     def _is_between_requests(self) -> bool:
         return self._request is None and (self._body is None or self._body.is_eof())
 

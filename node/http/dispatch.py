@@ -22,7 +22,7 @@ from quorate.node.http.tasks.large_values import read_large_body
 from quorate.node.http.tasks.remote import forward_or_store
 
 PEER_OPERATIONS: Final = frozenset(
-    {"metrics", "openapi", "outbox", "outbox_delete", "outbox_entry", "peers"}
+    {"channel", "metrics", "openapi", "outbox", "outbox_delete", "outbox_entry", "peers"}
     | {"revocation_exchange", "shard_ownership", "shards"}
 )
 """The operations that concern the contacted peer. They are never forwarded."""

@@ -233,6 +233,17 @@ class WaiterPool:
             timer.cancel()
             self._expiries.discard(expire)
 
+    @contextmanager
+    def on_stop(self, expire: Callable[[], None]) -> Iterator[None]:
+        """Call `expire` if the server stops before the `with` block ends."""
+        if self.is_stopping:
+            expire()
+        self._expiries.add(expire)
+        try:
+            yield
+        finally:
+            self._expiries.discard(expire)
+
     def require_capacity(self, count: int) -> None:
         """Raise `ProblemError` (429) if `count` more waiters would exceed the limit."""
         if self.waiting + count > self.limit:

@@ -88,6 +88,8 @@ _RESPONSE_HEADERS: Final = {
     "Location": _header("Path of the new resource. A batch of tasks has none."),
     "ETag": _header("Version of the resource, for use in `If-Match`."),
     "Content-Disposition": _header("Suggested file name."),
+    "Upgrade": _header("The protocol to which the connection switches.", enum=["websocket"]),
+    "Sec-WebSocket-Accept": _header("Confirms the WebSocket handshake (RFC 6455)."),
     "Retry-After": _header("Seconds to wait before retrying.", type="integer"),
     "WWW-Authenticate": _header("The accepted authentication scheme."),
 }
@@ -313,7 +315,7 @@ def _responses(endpoint: Endpoint[Any]) -> dict[str, Any]:
         else:
             response = responses.get(variant.status) or _error(variant.status)
             responses[variant.status] = {**response, "description": f"{response['description']}. {variant.description}"}
-        if variant.status != 204 and endpoint.method != "HEAD":
+        if variant.status not in (101, 204) and endpoint.method != "HEAD":
             content = responses[variant.status].setdefault("content", {})
             content[variant.content_type] = {"schema": _body_schema(variant)}
     for status in errors - responses.keys():

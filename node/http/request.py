@@ -290,12 +290,12 @@ class HttpRequest:
             data = content.read_nowait(-1)
             if len(data) > limit:
                 self._unread = [data]
-                raise _body_too_large(limit)
+                raise body_too_large(limit)
             self.permit.reserve_body(len(data))
             self.connection.mark_established()
             return data
         if (self.raw.content_length or 0) > limit:
-            raise _body_too_large(limit)
+            raise body_too_large(limit)
         await self.send_continue()
         chunks: list[bytes] = []
         size = 0
@@ -305,7 +305,7 @@ class HttpRequest:
                     size += len(chunk)
                     if size > limit:
                         self._unread = [*chunks, chunk]
-                        raise _body_too_large(limit)
+                        raise body_too_large(limit)
                     self.permit.reserve_body(size)
                     chunks.append(chunk)
         except TimeoutError:
@@ -313,6 +313,10 @@ class HttpRequest:
         self.connection.mark_established()
         await self.permit.wait_for_turn()  # Many bodies can complete in the same iteration of the event loop.
         return b"".join(chunks)
+
+    @property
+    def has_response_started(self) -> bool:
+        return self.raw.writer.output_size > 0
 
     async def start_response(self, response: web.StreamResponse, /) -> BodyWriter:
         """Send the headers of a streaming response, and return the writer of its body."""
@@ -361,7 +365,7 @@ def _unsupported_media(detail: str, field: str = "Content-Type") -> ProblemError
     return ProblemError(415, "content_type", detail, field=field)
 
 
-def _body_too_large(limit: int) -> ProblemError:
+def body_too_large(limit: int) -> ProblemError:
     detail = f"the body is larger than {limit:,} bytes; send fewer tasks at once, or a stream (application/x-ndjson)"
     return too_large("", detail)
 

@@ -4,7 +4,7 @@ Invariants:
 - Every request gets a response or a closed connection.
 - An unexpected exception is logged and returned as 500, or closes the connection if the response has already started.
   It never stops the peer.
-- A request or TLS connection ends when its credential is revoked or removed from the token file.
+- A request, channel or TLS connection ends when its credential is revoked or removed from the token file.
 - Request bodies are never logged. The audit log contains only names, counts and status codes.
 """
 
@@ -22,6 +22,7 @@ from aiohttp import web
 from aiohttp.web_request import BaseRequest
 from prometheus_client import CollectorRegistry
 
+from quorate.api.channel import ChannelResponse
 from quorate.api.cluster import LIVEZ, METRICS, OPENAPI, READYZ, STATUS
 from quorate.api.endpoint import Endpoint
 from quorate.api.overview import HEALTH
@@ -45,6 +46,7 @@ from quorate.node.history.database import CorruptHistoryError
 from quorate.node.http.audit import AuditRecord, is_audited, log_audit_event
 from quorate.node.http.authentication import ANONYMOUS, Authenticator, RevocationSync
 from quorate.node.http.blob_gateway import BlobGateway
+from quorate.node.http.channel import Channel, MessageRequest, build_response, decode_request
 from quorate.node.http.cluster.metrics import PeerCollector, RequestMetrics, TaskMetrics
 from quorate.node.http.connection import HttpConnection
 from quorate.node.http.connection_limits import TOO_MANY_FILES, ConnectionLimiter, ConnectionSlot
@@ -214,7 +216,7 @@ class HttpServer:
         return HttpConnection(self._server, self._loop, slot, self._limiter, limits, self._service.responses)
 
     async def stop(self, timeout_s: float) -> None:
-        """Stop accepting connections, end long polls and streams, and give other requests `timeout_s` to finish."""
+        """Stop accepting connections, end long polls, streams and channels, and give other requests `timeout_s`."""
         self.sweeper.stop()
         for listener in self._listeners:
             listener.close()
@@ -232,7 +234,7 @@ class HttpServer:
             self._dashboard.close()
 
     def end_waiting_requests(self) -> None:
-        """End all long polls and streams, so that their clients move to another peer."""
+        """End all long polls, streams and channels, so that their clients move to another peer."""
         self._service.waiters.stop()
 
     def _is_busy(self) -> bool:
@@ -266,21 +268,36 @@ class HttpServer:
                 name = DASHBOARD_OPERATION
                 response = await self._handle_dashboard(raw)
             else:
-                route, path, query = self._match(raw)
+                route, path, query = self._match(raw.method, raw.raw_path)
                 name = route.endpoint.name
                 response = await self._dispatch(route, HttpRequest(raw, route.endpoint, path, query, self._settings))
-        except ProblemError as problem:
-            response = connection.problem_response(raw, problem)
-        except NoDescriptorError:
-            response = connection.problem_response(raw, TOO_MANY_FILES)
-        except (asyncio.CancelledError, ConnectionError):
+        except ConnectionError:
             raise
-        except Exception:  # A bug in one handler must not stop the peer.
-            log.exception("http.internal_error", operation=name)
-            response = connection.problem_response(raw, INTERNAL_ERROR)
+        except Exception as error:  # noqa: BLE001 - a bug in one handler must not stop the peer
+            response = connection.problem_response(raw, _to_problem(error, name))
         self._request_metrics.observe(name, response.status, self._loop.time() - started)
+        if isinstance(response, web.WebSocketResponse):
+            await Channel(self._service, raw, response, self._handle_message).serve()
         connection.end_request()
         return response
+
+    async def _handle_message(self, raw: BaseRequest, data: str | bytes) -> tuple[ChannelResponse, str]:
+        """Handle a request that has arrived on a channel. See `channel.Answer`."""
+        started, name, watcher = self._loop.time(), UNMATCHED_OPERATION, ""
+        try:
+            message = decode_request(data)
+            route, path, query = self._match(message.method, message.target)
+            name = route.endpoint.name
+            request = MessageRequest(raw, route.endpoint, path, query, self._settings)
+            request.set_content(message)
+            response = build_response(await self._dispatch(route, request), request.streamed)
+            watcher = request.principal if message.watch else ""
+        except ConnectionError:
+            raise
+        except Exception as error:  # noqa: BLE001 - a bug in one handler must not stop the peer
+            response = build_response(self._service.responses.problem(_to_problem(error, name)))
+        self._request_metrics.observe(name, response.status, self._loop.time() - started)
+        return response, watcher
 
     async def _handle_dashboard(self, raw: BaseRequest) -> web.StreamResponse:
         if self._dashboard is None:
@@ -300,9 +317,9 @@ class HttpServer:
         assert routes is not None
         return await self._dispatch(routes[endpoint.method], request)
 
-    def _match(self, raw: BaseRequest) -> tuple[Route, str, str]:
+    def _match(self, method: str, target: str) -> tuple[Route, str, str]:
         """Return the route of a request, its path and its query string."""
-        path, _, query = raw.raw_path.partition("?")
+        path, _, query = target.partition("?")
         if not path.startswith("/"):  # Absolute-form target, as sent to a proxy.
             path = "/" + path.partition("://")[2].partition("/")[2]
         if not path.isprintable():  # aiohttp's pure-Python parser passes invalid UTF-8 on as surrogates.
@@ -313,11 +330,11 @@ class HttpServer:
         if routes is None:
             detail = f"unknown path {path[:200]!r}; see /openapi.json for the available endpoints; {UPGRADE_ADVICE}"
             raise ProblemError(404, "unknown_endpoint", detail, field="path")
-        if raw.method not in routes:
+        if method not in routes:
             allowed = ", ".join(sorted(routes))
-            detail = f"method {raw.method[:20]} is not allowed; use {allowed}; {UPGRADE_ADVICE}"
+            detail = f"method {method[:20]} is not allowed; use {allowed}; {UPGRADE_ADVICE}"
             raise ProblemError(405, "method_not_allowed", detail, headers={"Allow": allowed})
-        return routes[raw.method], path, query
+        return routes[method], path, query
 
     async def _dispatch(self, route: Route, request: HttpRequest) -> web.StreamResponse:
         self._authenticator.check_origin(request.headers)
@@ -412,6 +429,16 @@ class HttpServer:
             _audit(endpoint, caller.principal, request.audit, 403)
             raise forbidden(denial) from None
         return caller
+
+
+def _to_problem(error: Exception, operation: str) -> ProblemError:
+    """Return the problem with which to answer a request that has raised an exception."""
+    if isinstance(error, ProblemError):
+        return error
+    if isinstance(error, NoDescriptorError):
+        return TOO_MANY_FILES
+    log.exception("http.internal_error", operation=operation)
+    return INTERNAL_ERROR
 
 
 def _audit(endpoint: Endpoint[Any], principal: str, record: AuditRecord, status: int) -> None:

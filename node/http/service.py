@@ -69,6 +69,8 @@ class HttpService:
     """The latest request for the status of each other shard."""
     starting_peers: dict[str, tuple[int, float]] = field(default_factory=dict)
     """For each peer that had no session, its incarnation and the time until which submissions may wait for it."""
+    channel_watches: int = 0
+    """The number of tasks whose results the channels have yet to push."""
     ndjson_streams: int = 0
     event_streams: int = 0
     event_stream_bytes: int = 0

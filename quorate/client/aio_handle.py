@@ -60,7 +60,7 @@ class AsyncHandle(HandleBase[R]):
 
     async def info(self, consistency: Consistency = "linearizable") -> TaskInfo:
         """Return the current details of the task. See `Handle.info`."""
-        if (ended := self._find_ended()) is not None and not self._needs_confirmation(self._core):
+        if (ended := self._find_details(self._core)) is not None and not self._needs_confirmation(self._core):
             return ended
         info = await self._call(lambda core, task: core.deadlock_guard.read(task, consistency))
         return info if consistency == "stale" else self._update(info)
@@ -155,12 +155,12 @@ class AsyncHandle(HandleBase[R]):
             raise TimeoutError(f"task {self._id or self.key} did not finish within {timeout} s") from None
 
     def _watch(self) -> None:
-        task = self.id
+        task, ended = self.id, self._find_details(self._core)
         self._future, self._pid = asyncio.get_running_loop().create_future(), os.getpid()
-        if self._info is None:
+        if ended is None:
             self._core.watch(task, FutureListener(self._future))
         else:
-            self._future.set_result(self._info)
+            self._future.set_result(ended)
 
 
 def watch_all(handles: Iterable[AsyncHandle[Any]]) -> None:

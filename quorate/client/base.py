@@ -167,14 +167,25 @@ class HandleBase(HasOutput[R]):
     def _needs_confirmation(self, core: ClientCore) -> bool:
         return self._has_failure() and not core.transport.backend.is_closed
 
+    def _find_details(self, core: ClientCore) -> TaskInfo | None:
+        """Return the finished task, unless it lacks its arguments and the client can request them.
+
+        A peer omits large arguments when it pushes a result.
+        """
+        ended = self._find_ended()
+        lacks_args = ended is not None and ended.state is State.SUCCEEDED and ended.args is None
+        return None if lacks_args and not core.backend.is_closed else ended
+
     def _forget(self) -> None:
         self._info, self._pid = None, 0
 
     def _update(self, info: TaskInfo) -> TaskInfo:
-        """Replace a cached failure with the current state of the task."""
+        """Replace a cached failure, or a cached task without its arguments, with the current state."""
         if self._has_failure() and info != self._info:
             self._forget()
             self._info = info if info.has_ended else None
+        elif self._info is not None and self._info.args is None and info.has_ended:
+            self._info = info
         return info
 
     async def _confirm_failure(self, core: ClientCore, timeout_s: float | None) -> None:

@@ -104,7 +104,7 @@ class ClientCore:
         if self.pid != os.getpid():
             self.sessions.disown()
             self.transport.backend.after_fork()
-            self.transport.router.reset()
+            self.transport.reset()
             self._reset()
 
     async def close(self) -> None:
@@ -218,7 +218,7 @@ class ClientCore:
             ) from error
 
     async def wait_directly(self, task: str, timeout_s: float | None, *, is_own: bool) -> TaskInfo | None:
-        """Wait for one task with a long poll of its own, which avoids the cost of a background task.
+        """Wait for one task, through its pushed result or with a long poll, which avoids the cost of a background task.
 
         If the caller has submitted the task (`is_own`), a peer may report its success without asking the leader.
 
@@ -233,6 +233,8 @@ class ClientCore:
         self._direct_waits += 1
         try:
             async with self.backend.timeout(timeout_s):
+                if is_own and (pushed := await self.transport.channels.take_result(task)):
+                    return tasks_api.GET.decode(pushed)
                 return await self.wait(task, "final" if is_own else None)
         finally:
             self._direct_waits -= 1

@@ -13,7 +13,9 @@ import io
 import os
 import ssl
 from collections.abc import AsyncIterable, Awaitable, Callable, Mapping, MutableMapping
+from contextlib import suppress
 from typing import Any, cast
+from urllib.parse import urlsplit
 
 import aiohttp
 from yarl import URL
@@ -23,6 +25,9 @@ from quorate.connections.tls_errors import explain_validity_error_async
 
 MAX_SINGLE_WRITE_BYTES = 1024 * 1024
 """A larger request body is sent in chunks. aiohttp would otherwise warn that it may block the event loop."""
+
+MAX_UNREAD_BYTES = 256 * 1024
+"""An `AsyncStream` stops reading from its socket while it holds this much data."""
 
 BeforeSend = Callable[[asyncio.Transport, MutableMapping[str, str]], Awaitable[None]]
 """Receives the connection and the headers of a request that is about to be sent. It can raise to prevent that."""
@@ -206,6 +211,81 @@ class AsyncPool:
     async def aclose(self) -> None:
         self.abort()
         await self._session.close()
+
+
+class AsyncStream(asyncio.Protocol):
+    """A connection without HTTP, for one task at a time. It is in `open_streams` until it is closed."""
+
+    def __init__(self, open_streams: set["AsyncStream"]) -> None:
+        self._open_streams = open_streams
+        self._loop = asyncio.get_running_loop()
+        self._transport: asyncio.Transport | None = None
+        self._unread = bytearray()
+        self._arrived = asyncio.Event()
+        self._is_closed = False
+
+    async def connect(self, endpoint: str, tls: ssl.SSLContext | None) -> None:
+        """Connect to a client's endpoint, or raise `UnreachableError`."""
+        self._open_streams.add(self)
+        try:
+            async with asyncio.timeout(CONNECT_S):
+                if path := unix.find_socket_path(endpoint):
+                    await self._loop.create_unix_connection(lambda: self, sock=unix.connect(path))
+                else:
+                    url = urlsplit(endpoint)
+                    context, default_port = (tls, 443) if url.scheme == "https" else (None, 80)
+                    host, port = url.hostname or "", url.port or default_port
+                    await self._loop.create_connection(lambda: self, host, port, ssl=context)
+        except BaseException as error:
+            self.close()
+            if isinstance(error, OSError):
+                raise await _explain(error) from error
+            raise
+
+    async def exchange(self, data: bytes) -> bytes:
+        """Send `data`, and wait until some bytes have arrived. Raise `OSError` if the connection is closed."""
+        if data and self._transport is not None and not self._transport.is_closing():
+            self._transport.write(data)
+        while not (received := self.poll()):
+            self._arrived.clear()
+            await self._arrived.wait()
+        return received
+
+    def poll(self) -> bytes:
+        """Return the bytes that have arrived. Raise `OSError` if there are none and the connection is closed."""
+        if asyncio.get_running_loop() is not self._loop:
+            raise ConnectionAbortedError("the connection belongs to another event loop")
+        if self._is_closed and not self._unread:
+            raise ConnectionResetError("the connection is closed")
+        received = bytes(self._unread)
+        self._unread.clear()
+        if len(received) >= MAX_UNREAD_BYTES and self._transport is not None:
+            self._transport.resume_reading()
+        return received
+
+    def close(self) -> None:
+        transport = self._transport
+        self.connection_lost(None)
+        if transport is not None:
+            with suppress(RuntimeError):  # Its event loop has been closed.
+                transport.abort()
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast(asyncio.Transport, transport)
+        if self._is_closed:
+            self.close()
+
+    def data_received(self, data: bytes) -> None:
+        was_full = len(self._unread) >= MAX_UNREAD_BYTES
+        self._unread += data
+        self._arrived.set()
+        if len(self._unread) >= MAX_UNREAD_BYTES and not was_full and self._transport is not None:
+            self._transport.pause_reading()
+
+    def connection_lost(self, _error: Exception | None) -> None:
+        self._transport, self._is_closed = None, True
+        self._open_streams.discard(self)
+        self._arrived.set()
 
 
 async def _explain(error: BaseException) -> UnreachableError:

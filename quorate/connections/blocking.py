@@ -150,6 +150,64 @@ class Exchange:
         return min(remaining_s, MAX_SOCKET_TIMEOUT_S)
 
 
+class SocketStream(Exchange):
+    """A connection without HTTP. It has the deadlines of an exchange, and is interrupted and disowned like one."""
+
+    def connect(self, pool: urllib3.HTTPConnectionPool) -> None:
+        """Open a connection with the settings of a pool, or raise `UnreachableError`."""
+        timeout_s = min(CONNECT_S, self._remaining_s())
+        connection: Any = pool.ConnectionCls(pool.host, pool.port, timeout=timeout_s, **pool.conn_kw)
+        try:
+            connection.connect()
+            self._socket, connection.sock = connection.sock, None
+        except (HTTPError, OSError, RecursionError) as error:  # See `send` for the last one.
+            cause = _to_os_error(error) if isinstance(error, HTTPError) else error
+            raise UnreachableError(getattr(cause, "strerror", None) or str(cause)) from error
+        finally:
+            connection.close()
+        self._socket_class, self._native_thread = socket.socket, threading.get_native_id()
+
+    def exchange(self, data: bytes) -> bytes:
+        """Send `data`, and wait until some bytes have arrived. Raise `OSError` if the connection is closed."""
+        connected = self._require_socket()
+        connected.settimeout(self._remaining_s())
+        if data:
+            try:
+                connected.sendall(data)
+            except TimeoutError:
+                self.interrupt()  # Only a part of the data may have been sent.
+                raise
+        return self._receive(connected)
+
+    def poll(self) -> bytes:
+        """Return some of the bytes that have arrived. Raise `OSError` unless the caller can use the connection."""
+        connected = self._require_socket()
+        # A gevent socket works only in the native thread that opened it, and an older socket would block all greenlets.
+        is_foreign = hasattr(connected, "hub") and self._native_thread != threading.get_native_id()
+        if is_foreign or self._socket_class is not socket.socket:
+            raise ConnectionAbortedError("the connection belongs to another thread, or predates gevent's patches")
+        connected.settimeout(0.0)
+        try:
+            return self._receive(connected)
+        except (BlockingIOError, ssl.SSLWantReadError):
+            return b""
+
+    def close(self) -> None:
+        connected, self._socket = self._socket, None
+        if connected is not None:
+            connected.close()
+
+    def _require_socket(self) -> socket.socket:
+        if self._socket is None or self._is_interrupted:
+            raise ConnectionAbortedError("the client closed the connection")
+        return self._socket
+
+    def _receive(self, connected: socket.socket) -> bytes:
+        if not (data := connected.recv(READ_BYTES)):
+            raise ConnectionResetError("the connection is closed")
+        return data
+
+
 class _Body(bytes):
     """A request body that identifies its exchange to the connection which urllib3 chooses."""
 

@@ -82,6 +82,8 @@ class ClientHost:
 class CallerBackend(AsyncioBackend):
     """The backend of a client's operations. Its clocks and timers count skipped time."""
 
+    has_channels = False
+
     def __init__(self, host: ClientHost, settings: ConnectionSettings, number: int) -> None:
         super().__init__(settings)
         self._host = host

@@ -1,5 +1,6 @@
 """Revoking tokens, client certificates and peer identities on a real cluster with TLS."""
 
+import asyncio
 import http.client
 import json
 import shlex
@@ -9,11 +10,13 @@ import ssl
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from pathlib import Path
+from typing import Any
 
 import pytest
 from click.testing import CliRunner
 from msgspec.structs import replace
 
+from quorate import AsyncClient, Client, RequestRejectedError
 from quorate.cli.app import quorate
 from quorate.consensus.protocol import codec
 from quorate.consensus.protocol.levels import NEWEST, OLDEST
@@ -26,7 +29,7 @@ from quorate.node.transport.frames import WireError, encode_frame
 from quorate.node.transport.handshake import HandshakeReader, encode_hello
 from tests.live.processes import START_TIMEOUT_S
 from tests.live.test_tls import TLS, TlsCluster, context
-from tests.polling import eventually
+from tests.polling import eventually, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -90,6 +93,36 @@ def test_deleting_the_last_token_from_the_file_rejects_it_and_ends_its_stream(cl
     read_to_end(stream)
     assert status(cluster, "a", "token") == 401
     assert cluster.request_as(None, "a", "GET", "/v1/cluster")[0] == 401
+
+
+async def test_revoking_a_token_or_a_certificate_ends_its_channel(cluster: TlsCluster) -> None:
+    def has_open_channel(client: Client | AsyncClient) -> bool:
+        channels = client._core.transport.channels
+        state = channels._endpoints[cluster.url("a")]
+        if (channel := channels._take_idle(state)) is not None:
+            state.idle.append(channel)
+        return channel is not None
+
+    def revoke() -> None:
+        notice = cli(cluster, "certs", "rotate", str(cluster.file))[1]
+        cli(cluster, "tokens", "revoke", "ci")
+        cli(cluster, *shlex.split(notice.splitlines()[-1])[1:])
+
+    leaked = cluster.directory / "leaked"
+    token: dict[str, Any] = {"token": (cluster.directory / "token").read_text(), "ca": str(leaked / "ca.pem")}
+    with Client(
+        cluster.url("a"), ca=token["ca"], cert=str(leaked / "admin.pem"), key=str(leaked / "admin.key")
+    ) as admin:
+        async with AsyncClient(cluster.url("a"), **token) as ci:
+            for n in range(4):
+                assert admin.submit("builtin.echo", n).result() == await (await ci.submit("builtin.echo", n)).result()
+            assert (has_open_channel(admin), has_open_channel(ci)) == (True, True)
+            await asyncio.to_thread(revoke)
+            await wait_until(lambda: not (has_open_channel(admin) or has_open_channel(ci)), 30.0)
+            with pytest.raises(RequestRejectedError, match="revoked"):
+                admin.submit("builtin.noop")
+            with pytest.raises(RequestRejectedError, match="token"):
+                await ci.submit("builtin.noop")
 
 
 def test_revoked_credentials_stay_rejected_after_restart_join_recovery_and_restore(cluster: TlsCluster) -> None:

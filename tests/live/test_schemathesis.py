@@ -74,9 +74,9 @@ DISRUPTIVE_PATHS = ("/v1/namespaces", "/v1/pauses", "/v1/cluster/", "/v1/peers/"
 """These operations can close a namespace, pause the cluster or drain the peer, so they run last, in this order."""
 UNREACHABLE = {
     *("outbox_entry", "outbox_delete", "reconciliation", "conflict", "conflict_resolve"),
-    *("authorities", "breaker_reset", "restore", "revocation_exchange"),
+    *("authorities", "breaker_reset", "restore", "revocation_exchange", "channel"),
 }
-"""Operations that can succeed only after a partition, with TLS or shards, or with handlers that this peer lacks."""
+"""Operations that need a partition, TLS, shards, a WebSocket, or handlers that this peer lacks."""
 
 
 class Fuzzer:

@@ -84,6 +84,16 @@ def test_client_goes_direct_unless_it_has_one_endpoint(
     assert bool(forwarded) is (peers == "a"), forwarded
 
 
+def test_channel_forwards_requests_to_another_shard(cluster: ShardedCluster, forwarded: list[ClientRequest]) -> None:
+    with connect(cluster, "a") as client:
+        for n in range(4):
+            assert client.submit(echo("north", n)).result(30) == client.submit(echo("default", n)).result(30)
+        with pytest.raises(RequestRejectedError, match="priority"):
+            client.submit(echo("north") | {"priority": 1_000})
+        assert client._core.transport.channels._endpoints[cluster.url("a")].idle
+    assert len([request for request in forwarded if request.fits_channel]) >= 9
+
+
 def test_client_discovers_the_peers_of_another_shard(tmp_path: Path, forwarded: list[ClientRequest]) -> None:
     with ShardedCluster(tmp_path, {"office": "ab", "north": "c"}).running() as cluster, connect(cluster) as client:
         client.kv.put("key", 1, namespace="north")

@@ -10,12 +10,12 @@ import socket
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Any
 
 import msgspec
-from aiohttp import web
+from aiohttp import ClientError, ClientSession, web
 
 from quorate.api.tasks import WaitRequest
 from tests.quorate.responses import cluster_info, member_info
@@ -51,6 +51,12 @@ class FakePeer:
     (hang).
     """
 
+    upgrades: int = 0
+    """The number of attempts to open a channel."""
+
+    def transports(self) -> list[str]:
+        return [headers.get("Transport", "http") for *_, headers in self.requests]
+
     def paths(self) -> list[str]:
         return [f"{method} {path}" for method, path, _ in self.requests]
 
@@ -73,6 +79,8 @@ class FakeCluster:
         """The task IDs in the last wait request."""
         self.leader = ""
         """The peer that the others name in their responses to submissions, if any."""
+        self.has_channels = False
+        """Whether the peers accept channels. Otherwise, they behave like a proxy that refuses the upgrade."""
         self._number = itertools.count(1)
         self._loop = asyncio.new_event_loop()
         self._changed: asyncio.Event = asyncio.Event()
@@ -124,6 +132,9 @@ class FakeCluster:
             if request.path == "/v1/cluster/peers":
                 # Discovery runs on a timer, so it must not affect the requests that a test counts or scripts.
                 return await self._dispatch(request, peer)
+            if request.path == "/v1/channel":
+                peer.upgrades += 1
+                return await self._serve_channel(request, peer) if self.has_channels else web.Response(status=400)
             peer.requests.append((request.method, request.path_qs, dict(request.headers)))
             scripted = peer.script.popleft() if peer.script else None
             if isinstance(scripted, tuple):
@@ -145,6 +156,37 @@ class FakeCluster:
         await web.SockSite(runner, self._listeners[peer.name]).start()
         self._runners[peer.name] = runner  # type: ignore[assignment]  # both kinds of runner are cleaned up alike
         peer.url = f"http://127.0.0.1:{runner.addresses[0][1]}"
+
+    async def _serve_channel(self, request: web.BaseRequest, peer: FakePeer) -> web.StreamResponse:
+        """Pass each message to the peer's own HTTP port, so that it is recorded and scripted like any request."""
+        channel, pushes = web.WebSocketResponse(), list[asyncio.Task[None]]()
+        await channel.prepare(request)
+        common = {"Content-Type": "application/json", "Transport": "channel"}
+        common |= {name: value for name, value in request.headers.items() if name == "Authorization"}
+        try:
+            async with ClientSession(peer.url, headers=common | {"Connection": "close"}) as http:
+                async for received in channel:
+                    message = received.json()
+                    method, target, headers = message["method"], message["target"], message["headers"]
+                    async with http.request(method, target, json=message.get("body"), headers=headers) as response:
+                        body = await response.json(content_type=None)
+                    task = body.get("id", "") if message.get("watch") and response.status == 201 else ""
+                    reply = {"status": response.status, "headers": dict(response.headers), "body": body}
+                    await channel.send_json({"type": "response", **reply, "watching": task})
+                    if task:
+                        pushes.append(asyncio.create_task(self._push_result(channel, task)))
+        except (ClientError, ConnectionError):
+            _drop_connection(request)
+        finally:
+            for push in pushes:
+                push.cancel()
+        return channel
+
+    async def _push_result(self, channel: web.WebSocketResponse, task: str) -> None:
+        await self._wait_for_end(task, 600.0)
+        content = {"task": self.tasks[task]} if self.tasks[task]["state"] == "succeeded" else {}
+        with suppress(ConnectionError):
+            await channel.send_json({"type": "result", "id": task, **content})
 
     async def _stop(self, peer: FakePeer) -> None:
         if runner := self._runners.pop(peer.name, None):

@@ -74,9 +74,12 @@ async def _find_succeeded(service: HttpService, request: HttpRequest, wait_s: fl
         service.waiters.require_capacity(1)
         await service.waiters.wait_for_tasks([task.id], request.clamp_wait_s(wait_s))
         task = peer.find(task.id)
-    if task is None or task.state is not State.SUCCEEDED:
-        return None
-    return task if task.options is None or task.options.partition is None else None
+    return task if task is not None and is_final_success(task) else None
+
+
+def is_final_success(task: Task) -> bool:
+    """Return whether a task has succeeded, and cannot have a conflicting result from a network partition."""
+    return task.state is State.SUCCEEDED and (task.options is None or task.options.partition is None)
 
 
 @route(api.EXISTS)

@@ -54,7 +54,7 @@ async def forward_or_store(
                 return await relay(service, request, shard, stream)
         except ProblemError as problem:
             is_unavailable = problem.status in (503, 504) or problem.kind == "too_many"
-            if not is_unavailable or request.raw.writer.output_size:
+            if not is_unavailable or request.has_response_started:
                 raise
             if problem.status == 504:
                 with suppress(ProblemError):  # A rejection would wrongly imply that the tasks were not accepted.

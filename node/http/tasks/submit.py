@@ -219,13 +219,14 @@ async def _stream_tasks(
 ) -> web.StreamResponse:
     """Stream the response in chunks, so that a large batch is rendered only as fast as the client reads."""
     response = service.responses.stream(JSON, request.index, request.response_headers, request.status)
-    await response.prepare(request.raw)
+    writer = await request.start_response(response)
     separator = b'{"tasks":['  # The caller has found the first task.
     for start in range(0, len(ids), YIELD_EVERY):
         found = filter(None, [service.peer.find(task) or purged.get(task) for task in ids[start : start + YIELD_EVERY]])
         if items := [encode(service.render_task(request, task, has_args=False)) for task in found]:
-            await response.write(separator + b",".join(items))
+            await writer.write(separator + b",".join(items))
             separator = b","
         await service.admission.background.yield_to_others()
-    await response.write_eof(b"]}")
+    await writer.write(b"]}")
+    await writer.write_eof()
     return response

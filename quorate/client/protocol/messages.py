@@ -8,6 +8,7 @@ from urllib.parse import quote, unquote, urlencode
 
 import msgspec
 
+from quorate.api import channel
 from quorate.api.compatibility import omit_defaults
 from quorate.api.endpoint import JSON, PROBLEM_TYPE_PREFIX, Endpoint, PathParameter, RetrySafety
 from quorate.api.selectors import check_selector
@@ -42,6 +43,8 @@ class ClientRequest(NamedTuple):
     deadline: float = math.inf
     """The time at which to give up, if that is earlier than the client's timeout allows."""
     probe: "ClientRequest | None" = None
+    fits_channel: bool = False
+    """Whether a channel can carry the request."""
 
     def __repr__(self) -> str:
         """Omit the headers and the body, because error trackers record local variables."""
@@ -112,6 +115,8 @@ def build_request(
         fields["query"] = _encode_query(endpoint, options["query"])
     if "transfer_bytes" not in fields and (len(encoded) > MAX_BODY_BYTES or DOCUMENT_TAG in encoded):
         fields["transfer_bytes"] = value_size(encoded)  # The peer must decode the large values before it can respond.
+    if endpoint.name in channel.OPERATIONS and len(encoded) < channel.MAX_REQUEST_BYTES:
+        fields["fits_channel"] = fields.get("content_type", JSON) == JSON and not fields.get("transfer_bytes")
     return ClientRequest(endpoint.method, endpoint.format_path(parameter), **fields)
 
 

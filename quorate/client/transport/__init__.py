@@ -1,1 +1,1 @@
-"""The client's I/O: HTTP with failover, endpoint discovery, pagination and long polls."""
+"""The client's I/O: HTTP and channels with failover, endpoint discovery, pagination and long polls."""

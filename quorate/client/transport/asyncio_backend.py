@@ -7,9 +7,9 @@ from typing import Any, TypeVar, cast
 
 from quorate.client.protocol.messages import ClientRequest, ResponseStream
 from quorate.client.protocol.settings import ConnectionSettings
-from quorate.client.transport.backend import MAX_CONNECTIONS, Backend, BackgroundTask
+from quorate.client.transport.backend import MAX_CONNECTIONS, Backend, BackgroundTask, ByteStream
 from quorate.connections import UnreachableError
-from quorate.connections.aio import AsyncPool
+from quorate.connections.aio import AsyncPool, AsyncStream
 from quorate.connections.unix import find_socket_path
 
 T = TypeVar("T")
@@ -28,6 +28,7 @@ class AsyncioBackend(Backend):
         self._ssl = settings.ssl_context()
         self._pools: dict[tuple[int, str, str], AsyncPool] = {}
         """The connection pools, keyed by their maximum number of connections (0 means unlimited), shard and socket."""
+        self._streams: set[AsyncStream] = set()
         self._tasks: set[asyncio.Task[None]] = set()
         self._loop: asyncio.AbstractEventLoop | None = None
         """The event loop to which the pools belong."""
@@ -40,6 +41,12 @@ class AsyncioBackend(Backend):
         pool = self._pool(0 if request.wait_s else MAX_CONNECTIONS, request.shard, socket_path)
         url = ("http://localhost" if socket_path else endpoint) + request.target
         return await pool.open(request.method, url, request.headers, request.body, self._ssl)
+
+    async def connect(self, endpoint: str) -> ByteStream:
+        self._check_usable()
+        stream = AsyncStream(self._streams)
+        await stream.connect(endpoint, self._ssl)
+        return stream
 
     async def resolve(self, host: str) -> set[str]:
         found = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
@@ -89,15 +96,19 @@ class AsyncioBackend(Backend):
     async def close(self) -> None:
         self.is_closed = True
         await self.cancel(self._tasks)
+        if self._streams:
+            for stream in list(self._streams):
+                stream.close()
+            await asyncio.sleep(0)  # A transport closes its socket in the next iteration of the loop.
         opened, self._pools = self._pools, {}
         for pool in opened.values():
             await pool.aclose()
 
     def after_fork(self) -> None:
-        _inherited.extend((*self._pools.values(), *self._tasks))
-        self._pools, self._tasks = {}, set()
+        _inherited.extend((*self._pools.values(), *self._streams, *self._tasks))
+        self._pools, self._streams, self._tasks = {}, set(), set()
 
-    def _pool(self, connections: int, shard: str, socket_path: str) -> AsyncPool:
+    def _check_usable(self) -> None:
         if self.is_closed:
             raise UnreachableError("the client is closed")
         loop = asyncio.get_running_loop()
@@ -106,6 +117,9 @@ class AsyncioBackend(Backend):
                 "this AsyncClient was first used on another event loop; create one for each loop, or use quorate.Client"
             )
         self._loop = loop
+
+    def _pool(self, connections: int, shard: str, socket_path: str) -> AsyncPool:
+        self._check_usable()
         key = connections, shard, socket_path
         if key not in self._pools:
             self._pools[key] = AsyncPool(connections, socket_path)

@@ -48,6 +48,20 @@ class Signal(Protocol):
     async def wait(self) -> object: ...
 
 
+class ByteStream(Protocol):
+    """A connection that one coroutine uses at a time. Its methods raise `OSError` once it is closed or broken."""
+
+    async def exchange(self, data: bytes) -> bytes:
+        """Send `data`, which may be empty, and wait until some bytes have arrived."""
+        ...
+
+    def poll(self) -> bytes:
+        """Return some of the bytes that have already arrived, or b"" if there are none."""
+        ...
+
+    def close(self) -> None: ...
+
+
 class BackgroundTask(Protocol):
     """A coroutine started by `Backend.spawn`."""
 
@@ -62,9 +76,11 @@ class Backend(ABC):
 
     Attributes:
         is_closed: Whether the client must not send any more requests.
+        has_channels: Whether the client may use `connect`. A simulated network carries only HTTP requests.
     """
 
     is_closed = False
+    has_channels = True
 
     def now(self) -> float:
         """Return the time of a monotonic clock, in seconds."""
@@ -129,6 +145,10 @@ class Backend(ABC):
             UnreachableError: The request was not sent.
             OSError: The request may have been sent, but no response arrived.
         """
+
+    @abstractmethod
+    async def connect(self, endpoint: str) -> ByteStream:
+        """Open a connection for a channel, with TLS if the endpoint needs it, or raise `UnreachableError`."""
 
     @abstractmethod
     async def resolve(self, host: str) -> set[str]:

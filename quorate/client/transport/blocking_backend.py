@@ -38,7 +38,7 @@ from urllib.parse import urlsplit
 
 from quorate.client.protocol.messages import ClientRequest, ResponseStream
 from quorate.client.protocol.settings import ConnectionSettings
-from quorate.client.transport.backend import MAX_CONNECTIONS, Backend, BackgroundTask, Signal
+from quorate.client.transport.backend import MAX_CONNECTIONS, Backend, BackgroundTask, ByteStream, Signal
 from quorate.connections import CONNECT_S, IDLE_CONNECTION_S
 from quorate.connections.callers import RETURN_HOOKS
 from quorate.connections.unix import find_socket_path
@@ -47,7 +47,7 @@ from quorate.platforms import LAZY_IMPORT_LOCK, register_at_fork
 if TYPE_CHECKING:
     from urllib3 import BaseHTTPResponse, HTTPConnectionPool
 
-    from quorate.connections.blocking import Exchange
+    from quorate.connections.blocking import Exchange, SocketStream
 
 T = TypeVar("T")
 
@@ -169,6 +169,7 @@ class BlockingBackend(Backend):
             "".encode("idna")  # The first connection would import this codec.
 
         self._create_pool, self._create_exchange = blocking.create_pool, blocking.Exchange
+        self._create_stream = blocking.SocketStream
         self._settings = settings
         self._tls = settings.ssl_context()
         self._watchdog = _Task()
@@ -185,6 +186,7 @@ class BlockingBackend(Backend):
         """The background tasks, each with a lock that is held until the task's thread ends."""
         self._unstarted: dict[_Task, Callable[[], None]] = {}
         self._exchanges: set[Exchange] = set()
+        self._streams: set[SocketStream] = set()
         self._pools: dict[str, HTTPConnectionPool] = {}
         """The connection pool of each endpoint. urllib3 closes a pool when it is no longer referenced."""
         self._pools_expire_at = 0.0
@@ -296,6 +298,18 @@ class BlockingBackend(Backend):
                 raise
             return _Response(self, exchange, head)
 
+    async def connect(self, endpoint: str) -> ByteStream:
+        self._expire_pools()
+        socket_stream = self._create_stream()
+        stream = _Stream(self, socket_stream)
+        try:
+            self._streams.add(socket_stream)
+            await self._use(socket_stream, partial(socket_stream.connect, self._create_pool(endpoint, self._tls, 1)))
+        except BaseException:
+            stream.close()
+            raise
+        return stream
+
     def _expire_pools(self) -> None:
         """Discard the pools if their connections may have been idle for too long, or predate gevent's patches."""
         if self._tls is not None and type(self._tls) is not ssl.SSLContext:
@@ -323,7 +337,8 @@ class BlockingBackend(Backend):
         task.exchange, exchange.deadline, exchange.thread = exchange, task.deadline, threading.get_ident()
         if self.is_closed or task.is_cancelled:
             exchange.interrupt()
-        elif self._watchdog.is_cancelled or self._watchdog not in self._background:
+        elif exchange in self._exchanges and (self._watchdog.is_cancelled or self._watchdog not in self._background):
+            # A stream needs no watchdog, because each of its operations reads only once.
             self._watchdog = self.spawn_optional(self._enforce_deadlines)
         try:
             return await _block(operation)
@@ -430,12 +445,23 @@ class BlockingBackend(Backend):
         self._watchdog.cancel()
         for exchange in list(self._exchanges):
             exchange.interrupt()
+        self._close_streams(lambda stream: stream.interrupt())
         pools, self._pools = self._pools, {}
         if not self._is_reentered():
             for pool in pools.values():
                 pool.close()
 
+    def _close_streams(self, abort: Callable[["SocketStream"], None]) -> None:
+        """Close the idle streams, and pass those on which a thread is blocked to `abort`. That thread closes them."""
+        streams, self._streams = self._streams, set()
+        for stream in streams:
+            if stream.thread:
+                abort(stream)
+            else:
+                stream.close()
+
     def after_fork(self) -> None:
+        self._close_streams(lambda stream: stream.disown())
         for exchange in list(self._exchanges):
             exchange.disown()
         for task in list(self._background):
@@ -453,6 +479,23 @@ class _Response:
 
     def close(self) -> None:
         self._backend._end(self._exchange)
+
+
+class _Stream:
+    def __init__(self, backend: BlockingBackend, stream: "SocketStream") -> None:
+        self._backend, self._stream = backend, stream
+        self.poll = stream.poll
+
+    async def exchange(self, data: bytes) -> bytes:
+        try:
+            return await self._backend._use(self._stream, partial(self._stream.exchange, data))
+        finally:
+            if self._stream not in self._backend._streams:  # The backend was closed during the operation.
+                self._stream.close()
+
+    def close(self) -> None:
+        self._backend._streams.discard(self._stream)
+        self._stream.close()
 
 
 class _Timeout:

@@ -30,6 +30,7 @@ from quorate.client.protocol.messages import (
 from quorate.client.protocol.settings import ConnectionSettings
 from quorate.client.protocol.sse import START_OF_LOG, Event, EventReader
 from quorate.client.transport.backend import Backend
+from quorate.client.transport.channels import ChannelPool
 from quorate.client.transport.routing import ShardRouter
 from quorate.client.transport.transfers import watch_transfer
 from quorate.connections import UnreachableError
@@ -79,8 +80,10 @@ class HttpTransport:
         self.backend = backend
         self._settings = settings
         self.router = ShardRouter(backend, settings, self._send_to)
-        self._headers = {"Authorization": f"Bearer {settings.token}"} if settings.token else {}
-        self._headers[LINKS_HEADER] = "link"  # Large results are downloaded without base64, and only on demand.
+        self._credentials = {"Authorization": f"Bearer {settings.token}"} if settings.token else {}
+        # Large results are downloaded without base64, and only on demand.
+        self._headers = {**self._credentials, LINKS_HEADER: "link"}
+        self.channels = ChannelPool(backend, self._credentials)
         self.island: tuple[str, ...] = ()
         """The peers on the responding peer's side of a network partition, or empty if that peer had a quorum."""
         self.timeout_s = timeout_s
@@ -89,7 +92,12 @@ class HttpTransport:
     async def close(self) -> None:
         await self.router.close()
         await self.backend.close()
+        self.reset()
+
+    def reset(self) -> None:
+        """Forget the background tasks and the channels, after the backend has closed or the process has forked."""
         self.router.reset()
+        self.channels = ChannelPool(self.backend, self._credentials)
 
     async def call(self, endpoint: Endpoint[T], parameter: PathParameter = "", **options: Unpack[RequestOptions]) -> T:
         """Call an endpoint with failover and return its decoded response, or raise a `QuorateError`.
@@ -260,9 +268,8 @@ class HttpTransport:
     ) -> ClientResponse:
         """Send a request once, to one peer. Raise `OSError` if no response arrives."""
         margin_s = min(RESPONSE_MARGIN_S, timeout_s * 0.3)
-        headers = {**request.headers, **self._headers, "Quorate-Timeout": f"{max(0.01, timeout_s - margin_s):.3f}"}
-        if request.method != "GET":
-            headers["Content-Type"] = request.content_type
+        headers = {**request.headers, "Quorate-Timeout": f"{max(0.01, timeout_s - margin_s):.3f}"}
+        fits_channel = request.fits_channel and not is_streamed
         # A lock request has a timeout of its own, and a large request may keep a healthy peer busy.
         is_task_call = request.path.startswith(SUBMIT.path) if request.wait_s else request.path == SUBMIT.path
         is_watched = is_task_call and not request.transfer_bytes and len(request.body) <= SHORT_STREAM_BYTES
@@ -273,19 +280,32 @@ class HttpTransport:
                     detector.waits[wait] = endpoint, pool
                     if detector.task is None:
                         detector.start()
-                stream, body = await self.backend.open(endpoint, request._replace(headers=headers)), bytearray()
-                if is_streamed and (head := ClientResponse(stream.status, stream.headers, b"", endpoint)).is_success:
-                    return head._replace(stream=stream)
-                try:
-                    while chunk := await stream.read():
-                        body += chunk
-                        if len(body) > MAX_RESPONSE_BYTES:
-                            raise _oversized_error("response", endpoint, MAX_RESPONSE_BYTES)
-                finally:
-                    stream.close()
-                return ClientResponse(stream.status, stream.headers, bytes(body), endpoint)
+                if fits_channel and (response := await self.channels.send(endpoint, request, headers)) is not None:
+                    return response
+                response = await self._send_http(endpoint, request, headers, is_streamed)
+                if fits_channel and response.is_success:
+                    self.channels.on_http_success(endpoint)
+                return response
             finally:
                 detector.waits.pop(wait, None)
+
+    async def _send_http(
+        self, endpoint: str, request: ClientRequest, headers: dict[str, str], is_streamed: bool
+    ) -> ClientResponse:
+        headers |= self._headers
+        if request.method != "GET":
+            headers["Content-Type"] = request.content_type
+        stream, body = await self.backend.open(endpoint, request._replace(headers=headers)), bytearray()
+        if is_streamed and (head := ClientResponse(stream.status, stream.headers, b"", endpoint)).is_success:
+            return head._replace(stream=stream)
+        try:
+            while chunk := await stream.read():
+                body += chunk
+                if len(body) > MAX_RESPONSE_BYTES:
+                    raise _oversized_error("response", endpoint, MAX_RESPONSE_BYTES)
+        finally:
+            stream.close()
+        return ClientResponse(stream.status, stream.headers, bytes(body), endpoint)
 
 
 def _oversized_error(what: str, endpoint: str, limit_bytes: int) -> ConnectError:

@@ -373,6 +373,9 @@ class FakePeer:
         self._ids += 1
         return ulid.make(START_MS, self._ids)
 
+    def is_current(self) -> bool:
+        return self.quorum
+
     def has_responsive_leader(self, _now: float) -> bool:
         return False
 

@@ -11,11 +11,13 @@ import pkgutil
 from collections.abc import Iterator
 from contextlib import AbstractAsyncContextManager
 from typing import Any, NamedTuple
+from urllib.parse import urlencode
 
 import pytest
-from aiohttp import ClientResponse
+from aiohttp import ClientResponse, WSServerHandshakeError
 
 import quorate.api
+from quorate.api import channel
 from quorate.api.endpoint import ANY_PERMISSION, Endpoint
 from quorate.node.http import HttpSettings
 from quorate.node.http.request import HttpRequest
@@ -35,6 +37,7 @@ from tests.node.http.access_cases import (
     ended_task,
     outbox_entry,
 )
+from tests.node.http.channel_client import open_channel
 from tests.node.http.conftest import JOIN_BUNDLE, OpenSite, Site
 
 PUBLIC = {"livez", "readyz", "authorities", "join"}
@@ -82,11 +85,14 @@ class Probe:
         if permissions is not None:
             self._principals[self.principal] = permissions
         try:
-            async with self.send(endpoint, call, token) as response:
-                is_endless = response.content_type == "text/event-stream"
-                return Reply(response.status, "" if is_endless else (await response.read()).decode(errors="replace"))
+            return await self.exchange(endpoint, call, token)
         finally:
             self._principals[self.principal] = Permissions()
+
+    async def exchange(self, endpoint: Endpoint[Any], call: Call, token: str) -> Reply:
+        async with self.send(endpoint, call, token) as response:
+            is_endless = response.content_type == "text/event-stream"
+            return Reply(response.status, "" if is_endless else (await response.read()).decode(errors="replace"))
 
     def send(self, endpoint: Endpoint[Any], call: Call, token: str) -> AbstractAsyncContextManager[ClientResponse]:
         headers = {"Prefer": "wait=0", **({"Authorization": f"Bearer {token}"} if token else {})}
@@ -111,6 +117,21 @@ class Probe:
         return reply
 
 
+class ChannelProbe(Probe):
+    """Sends each request on a new channel."""
+
+    async def exchange(self, endpoint: Endpoint[Any], call: Call, token: str) -> Reply:
+        try:
+            client = await open_channel(self.site, {"Authorization": f"Bearer {token}"} if token else {})
+        except WSServerHandshakeError as error:
+            return Reply(error.status, "")
+        target = f"{endpoint.format_path(call.parameter)}?{urlencode(call.query)}"
+        headers = {"Prefer": "wait=0"} if "Prefer" in endpoint.headers else {}
+        response = await client.request(endpoint.method, target, call.body, headers=headers)
+        await client.socket.close()
+        return Reply(response["status"], json.dumps(response.get("body")))
+
+
 @pytest.fixture
 async def probe(open_site: OpenSite) -> Probe:
     principals = {CALLER: Permissions(), OTHER: Permissions()}
@@ -123,6 +144,11 @@ async def probe(open_site: OpenSite) -> Probe:
 @pytest.mark.parametrize("name", sorted(ENDPOINTS))
 async def test_endpoint_needs_its_permission_in_the_namespace_of_the_object(probe: Probe, name: str) -> None:
     await check_endpoint(probe, name)
+
+
+@pytest.mark.parametrize("name", sorted(channel.OPERATIONS))
+async def test_operation_needs_the_same_permissions_on_a_channel(probe: Probe, name: str) -> None:
+    await check_endpoint(ChannelProbe(probe.site, probe._principals), name)
 
 
 async def check_endpoint(probe: Probe, name: str) -> None:

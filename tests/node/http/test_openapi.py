@@ -117,8 +117,8 @@ async def test_every_operation_returns_documented_status_and_content_type(site: 
                 assert response.status == 404, "the resource does not exist"
             elif operation["operationId"] == "revocation_exchange":
                 assert response.status == 403, "the caller is not a peer"
-            elif operation["operationId"] in ("resume", "reply"):
-                assert response.status == 400, "the request names no pause or key"
+            elif operation["operationId"] in ("resume", "reply", "channel"):
+                assert response.status == 400, "the request names no pause or key, or is no WebSocket handshake"
             else:
                 assert str(response.status) in allowed, (method, path, response.status)
             content = operation["responses"].get(str(response.status), {}).get("content", {})

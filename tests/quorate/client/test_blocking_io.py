@@ -297,6 +297,7 @@ assert any("/v1/tasks" in str(crumb) for crumb in crumbs), crumbs
     subprocess.run([sys.executable, "-c", program, *cluster.endpoints], check=True, timeout=60)
 
 
+@pytest.mark.usefixtures("both_transports")
 def test_ctrl_c_interrupts_request_and_leaves_client_usable(cluster: FakeCluster, client: Client) -> None:
     def interrupt() -> None:
         eventually(lambda: cluster.peers[0].requests, within_s=10)
@@ -313,6 +314,7 @@ def test_ctrl_c_interrupts_request_and_leaves_client_usable(cluster: FakeCluster
     assert client.run("builtin.echo", 1) == [1]
 
 
+@pytest.mark.usefixtures("both_transports")
 def test_close_interrupts_calls_in_other_threads_and_stops_background_threads(cluster: FakeCluster) -> None:
     before = set(sys._current_frames())
     client = Client(cluster.endpoints)
@@ -330,6 +332,7 @@ def test_close_interrupts_calls_in_other_threads_and_stops_background_threads(cl
     eventually(lambda: set(sys._current_frames()) <= before, within_s=10)
 
 
+@pytest.mark.usefixtures("both_transports")
 def test_done_callback_may_use_client(cluster: FakeCluster, client: Client) -> None:
     chained: Future[Any] = Future()
     handle = client.submit("builtin.sleep")

@@ -19,6 +19,7 @@ from tests.quorate.fake_cluster import FakeCluster
 ROOT = Path(__file__).resolve().parents[3]
 
 
+@pytest.mark.usefixtures("both_transports")
 def test_result_blocks_until_task_finishes(cluster: FakeCluster, client: Client) -> None:
     handle = client.submit("builtin.sleep", seconds=1)
     assert not handle.done()
@@ -29,6 +30,7 @@ def test_result_blocks_until_task_finishes(cluster: FakeCluster, client: Client)
     assert handle.state is State.SUCCEEDED
 
 
+@pytest.mark.usefixtures("both_transports")
 def test_result_timeout_does_not_cancel_task(cluster: FakeCluster, client: Client) -> None:
     handle = client.submit("builtin.sleep", seconds=1)
     with pytest.raises(TimeoutError, match=handle.id):
@@ -38,6 +40,7 @@ def test_result_timeout_does_not_cancel_task(cluster: FakeCluster, client: Clien
     assert handle.result(timeout=5) == "late"
 
 
+@pytest.mark.usefixtures("both_transports")
 def test_task_failed_error_carries_handler_error(client: Client) -> None:
     handle = client.submit("builtin.fail")
     with pytest.raises(TaskFailedError, match="it broke") as failed:
@@ -47,6 +50,7 @@ def test_task_failed_error_carries_handler_error(client: Client) -> None:
     assert isinstance(handle.exception(timeout=5), TaskFailedError)
 
 
+@pytest.mark.usefixtures("both_transports")
 def test_task_cancelled_error_carries_reason(client: Client) -> None:
     handle = client.submit("builtin.sleep")
     assert handle.cancel("changed my mind")
@@ -151,6 +155,7 @@ def test_completion_token_works_in_another_process(cluster: FakeCluster, client:
     assert result.stderr == "", "an unclosed client must exit without warnings"
 
 
+@pytest.mark.usefixtures("both_transports")
 def test_threads_share_a_client(client: Client) -> None:
     results: list[object] = []
     threads = [threading.Thread(target=lambda n=n: results.append(client.run("builtin.echo", n))) for n in range(16)]

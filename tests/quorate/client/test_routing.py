@@ -55,6 +55,8 @@ class Response(NamedTuple):
 class Network(AsyncioBackend):
     """Three shards of three peers. A pause or timeout in a request advances the clock instead of taking time."""
 
+    has_channels = False
+
     def __init__(self) -> None:
         super().__init__(resolve_settings())
         self.time_s = 100.0

@@ -1,0 +1,199 @@
+"""Send frequent requests on channels, which cost less than HTTP and on which peers push results.
+
+A caller has a channel to itself until its response has arrived, so it reads that response in its own thread, and no
+request delays another. A client whose calls do not overlap needs only one channel.
+
+Invariants:
+- Every request can also use HTTP. It does so whenever no channel is available, and after a channel has failed.
+- A channel is opened only to an endpoint that has been answering over HTTP, so a short-lived client opens none.
+- A request is sent at most once, and never on a channel that is known to be closed.
+- If new channels to an endpoint do not work, as with a proxy that refuses the upgrade, they are tried ever less often.
+- A pushed result is only a shortcut. If it is missing, the caller requests the task.
+"""
+
+from collections import OrderedDict, defaultdict
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from quorate.api.channel import ABSENT, MAX_REQUEST_BYTES, ChannelRequest
+from quorate.api.tasks import SUBMIT
+from quorate.client.protocol.messages import ClientRequest, ClientResponse
+from quorate.client.transport.backend import Backend
+from quorate.connections import CONNECT_S, IDLE_CONNECTION_S, UnreachableError
+from quorate.platforms import LAZY_IMPORT_LOCK
+
+if TYPE_CHECKING:
+    from quorate.client.transport.websocket import Channel
+
+MIN_HTTP_RESPONSES = 2
+"""The number of requests that must succeed over HTTP before a channel is opened. One call and its result need two."""
+MAX_CHANNELS = 8
+"""Limit on the channels to one endpoint. Further concurrent requests use HTTP."""
+MIN_PAUSE_S = 5.0
+MAX_PAUSE_S = 600.0
+PUSH_WAIT_S = 0.25
+"""How long a caller waits for a pushed result. After that, it sends a request, which also notices a silent peer."""
+MAX_RESULTS = 10_000
+MAX_RESULTS_BYTES = 8 * 1024 * 1024
+"""Limits on the pushed results that no caller has taken. The oldest ones are discarded."""
+
+_encode = msgspec.json.Encoder().encode
+
+
+def _import_channel_class() -> "type[Channel]":
+    """Import the WebSocket library, which a short-lived client does not need."""
+    with LAZY_IMPORT_LOCK:
+        from quorate.client.transport.websocket import Channel
+
+    return Channel
+
+
+@dataclass(slots=True)
+class _EndpointState:
+    idle: list["Channel"] = field(default_factory=list)
+    busy: int = 0
+    is_opening: bool = False
+    http_responses: int = 0
+    """The number of successful HTTP responses since a channel last failed."""
+    pause_s: float = 0.0
+    paused_until: float = float("-inf")
+
+
+class ChannelPool:
+    """The channels of one client, and the results that have arrived on them. Not thread-safe."""
+
+    def __init__(self, backend: Backend, credentials: Mapping[str, str]) -> None:
+        self._backend = backend
+        self._credentials = credentials
+        self._endpoints = defaultdict[str, _EndpointState](_EndpointState)
+        self._results = OrderedDict[str, bytes]()
+        self._results_bytes = 0
+
+    def on_http_success(self, endpoint: str) -> None:
+        self._endpoints[endpoint].http_responses += 1
+
+    async def send(self, endpoint: str, request: ClientRequest, headers: dict[str, str]) -> ClientResponse | None:
+        """Send a request once and return its response. Return None if it was not sent and must use HTTP.
+
+        Raises:
+            UnreachableError: The request was not sent.
+            OSError: The request may have been sent, but no response arrived.
+        """
+        state = self._endpoints[endpoint]
+        if state.http_responses < MIN_HTTP_RESPONSES or not self._backend.has_channels:
+            return None
+        body = msgspec.Raw(request.body) if request.body else ABSENT
+        is_watched = request.path == SUBMIT.path and not request.wait_s
+        message = _encode(ChannelRequest(request.method, request.target, headers, body, is_watched))
+        if len(message) > MAX_REQUEST_BYTES:
+            return None
+        state.busy += 1
+        channel = None
+        try:
+            channel = self._take_idle(state) or await self._open(endpoint, state)
+            if channel is None:
+                return None
+            response = await channel.request(message)
+        except BaseException:
+            self._on_failure(state, channel)
+            raise
+        finally:
+            state.busy -= 1
+        channel.used_at, state.pause_s = self._backend.now(), 0.0
+        state.idle.append(channel)
+        return ClientResponse(response.status, response.headers, bytes(response.body), endpoint)
+
+    async def take_result(self, task: str) -> bytes | None:
+        """Return a succeeded task as JSON, if a peer has pushed it or does so soon."""
+        if task not in self._results:
+            for state in list(self._endpoints.values()):
+                if channel := next((channel for channel in state.idle if task in channel.watched), None):
+                    await self._receive_pushed(state, channel, task)
+                    break
+        result = self._results.pop(task, None)
+        self._results_bytes -= len(result or b"")
+        return result
+
+    async def _receive_pushed(self, state: _EndpointState, channel: "Channel", task: str) -> None:
+        state.idle.remove(channel)
+        state.busy += 1
+        try:
+            channel.poll()
+            with suppress(TimeoutError):
+                async with self._backend.timeout(PUSH_WAIT_S):
+                    await channel.receive_pushed(task)
+        except BaseException as error:
+            channel.close()
+            if not isinstance(error, OSError):
+                raise
+        else:
+            channel.watched.discard(task)  # The caller now requests the task, and needs no second copy.
+            state.idle.append(channel)
+        finally:
+            state.busy -= 1
+
+    def _store_result(self, task: str, result: bytes) -> None:
+        self._results_bytes += len(result) - len(self._results.pop(task, b""))
+        self._results[task] = result
+        while self._results and (len(self._results) > MAX_RESULTS or self._results_bytes > MAX_RESULTS_BYTES):
+            self._results_bytes -= len(self._results.popitem(last=False)[1])
+
+    def _take_idle(self, state: _EndpointState) -> "Channel | None":
+        while state.idle:
+            channel, is_open = state.idle.pop(), False
+            try:
+                with suppress(OSError):
+                    channel.poll()
+                    is_open = not self._has_expired(channel)
+            finally:
+                if not is_open:
+                    channel.close()
+            if is_open:
+                return channel
+        return None
+
+    def _has_expired(self, channel: "Channel") -> bool:
+        return channel.used_at is not None and self._backend.now() >= channel.used_at + IDLE_CONNECTION_S
+
+    async def _open(self, endpoint: str, state: _EndpointState) -> "Channel | None":
+        if state.is_opening or state.busy > MAX_CHANNELS or self._backend.now() < state.paused_until:
+            return None
+        self._close_expired()
+        state.is_opening, channel = True, None
+        try:
+            channel_class = await self._backend.call(_import_channel_class)
+            channel = channel_class(await self._backend.connect(endpoint), endpoint, self._store_result)
+            async with self._backend.timeout(CONNECT_S):
+                await channel.upgrade(self._credentials)
+        except BaseException as error:
+            if channel is not None:
+                self._on_failure(state, channel)
+            if isinstance(error, UnreachableError) or not isinstance(error, OSError):
+                raise
+            return None
+        finally:
+            state.is_opening = False
+        return channel
+
+    def _close_expired(self) -> None:
+        """Close the old channels of all endpoints, because the client may have moved to another peer."""
+        for state in list(self._endpoints.values()):
+            for channel in list(filter(self._has_expired, state.idle)):
+                state.idle.remove(channel)
+                channel.close()
+
+    def _on_failure(self, state: _EndpointState, channel: "Channel | None") -> None:
+        """Return to HTTP. The endpoint's other channels have probably failed too, and each could cost a timeout."""
+        idle, state.idle, state.http_responses = state.idle, [], 0
+        for other in idle:
+            other.close()
+        if channel is None:
+            return
+        channel.close()
+        if channel.used_at is None:
+            state.pause_s = min(max(MIN_PAUSE_S, 2 * state.pause_s), MAX_PAUSE_S)
+            state.paused_until = self._backend.now() + state.pause_s

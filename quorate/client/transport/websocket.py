@@ -1,0 +1,116 @@
+"""The client's end of one channel. The `websockets` library does the handshake and the framing, without any I/O.
+
+Invariant: after any exception other than the timeout of `receive_pushed`, the channel must be closed, because a part of
+a message may have been lost.
+"""
+
+import logging
+from collections.abc import Callable, Mapping
+
+import msgspec
+from websockets.client import ClientProtocol
+from websockets.exceptions import WebSocketException
+from websockets.frames import Frame, Opcode
+from websockets.protocol import State
+from websockets.uri import parse_uri
+
+from quorate.api.channel import OPEN, ChannelResponse, ChannelResult
+from quorate.client.transport.backend import ByteStream
+from quorate.connections.unix import find_socket_path
+
+MAX_MESSAGE_BYTES = 32 * 1024 * 1024
+"""Upper bound on a peer's message, far above the size of the response to the largest request."""
+
+_SILENT = logging.Logger("quorate.channel", logging.CRITICAL + 1)
+"""The library's debug log would show tokens and arguments, so it gets a logger that no configuration can reach."""
+_decode = msgspec.json.Decoder(ChannelResponse | ChannelResult).decode
+
+
+class Channel:
+    """A WebSocket to one peer, which one caller uses at a time. Its methods raise `OSError` if it is broken.
+
+    Attributes:
+        watched: The tasks whose results the peer has promised to push.
+        used_at: The time of the latest response, or None before the first.
+    """
+
+    def __init__(self, stream: ByteStream, endpoint: str, on_result: Callable[[str, bytes], None]) -> None:
+        self.watched: set[str] = set()
+        self.used_at: float | None = None
+        self._stream = stream
+        self._on_result = on_result
+        self._url = (
+            "ws://localhost" if find_socket_path(endpoint) else f"ws{endpoint.removeprefix('http')}"
+        ) + OPEN.path
+        self._fragments: list[bytes] = []
+        self._response: ChannelResponse | None = None
+
+    async def upgrade(self, headers: Mapping[str, str]) -> None:
+        """Perform the handshake. Raise `OSError` unless it succeeds."""
+        try:
+            protocol = self._protocol = ClientProtocol(parse_uri(self._url), max_size=MAX_MESSAGE_BYTES, logger=_SILENT)
+            request = protocol.connect()
+            request.headers.update(headers)
+            protocol.send_request(request)
+        except WebSocketException as error:
+            raise ConnectionError("the endpoint or the token is not valid for a WebSocket") from error
+        while protocol.state is State.CONNECTING:
+            await self._exchange()
+
+    async def request(self, message: bytes) -> ChannelResponse:
+        """Send an encoded request and return its response."""
+        self._protocol.send_text(message)
+        while (response := self._take_response()) is None:
+            await self._exchange()
+        return response
+
+    async def receive_pushed(self, task: str) -> None:
+        """Wait until the peer has ended its watch of a task."""
+        while task in self.watched:
+            await self._exchange()
+
+    def poll(self) -> None:
+        """Process what has already arrived, which shows whether the connection is still open."""
+        while data := self._stream.poll():
+            self._feed(data)
+        if self._protocol.state is not State.OPEN or self._response is not None:
+            raise ConnectionResetError("the peer closed the channel, or sent a response without a request")
+
+    def close(self) -> None:
+        self._stream.close()
+
+    def _take_response(self) -> ChannelResponse | None:
+        response, self._response = self._response, None
+        return response
+
+    async def _exchange(self) -> None:
+        self._feed(await self._stream.exchange(b"".join(self._protocol.data_to_send())))
+
+    def _feed(self, data: bytes) -> None:
+        protocol = self._protocol
+        protocol.receive_data(data)
+        for frame in protocol.events_received():
+            if isinstance(frame, Frame) and frame.opcode in (Opcode.TEXT, Opcode.BINARY, Opcode.CONT):
+                self._fragments.append(bytes(frame.data))
+                if frame.fin:
+                    message, self._fragments = b"".join(self._fragments), []
+                    self._on_message(message)
+        if protocol.handshake_exc is not None:
+            raise ConnectionError(f"the upgrade was refused: {protocol.handshake_exc}")
+        # A peer that stops sends its last response together with the close frame.
+        if protocol.state > State.OPEN and self._response is None:
+            raise ConnectionResetError("the peer closed the channel")
+
+    def _on_message(self, data: bytes) -> None:
+        try:
+            message = _decode(data)
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+            raise ConnectionError(f"invalid message on the channel: {error!s:.200}") from None
+        if isinstance(message, ChannelResponse):
+            self._response = message
+            if message.watching:
+                self.watched.add(message.watching)
+        elif message.id in self.watched:
+            self.watched.remove(message.id)
+            if message.task:
+                self._on_result(message.id, bytes(message.task))
