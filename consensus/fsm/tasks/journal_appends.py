@@ -6,6 +6,8 @@ Invariants:
 - Only new calls can be rejected for lack of space. Outcomes and cancellations are always recorded.
 """
 
+from functools import partial
+
 from msgspec.structs import replace
 
 from quorate.consensus.fsm.records.coordination import attempt_lease
@@ -93,7 +95,7 @@ def _append_with_side_effects(
     if stage.tasks:
         is_only_child = len(children) == len(stage.tasks) == 1 and not record.children
         staged.tasks = _plan_tasks(store, stage, repeated, is_only_child)
-        staged.tasks.may_rerun = record.may_rerun
+        staged.tasks.may_rerun, staged.tasks.on_created = record.may_rerun, partial(_link_child, task, calls)
         command = replace(command, records=name_receivers(command.records, staged.tasks.aliases))
     if command.signal is not None:
         _send_signal(store, task, command.signal)  # This is both the last check and the first change.
@@ -102,8 +104,6 @@ def _append_with_side_effects(
         _mark_ignored(store, child_task)
     record.children += [new.id for new in children]
     staged.apply(task)
-    for child in children:
-        _link_child(store, task, child, calls[child.id])
     _settle_calls(store, record, command, repeated)
 
 
@@ -128,17 +128,16 @@ def _restart_timeout(store: Store, task: Task, step_timeout_ms: int) -> None:
         store.timers.adjust(task, 1)
 
 
-def _link_child(store: Store, workflow: Task, new: NewTask, call: Called) -> None:
+def _link_child(workflow: Task, calls: dict[TaskId, Called], new: NewTask, child: Task) -> None:
     """Give a child the place of its workflow in the ready queue, whose priority may have changed during the attempt."""
-    child = store.tasks.records.get(new.id)
-    if child is None:
+    call = calls.get(child.id)
+    if call is None or call.kind != "task":
         return
-    with store.reorder(child):
-        runtime = runtime_of(child)
-        runtime.start_rank, runtime.inherits_priority = runtime_of(workflow).start_rank, new.inherits_priority
-        runtime.is_compensation, runtime.caller_reruns = call.compensates, runtime_of(workflow).reruns
-        if new.inherits_priority:
-            child.priority = effective_priority(workflow)
+    runtime = runtime_of(child)
+    runtime.start_rank, runtime.inherits_priority = runtime_of(workflow).start_rank, new.inherits_priority
+    runtime.is_compensation, runtime.caller_reruns = call.compensates, runtime_of(workflow).reruns
+    if new.inherits_priority:
+        child.priority = effective_priority(workflow)
 
 
 def _send_signal(store: Store, sender: Task, signal: OutgoingSignal) -> None:

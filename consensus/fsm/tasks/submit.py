@@ -13,7 +13,7 @@ Invariants:
 - Debouncing measures the age of the cluster, which a step of the wall clocks does not change.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 import msgspec
 from msgspec.structs import replace
@@ -97,6 +97,8 @@ class SubmissionPlan(msgspec.Struct):
     """The failed workflow that the new task runs again."""
     is_charged: bool = False
     """Whether the tasks were already charged to the rate limits of their namespaces, when they were staged."""
+    on_created: Callable[[NewTask, Task], None] | None = None
+    """Completes the record of each new task before it enters the indexes, such as the ready queue."""
 
 
 def submit(store: Store, command: Submit) -> Done:
@@ -333,16 +335,12 @@ def apply_submission(store: Store, plan: SubmissionPlan, lineage: Lineage | None
     first = store.now.seq + 1
     for submitted in plan.new.values():
         new = _with_declaration(store, submitted)
-        after = plan.after.get(new.id, ())
         old = repeated.get(new.id)
-        args = _redirect_results(plan, new) if plan.aliases else new.args
-        task = _repeat_record(store, old, new, args, after) if old else _new_record(store, new, args, after, lineage)
-        task.types_digest = plan.types_digest or task.types_digest
-        _link_to_earlier_tasks(store, task, plan.rerun_of)
+        task = _create_record(store, plan, new, old, lineage)
         failed_dependency = _begin(store, task, new.held and not old, "retried" if old else "submitted")
         if failed_dependency is not None:
             failing.append((task, failed_dependency))
-        elif after and not old:
+        elif task.after and not old:
             waiting.append(task)
     for replaced, new in plan.replacements.items():
         replace_submission(store, store.tasks.records[replaced], _with_declaration(store, new))
@@ -353,6 +351,18 @@ def apply_submission(store: Store, plan: SubmissionPlan, lineage: Lineage | None
     # Fail tasks last, because ending one can delete a tombstone that another new task needs.
     for task, failed_dependency in failing:
         _fail_immediately(store, task, failed_dependency)
+
+
+def _create_record(store: Store, plan: SubmissionPlan, new: NewTask, old: Task | None, lineage: Lineage | None) -> Task:
+    """Return the complete record of a new task, or of a call that a workflow makes again after `old`."""
+    after = plan.after.get(new.id, ())
+    args = _redirect_results(plan, new) if plan.aliases else new.args
+    task = _repeat_record(store, old, new, args, after) if old else _new_record(store, new, args, after, lineage)
+    task.types_digest = plan.types_digest or task.types_digest
+    _link_to_earlier_tasks(store, task, plan.rerun_of)
+    if plan.on_created is not None:
+        plan.on_created(new, task)
+    return task
 
 
 def _link_to_earlier_tasks(store: Store, task: Task, rerun_of: Task | None) -> None:

@@ -6,6 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from quorate.consensus.execution.planner import find_successors
+from quorate.consensus.fsm.records.sort_keys import effective_priority
 from quorate.consensus.fsm.store import journals
 from quorate.consensus.fsm.store.journals import CHUNK_BYTES
 from quorate.consensus.fsm.tasks.tombstones import TOMBSTONE_MS
@@ -22,6 +23,7 @@ from quorate.consensus.protocol.commands import (
     SendSignal,
     SetError,
     SetLimits,
+    SetPriority,
     SetResult,
     SetRollout,
     Submit,
@@ -689,6 +691,14 @@ def test_workflow_keeps_its_latest_group_size_until_it_suspends() -> None:
         log.suspend()
         log.signal()
         log.claim(1)
+
+
+def test_child_passes_the_current_priority_of_its_workflow_to_its_dependencies() -> None:
+    log = WorkflowHarness()
+    log.start()
+    log.done(SetPriority(ONE, 50))
+    log.call(1, new(2), new(3, after=(2,), inherits_priority=True))
+    assert [effective_priority(log.task(number)) for number in (2, 3)] == [50, 50]
 
 
 def test_workflow_that_has_read_its_signals_ends_without_decoding_its_journal(monkeypatch: pytest.MonkeyPatch) -> None:
