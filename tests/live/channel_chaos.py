@@ -13,12 +13,14 @@ from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import ExitStack, asynccontextmanager, contextmanager
 from functools import partial
 from pathlib import Path
+from unittest.mock import patch
 
 import msgspec
 
 from quorate.api.endpoint import RetrySafety
 from quorate.client.protocol.messages import ClientRequest, ClientResponse
 from quorate.client.protocol.settings import resolve_settings
+from quorate.client.transport import channels
 from quorate.client.transport.asyncio_backend import AsyncioBackend
 from quorate.client.transport.http import HttpTransport
 from quorate.connections import UnreachableError
@@ -116,7 +118,9 @@ async def connect(nginx: str, responses: Counter[str], direct: PeerHttpClient) -
 def run_chaos(settings: LiveRunSettings, nginx: str = "") -> tuple[LiveRunResult, Counter[str]]:
     """Return the result of a run, and the number of responses by transport. `nginx` is the program's path, if any."""
     responses = Counter[str]()
-    return run_interruptibly(run(settings, 3, None, print, partial(connect, nginx, responses))), responses
+    # Faults are so frequent here that the client would otherwise spend half of the run on HTTP.
+    with patch.multiple(channels, MIN_HTTP_RESPONSES=0, MIN_PAUSE_S=0.0):
+        return run_interruptibly(run(settings, 3, None, print, partial(connect, nginx, responses))), responses
 
 
 def main() -> int:
