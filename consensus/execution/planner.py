@@ -289,11 +289,13 @@ class Planner:
             return NO_POOLS
         inputs = (machine.index, claimable.check_count)
         if inputs != self._backlog_inputs:
-            unclaimed = Counter(claimable.counts)
+            unclaimed = dict(claimable.counts)
             if min(unclaimed.values()) <= len(self._claiming):
                 for task in filter(None, map(machine.tasks.get, self._claiming)):
-                    unclaimed.subtract(claimable.pools_of(task))
-            self._backlogged, self._backlog_inputs = frozenset(+unclaimed), inputs
+                    for pool in claimable.pools_of(task):
+                        unclaimed[pool] = unclaimed.get(pool, 0) - 1
+            self._backlogged = frozenset([pool for pool, count in unclaimed.items() if count > 0])
+            self._backlog_inputs = inputs
         return self._backlogged
 
     def has_backlog(self, machine: StateMachine, peer: PeerId, handler: str) -> bool:

@@ -76,6 +76,8 @@ def find_key_use(replica: Replica, namespace: str, key: str) -> KeyUse | None:
 def find_key_uses(replica: Replica, tasks: Sequence[NewTask]) -> dict[TaskId, KeyUse]:
     """Call `find_key_use` for each task that has a key, with one query for all of them."""
     names = {task.id: name_submission(task.namespace, task.key) for task in tasks if task.key}
+    if not names:
+        return {}
     records = replica.find_records(list(names.values()))
     find_pending = replica.machine.workflows.find_pending_start
     found: dict[TaskId, KeyUse] = {}

@@ -298,4 +298,4 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False, forbid_unknown_f
 
     @property
     def published_bytes(self) -> int:
-        return sum([len(name) + len(each.value) for name, each in (self.published or {}).items()])
+        return sum([len(name) + len(each.value) for name, each in self.published.items()]) if self.published else 0

@@ -57,11 +57,14 @@ def start_key(task: Task) -> int:
     Those with a near deadline go before the others, and the workflows that have not started go last.
     """
     key = order_key(task)
-    if not is_workflow_work(task):
-        return key
+    return key - rank_offset_of(task) if is_workflow_work(task) else key
+
+
+def rank_offset_of(task: Task) -> int:
+    """Return how far the `start_key` of a workflow or a child is below its `order_key`."""
     is_urgent = task.deadline_ms and priority_offset_of(task) > 0
     rank = 0 if is_urgent else task.start_rank or RANK_LIMIT
-    return key - (RANK_LIMIT - rank) * RANK_UNIT
+    return (RANK_LIMIT - rank) * RANK_UNIT
 
 
 def effective_priority(task: Task) -> int:

@@ -89,11 +89,14 @@ def assign_variants(store: Store, task: Task) -> None:
     if task.runtime is not None and pinned_version(store, task):
         task.runtime.version = version  # A workflow also keeps its feature flags, or its replay would diverge.
         return
-    covering = [rollout for rollout in store.rollouts.records.values() if _covers(rollout, task)]
-    names = sorted([rollout.name for rollout in covering if select_variant(rollout, task, task.peer) == rollout.new])
+    names = [
+        rollout.name
+        for rollout in store.rollouts.records.values()
+        if _covers(rollout, task) and select_variant(rollout, task, task.peer) == rollout.new
+    ]
     if task.runtime is not None or version or names:
         runtime = runtime_of(task)
-        runtime.version, runtime.rollouts = version, tuple(names)
+        runtime.version, runtime.rollouts = version, tuple(sorted(names))
 
 
 def override_version(store: Store, task: Task, version: str) -> None:

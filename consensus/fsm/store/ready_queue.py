@@ -25,6 +25,7 @@ from quorate.consensus.fsm.records.sort_keys import (
     is_workflow_work,
     order_key,
     priority_in,
+    rank_offset_of,
     start_key,
 )
 from quorate.consensus.fsm.records.sorted_index import Counts, SortedIndex
@@ -179,7 +180,7 @@ class ReadyQueue:
         sort_key = order_key(task)
         if task_class.by_wait is not None:
             task_class.by_wait.adjust(sort_key, change)
-            sort_key = start_key(task)
+            sort_key -= rank_offset_of(task)
         if change > 0:
             task_class.keys.add(sort_key)
             if not self._loading:
@@ -322,8 +323,10 @@ class ReadyQueue:
 
 def _class_key(task: Task) -> ClassKey:
     options = task.options
-    key: ClassKey = (task.namespace, task.queue, task.current_handler)
-    if options is not None:
+    if options is None:
+        key: ClassKey = (task.namespace, task.queue, task.handler)  # Only a task with options has a failure handler.
+    else:
+        key = (task.namespace, task.queue, task.current_handler)
         key += (tuple(sorted(options.requires.items())), options.where)
     if is_workflow_work(task):
         key += ("workflow",)

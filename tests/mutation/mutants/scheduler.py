@@ -77,7 +77,8 @@ def queue_woken_workflows_by_age(patch: Patcher) -> None:
 
 def start_new_workflows_first(patch: Patcher) -> None:
     """Order workflows and their children only by the time at which they became ready."""
-    patch.setattr(ready_queue, "start_key", sort_keys.order_key)
+    patch.setattr(sort_keys, "rank_offset_of", always(0))
+    patch.setattr(ready_queue, "rank_offset_of", always(0))
 
 
 def starve_plain_tasks(patch: Patcher) -> None:
