@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from quorate.cli import docs
 from quorate.netsim.live.network.ports import free_ports
 from quorate.platforms.launcher import ProcessLauncher
 from tests.polling import eventually
@@ -141,7 +142,7 @@ def test_installed_cli_shows_the_pages_that_messages_name(wheel: Path, installed
     packed = {name for name in zipfile.ZipFile(wheel).namelist() if name.startswith("quorate/docs/")}
     assert packed == {f"quorate/{path.relative_to(ROOT).as_posix()}" for path in (ROOT / "docs").rglob("*.md")}
     shown = run(installed / "bin" / "quorate", "docs", "operations/recovery", cwd=installed)
-    assert shown == (ROOT / "docs/operations/recovery.md").read_text("utf-8")
+    assert shown == docs.load_pages()["operations/recovery"]
 
 
 @pytest.mark.slow

@@ -1,10 +1,12 @@
 """Tests of `quorate docs`."""
 
+import re
+
 import pytest
 
 from quorate.cli import main
 from quorate.cli.common.errors import ExitCode
-from quorate.cli.docs import split_sections
+from quorate.cli.docs import GENERATED, PACKAGE, SUBSTITUTES, find_text, load_pages, rewrite_links, split_sections
 
 PAGE = """\
 # Title
@@ -42,10 +44,36 @@ def test_anchor_selects_one_section(capsys: pytest.CaptureFixture[str]) -> None:
     assert "\n## " not in output
 
 
+def test_directory_shows_its_index() -> None:
+    pages = load_pages()
+    assert find_text(pages, "guide") == find_text(pages, "guide/") == pages["guide/index"]
+
+
+def test_links_become_page_names() -> None:
+    text = "[a](retries.md#delays), [b](../celery.md), [c](https://example.org/c.md) and `notes.md`"
+    expected = "[a](guide/retries#delays), [b](celery), [c](https://example.org/c.md) and `notes.md`"
+    assert rewrite_links("guide/client", text) == expected
+
+
+def test_command_accepts_the_target_of_every_link_between_pages() -> None:
+    pages = load_pages()
+    targets = {target for text in pages.values() for target in re.findall(r"\]\(([\w./-]+)[#)]", text)}
+    assert "guide/retries" in targets
+    assert {target for target in targets if not target.endswith((".png", ".svg", ".yaml"))} <= {*pages, *SUBSTITUTES}
+
+
+def test_every_generated_page_has_a_substitute() -> None:
+    directory = PACKAGE.parent / "docs"
+    generated = [path for path in directory.rglob("*.md") if GENERATED.search(path.read_text("utf-8"))]
+    assert {path.relative_to(directory).with_suffix("").as_posix() for path in generated} == set(SUBSTITUTES)
+
+
 @pytest.mark.parametrize(
     ("address", "hint"),
     [
         ("operations/recover", "Did you mean operations/recovery?"),
+        ("reference/http", "/openapi.json"),
+        ("reference/python#quorate.Peer", "python -m pydoc quorate"),
         ("../README", "Run `quorate docs` to list the pages."),
         ("tutorial/quickstart#setup", "install-quorate"),
     ],
