@@ -23,6 +23,7 @@ from quorate.client.transactional.problems import (
     encode_problem,
     is_outage,
     is_transient,
+    is_unknown_handler,
     make_problem,
     plan_retry_ms,
     to_request_error,
@@ -246,6 +247,9 @@ def _log_failure(row: Row, error: RequestRejectedError, *, is_final: bool) -> No
     """Log a row's first failure and its rejection. The cluster's explanation is left out, as it may quote arguments."""
     subject = f"a signal to {row.target}" if row.target else f"a task of {row.handler}"
     reason = " in ".join(filter(None, [error.kind or f"HTTP {error.status}", error.field]))
+    if is_unknown_handler(error):
+        reason = "no peer has registered the handler, so add its module to the peers' `modules` and restart them"
+    reason += "; the backlog has the full error, see `quorate docs guide/transactions#monitoring`"
     if is_final:
         logger.error("The cluster rejected the transactional submission %s, %s: %s", row.id, subject, reason)
     elif not row.attempts and error.kind != "dependency_pending":

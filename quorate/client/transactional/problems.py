@@ -55,12 +55,16 @@ def is_transient(error: QuorateError) -> bool:
     return is_from_proxy or error.status in TRANSIENT_STATUSES or error.status == HTTPStatus.FORBIDDEN
 
 
+def is_unknown_handler(error: RequestRejectedError) -> bool:
+    return error.kind == "unknown_handler" or (error.kind == "bad_field" and error.field.endswith("handler"))
+
+
 def plan_retry_ms(row: Row, error: QuorateError, now_ms: int) -> int | None:
     """Return the time of the next attempt, or None if the rejection is final."""
     retry_at_ms = now_ms + min(FIRST_PAUSE_MS << min(row.attempts, 16), MAX_PAUSE_MS)
     if not isinstance(error, RequestRejectedError) or is_transient(error):
         return retry_at_ms
-    if error.kind == "unknown_handler" or (error.kind == "bad_field" and error.field.endswith("handler")):
+    if is_unknown_handler(error):
         return retry_at_ms  # No deploy of the peers is too slow for this.
     # The caller has validated the request, so the peers have another version, or lack something that it refers to.
     if error.status == HTTPStatus.BAD_REQUEST and now_ms < row.created_ms + DEPLOY_GRACE_MS:

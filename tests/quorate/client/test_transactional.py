@@ -174,6 +174,16 @@ def test_rejected_row_is_kept_and_blocks_only_its_dependents(
     assert dependent.result() == 2
 
 
+def test_warning_about_an_unknown_handler_says_what_to_do(app: Application, caplog: pytest.LogCaptureFixture) -> None:
+    app.submit({"handler": "orders.later"})
+    with caplog.at_level(logging.WARNING, "quorate"):
+        app.deliver()
+    assert "a task of orders.later, will be retried: no peer has registered the handler" in caplog.text
+    assert "quorate docs guide/transactions#monitoring" in caplog.text
+    (pending,) = app.backlog.list()
+    assert "orders.later" in pending.error
+
+
 @pytest.mark.parametrize("body", ["{", "[]", "{}", '{"key": "k", "delay": [1]}'])
 def test_damaged_row_is_rejected_and_blocks_no_others(cluster: Cluster, app: Application, body: str) -> None:
     before, damaged, after = (app.submit(confirm.request(order)) for order in range(3))
