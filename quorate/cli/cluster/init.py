@@ -71,7 +71,8 @@ Start a development cluster, then start a workflow from a second terminal:
   quorate dev shop
   quorate submit shop.checkout price=19.99 quantity=3 --wait
 
-Run the test with `pytest`, or start three peers with `quorate up cluster.yaml`."""
+To run the test, use `pip install pytest` and then `pytest`.
+To start three peers instead of the development cluster, use `quorate up cluster.yaml`."""
 
 
 @click.command(epilog=examples("init"))

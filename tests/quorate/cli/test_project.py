@@ -25,7 +25,9 @@ def test_init_writes_a_valid_project_and_prints_the_next_commands(capsys: pytest
     assert main(["init"]) == 0
     assert {path.name for path in Path().iterdir()} == {"shop.py", "cluster.yaml", "test_shop.py"}
     assert load("cluster.yaml").modules == ("shop",)
-    assert "quorate dev shop" in capsys.readouterr().out
+    output = capsys.readouterr().out
+    assert "quorate dev shop" in output
+    assert "pip install pytest" in output  # Quorate does not depend on pytest.
 
 
 @pytest.mark.parametrize("name", ["shop.py", "cluster.yaml", "test_shop.py"])
