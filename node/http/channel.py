@@ -4,6 +4,7 @@ A request takes the same path as one that arrives over HTTP, from authentication
 
 Invariants:
 - A channel has at most one request in progress, so a client that does not read its responses stops being served.
+- A request and its response are limited in size, and no flood of frames blocks the event loop.
 - Between requests, a channel holds no admission permit and counts as an idle connection, which can be evicted.
 - Only the IDs of watched tasks are buffered. Their number is limited, and the watches end with the channel.
 - A pushed task is one that the caller could have read with `consistency=final` at that moment.
@@ -44,6 +45,8 @@ from quorate.scheduling.model.task import Task, TaskId
 
 MAX_WATCHES: Final = 10_000
 """The number of unfinished tasks that one channel watches. A further watch ends the oldest one."""
+MAX_RESPONSE_BYTES: Final = 4 * 1024 * 1024
+"""The size limit of a response that HTTP would stream, but that a channel must buffer as one message."""
 MAX_PUSHED_ARGS_BYTES: Final = 1024
 """A pushed task omits larger arguments, which the client has sent itself and rarely needs again."""
 CLOSE_WAIT_S: Final = 0.1
@@ -59,8 +62,12 @@ log = structlog.get_logger(__name__)
 @route(api.OPEN)
 async def open_channel(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     """Accept the upgrade. The server serves the channel after it has released this request's permit."""
-    # aiohttp rejects a message that reaches its limit.
-    socket = web.WebSocketResponse(timeout=CLOSE_WAIT_S, compress=False, max_msg_size=api.MAX_REQUEST_BYTES + 1)
+    socket = web.WebSocketResponse(
+        timeout=CLOSE_WAIT_S,
+        compress=False,
+        autoping=False,  # aiohttp would answer all buffered pings without yielding to the event loop.
+        max_msg_size=api.MAX_REQUEST_BYTES + 1,  # aiohttp rejects a message that reaches its limit.
+    )
     if request.raw.body_exists or not socket.can_prepare(request.raw):
         detail = "expected a WebSocket handshake; a proxy must pass on the headers `Upgrade` and `Connection`"
         raise bad_request(detail, "Upgrade")
@@ -77,6 +84,10 @@ def decode_request(data: str | bytes) -> ChannelRequest:
         raise bad_request(f"invalid message: {error!s:.200}; {UPGRADE_ADVICE}") from None
     except RecursionError:
         raise invalid_field("body", "the value is nested too deeply") from None
+
+
+class ResponseTooLargeError(ConnectionError):
+    """Ends a channel without a response. The request may have been applied, and the client repeats it over HTTP."""
 
 
 class MessageRequest(HttpRequest):
@@ -97,12 +108,13 @@ class MessageRequest(HttpRequest):
 
     def set_content(self, message: ChannelRequest) -> None:
         """Take the headers and the body from a message. It can change neither the credentials nor the media type."""
-        for name, value in message.headers.items():
+        headers = CIMultiDict[str]()
+        for name, padded in message.headers.items():
+            value = headers[name] = padded.strip(" \t")  # An HTTP parser also removes this whitespace.
             if name == LINKS_HEADER or not (name in self._supported_headers or name in _GENERAL_HEADERS):
                 raise invalid_field("headers", f"this operation does not support {name[:64]!r} on a channel")
             if not value.isprintable():
                 raise invalid_field(name, "the value of the header contains a control character")
-        headers = CIMultiDict(message.headers)
         headers["Content-Type"], headers[LINKS_HEADER] = JSON, "link"
         for name in ("Host", "Authorization"):
             if name in self.raw.headers:
@@ -128,6 +140,8 @@ class MessageRequest(HttpRequest):
         return self
 
     async def write(self, data: bytes, /) -> None:
+        if len(self.streamed) + len(data) > MAX_RESPONSE_BYTES:
+            raise ResponseTooLargeError
         self.streamed += data
 
     async def write_eof(self) -> None:
@@ -140,7 +154,8 @@ Answer = Callable[[BaseRequest, str | bytes], Awaitable[tuple[ChannelResponse, s
 
 def build_response(response: web.StreamResponse, streamed: bytes | bytearray = b"") -> ChannelResponse:
     """Convert the response of a handler to a message."""
-    headers = {str(name): value for name, value in response.headers.items()}
+    # The names in a message are case-sensitive, and a proxy between shards may have changed their case.
+    headers = {name.title(): value for name, value in response.headers.items()}
     body = cast(bytes, response.body) if isinstance(response, web.Response) else bytes(streamed)
     is_json = response.headers.get("Content-Type", "").endswith("json")  # A proxy between shards can send a web page.
     return ChannelResponse(response.status, headers, msgspec.Raw(body) if body and is_json else ABSENT)
@@ -165,17 +180,21 @@ class Channel:
 
     async def serve(self) -> None:
         """Serve the channel until the client closes it, it has been idle for too long, or the server stops."""
-        pusher = asyncio.create_task(self._push_results())
+        pusher, code = asyncio.create_task(self._push_results()), WSCloseCode.GOING_AWAY
         try:
-            with self._service.waiters.on_stop(self._wakeup.expire), suppress(ConnectionError):
+            with self._service.waiters.on_stop(self._wakeup.expire):
                 await self._answer_requests()
+        except ResponseTooLargeError:
+            code = WSCloseCode.MESSAGE_TOO_BIG
+        except ConnectionError:
+            pass
         finally:
             pusher.cancel()
             for cancel in self._watches.values():
                 cancel()
             self._service.channel_watches -= len(self._watches) + len(self._ended)
             self._watches.clear()
-        await self._socket.close(code=WSCloseCode.GOING_AWAY, drain=False)
+        await self._socket.close(code=code, drain=False)
 
     async def _answer_requests(self) -> None:
         connection, idle_s = self._connection, self._service.settings.limits.idle_s
@@ -186,6 +205,11 @@ class Channel:
                 message = await self._socket.receive(idle_s)
             except TimeoutError:
                 return
+            if message.type in (WSMsgType.PING, WSMsgType.PONG):
+                if message.type is WSMsgType.PING:
+                    await self._socket.pong(message.data)
+                await asyncio.sleep(0)
+                continue
             if message.type not in (WSMsgType.TEXT, WSMsgType.BINARY):
                 return
             self._is_idle = False

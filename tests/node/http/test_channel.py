@@ -9,6 +9,7 @@ from typing import Any
 
 import aiohttp
 import pytest
+from aiohttp import web
 from structlog.testing import capture_logs
 
 from quorate import AsyncClient, Client
@@ -24,6 +25,7 @@ from tests.polling import wait_until
 
 NOOP = {"handler": "builtin.noop"}
 TOKEN = {"Authorization": "Bearer secret"}
+EMPTY_TEXT, PING, PONG = (bytes([0x80 | opcode, 0x80, 0, 0, 0, 0]) for opcode in (1, 9, 10))
 Connect = Callable[..., Awaitable[RawChannel]]
 
 
@@ -62,6 +64,7 @@ async def submit_watched(client: RawChannel, **fields: object) -> TaskId:
     ("body", "headers"),
     [
         (NOOP, {"Idempotency-Key": "k"}),
+        (NOOP, {"Idempotency-Key": " k\t"}),
         ({"tasks": [NOOP | {"key": "a"}, NOOP | {"key": "b"}]}, {}),
         (NOOP | {"priority": "high"}, {}),
         (NOOP | {"key": "k", "args": ["x" * 3_000]}, {}),
@@ -77,6 +80,11 @@ async def test_submission_has_the_same_response_and_metrics_as_over_http(
     response = await (await connect(site)).request("POST", "/v1/tasks", body, headers=headers)
     assert (response["status"], response["body"]) == await site.post("/v1/tasks", body, **headers)
     assert count(site, "submit", response["status"]) == 2
+
+
+def test_header_names_from_another_shard_get_their_documented_case() -> None:
+    response = channel.build_response(web.Response(headers={"quorate-shard": "north"}))
+    assert response.headers == {"Quorate-Shard": "north"}
 
 
 async def test_signal_is_audited_and_submission_continues_its_trace(site: Site, connect: Connect) -> None:
@@ -231,6 +239,47 @@ async def test_client_that_never_reads_is_disconnected(open_site: OpenSite, conn
     await wait_until(lambda: count_watches(site) == (0, 0))
     assert count(site, "get", 200) < 1_000
     assert site.server._service.admission.requests == 0
+
+
+async def test_oversized_response_closes_the_channel_and_is_streamed_over_http(site: Site, connect: Connect) -> None:
+    client, batch = await connect(site), {"tasks": [NOOP | {"key": str(n)} for n in range(100)]}
+    for task in (await client.request("POST", "/v1/tasks", batch))["body"]["tasks"]:
+        site.peer.succeed(task["id"], json.dumps("x" * 60_000).encode())
+    await client.socket.send_json({"method": "POST", "target": "/v1/tasks", "body": batch})
+    assert (await client.socket.receive()).data == aiohttp.WSCloseCode.MESSAGE_TOO_BIG
+    status, body = await site.post("/v1/tasks", batch)
+    assert (status, len(body["tasks"]), site.server._service.admission.requests) == (201, 100, 0)
+
+
+def find_connection(site: Site) -> Any:
+    (connection,) = site.server._server.connections
+    return connection
+
+
+@pytest.mark.parametrize("frame", [EMPTY_TEXT, PING, PONG], ids=["text", "ping", "pong"])
+async def test_flood_of_empty_frames_does_not_block_the_event_loop(site: Site, connect: Connect, frame: bytes) -> None:
+    client, turns = await connect(site), 0
+    message = json.dumps({"method": "POST", "target": "/v1/tasks", "body": NOOP}).encode()
+    find_connection(site).data_received(frame * 200 + bytes([0x81, 0x80 | len(message), 0, 0, 0, 0]) + message)
+    while not site.peer.submitted:
+        turns += 1
+        await asyncio.sleep(0)
+    assert turns >= 200
+    assert not await client.is_closed()
+
+
+@pytest.mark.parametrize("frame", [EMPTY_TEXT, PING], ids=["text", "ping"])
+async def test_flood_of_empty_frames_behind_a_request_is_not_buffered(
+    site: Site, connect: Connect, frame: bytes
+) -> None:
+    client = await connect(site)
+    await client.socket.send_json({"method": "GET", "target": f"/v1/tasks/{site.peer.put()}?wait=60"})
+    await wait_until(lambda: site.peer.reactor.waiters.waiting == 1)
+    connection = find_connection(site)
+    connection.data_received(frame * 40_000)
+    is_reading = connection.transport.is_reading()
+    connection.abort()
+    assert not is_reading
 
 
 async def test_shutdown_closes_idle_channels_and_answers_waiting_ones(site: Site, connect: Connect) -> None:
