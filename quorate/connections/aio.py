@@ -233,7 +233,7 @@ class AsyncStream(asyncio.Protocol):
                     await self._loop.create_unix_connection(lambda: self, sock=unix.connect(path))
                 else:
                     url = urlsplit(endpoint)
-                    context, default_port = (tls, 443) if url.scheme == "https" else (None, 80)
+                    context, default_port = (tls or True, 443) if url.scheme == "https" else (None, 80)
                     host, port = url.hostname or "", url.port or default_port
                     await self._loop.create_connection(lambda: self, host, port, ssl=context)
         except BaseException as error:

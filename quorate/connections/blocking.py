@@ -169,14 +169,15 @@ class SocketStream(Exchange):
 
     def exchange(self, data: bytes) -> bytes:
         """Send `data`, and wait until some bytes have arrived. Raise `OSError` if the connection is closed."""
-        connected = self._require_socket()
+        connected, unsent = self._require_socket(), memoryview(data)
+        try:
+            while unsent:  # With TLS, `sendall` would allow the whole timeout for each record.
+                connected.settimeout(self._remaining_s())
+                unsent = unsent[connected.send(unsent) :]
+        except TimeoutError:
+            self.interrupt()  # Only a part of the data may have been sent.
+            raise
         connected.settimeout(self._remaining_s())
-        if data:
-            try:
-                connected.sendall(data)
-            except TimeoutError:
-                self.interrupt()  # Only a part of the data may have been sent.
-                raise
         return self._receive(connected)
 
     def poll(self) -> bytes:

@@ -114,6 +114,8 @@ class _Task:
 
     def __init__(self) -> None:
         self.deadline = math.inf
+        self.expired: _Timeout | None = None
+        """The `timeout` block that another task has ended early, until the coroutine has left it."""
         self.is_started = False
         self.is_nested = False
         """Whether the task has interrupted another one, whose thread therefore holds the backend's lock."""
@@ -370,6 +372,7 @@ class BlockingBackend(Backend):
     def expire(self, timeout: "_Timeout") -> None:
         task = timeout._task
         task.deadline = timeout._deadline = min(task.deadline, self.now())
+        task.expired = timeout
         task.wake()
         if task.exchange is not None:
             task.exchange.interrupt()
@@ -509,6 +512,10 @@ class _Timeout:
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        if self._task.expired is self:
+            self._task.expired = None
+        elif self._task.expired is not None:  # An enclosing block has expired since this one was entered.
+            self._outer = self._task.expired._deadline
         self._task.deadline = self._outer
         if kind is _Expired and self._deadline < self._outer:
             raise TimeoutError from None

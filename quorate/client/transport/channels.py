@@ -7,8 +7,11 @@ Invariants:
 - Every request can also use HTTP. It does so whenever no channel is available, and after a channel has failed.
 - A channel is opened only to an endpoint that has been answering over HTTP, so a short-lived client opens none.
 - A request is sent at most once, and never on a channel that is known to be closed.
+- A channel that cannot be opened fails no request, and uses at most half of the request's time.
 - If new channels to an endpoint do not work, as with a proxy that refuses the upgrade, they are tried ever less often.
+- A channel is replaced as often as the HTTP connections are, so that both follow changes of DNS and load balancers.
 - A pushed result is only a shortcut. If it is missing, the caller requests the task.
+- A silent channel delays only one caller that waits for a pushed result.
 """
 
 from collections import OrderedDict, defaultdict
@@ -23,7 +26,7 @@ from quorate.api.channel import ABSENT, MAX_REQUEST_BYTES, ChannelRequest
 from quorate.api.tasks import SUBMIT
 from quorate.client.protocol.messages import ClientRequest, ClientResponse
 from quorate.client.transport.backend import Backend
-from quorate.connections import CONNECT_S, IDLE_CONNECTION_S, UnreachableError
+from quorate.connections import CONNECT_S, IDLE_CONNECTION_S
 from quorate.platforms import LAZY_IMPORT_LOCK
 
 if TYPE_CHECKING:
@@ -62,6 +65,14 @@ class _EndpointState:
     pause_s: float = 0.0
     paused_until: float = float("-inf")
 
+    def take(self, channel: "Channel") -> bool:
+        """Remove an idle channel. Return False if a signal handler has used it and closed it since it was chosen."""
+        try:
+            self.idle.remove(channel)
+        except ValueError:
+            return False
+        return True
+
 
 class ChannelPool:
     """The channels of one client, and the results that have arrived on them. Not thread-safe."""
@@ -76,11 +87,14 @@ class ChannelPool:
     def on_http_success(self, endpoint: str) -> None:
         self._endpoints[endpoint].http_responses += 1
 
-    async def send(self, endpoint: str, request: ClientRequest, headers: dict[str, str]) -> ClientResponse | None:
+    async def send(
+        self, endpoint: str, request: ClientRequest, headers: dict[str, str], timeout_s: float
+    ) -> ClientResponse | None:
         """Send a request once and return its response. Return None if it was not sent and must use HTTP.
 
+        The caller enforces `timeout_s`, which is the time that it allows for this attempt.
+
         Raises:
-            UnreachableError: The request was not sent.
             OSError: The request may have been sent, but no response arrived.
         """
         state = self._endpoints[endpoint]
@@ -94,16 +108,18 @@ class ChannelPool:
         state.busy += 1
         channel = None
         try:
-            channel = self._take_idle(state) or await self._open(endpoint, state)
+            channel = self._take_idle(state) or await self._open(endpoint, state, timeout_s - request.wait_s)
             if channel is None:
                 return None
             response = await channel.request(message)
         except BaseException:
-            self._on_failure(state, channel)
+            if channel is not None:
+                channel.close()
+                self._on_failure(state, is_new=not channel.has_responded)
             raise
         finally:
             state.busy -= 1
-        channel.used_at, state.pause_s = self._backend.now(), 0.0
+        state.pause_s = 0.0
         state.idle.append(channel)
         return ClientResponse(response.status, response.headers, bytes(response.body), endpoint)
 
@@ -119,13 +135,17 @@ class ChannelPool:
         return result
 
     async def _receive_pushed(self, state: _EndpointState, channel: "Channel", task: str) -> None:
-        state.idle.remove(channel)
+        if not state.take(channel):
+            return
         state.busy += 1
         try:
             channel.poll()
-            with suppress(TimeoutError):
-                async with self._backend.timeout(PUSH_WAIT_S):
-                    await channel.receive_pushed(task)
+            if not channel.is_silent:
+                try:
+                    async with self._backend.timeout(PUSH_WAIT_S):
+                        await channel.receive_pushed(task)
+                except TimeoutError:
+                    channel.is_silent = True
         except BaseException as error:
             channel.close()
             if not isinstance(error, OSError):
@@ -157,22 +177,25 @@ class ChannelPool:
         return None
 
     def _has_expired(self, channel: "Channel") -> bool:
-        return channel.used_at is not None and self._backend.now() >= channel.used_at + IDLE_CONNECTION_S
+        return self._backend.now() >= channel.expires_at
 
-    async def _open(self, endpoint: str, state: _EndpointState) -> "Channel | None":
+    async def _open(self, endpoint: str, state: _EndpointState, timeout_s: float) -> "Channel | None":
         if state.is_opening or state.busy > MAX_CHANNELS or self._backend.now() < state.paused_until:
             return None
         self._close_expired()
         state.is_opening, channel = True, None
         try:
             channel_class = await self._backend.call(_import_channel_class)
-            channel = channel_class(await self._backend.connect(endpoint), endpoint, self._store_result)
-            async with self._backend.timeout(CONNECT_S):
+            async with self._backend.timeout(min(CONNECT_S, timeout_s / 2)):
+                stream = await self._backend.connect(endpoint)
+                channel = channel_class(stream, endpoint, self._backend.now() + IDLE_CONNECTION_S, self._store_result)
                 await channel.upgrade(self._credentials)
         except BaseException as error:
             if channel is not None:
-                self._on_failure(state, channel)
-            if isinstance(error, UnreachableError) or not isinstance(error, OSError):
+                channel.close()
+            self._on_failure(state, is_new=True)
+            # The import can fail during interpreter shutdown, or after a deployment has replaced the environment.
+            if not isinstance(error, OSError | ImportError):
                 raise
             return None
         finally:
@@ -183,17 +206,14 @@ class ChannelPool:
         """Close the old channels of all endpoints, because the client may have moved to another peer."""
         for state in list(self._endpoints.values()):
             for channel in list(filter(self._has_expired, state.idle)):
-                state.idle.remove(channel)
-                channel.close()
+                if state.take(channel):
+                    channel.close()
 
-    def _on_failure(self, state: _EndpointState, channel: "Channel | None") -> None:
+    def _on_failure(self, state: _EndpointState, *, is_new: bool) -> None:
         """Return to HTTP. The endpoint's other channels have probably failed too, and each could cost a timeout."""
         idle, state.idle, state.http_responses = state.idle, [], 0
         for other in idle:
             other.close()
-        if channel is None:
-            return
-        channel.close()
-        if channel.used_at is None:
+        if is_new:
             state.pause_s = min(max(MIN_PAUSE_S, 2 * state.pause_s), MAX_PAUSE_S)
             state.paused_until = self._backend.now() + state.pause_s

@@ -232,6 +232,7 @@ class HttpTransport:
             try:
                 result = await attempt()
             except OSError as error:
+                request = request._replace(fits_channel=False)  # Another channel could fail for the same reason.
                 if isinstance(error, UnreachableError):
                     failover.on_unreachable(endpoint, str(error), now())
                 else:
@@ -280,7 +281,7 @@ class HttpTransport:
                     detector.waits[wait] = endpoint, pool
                     if detector.task is None:
                         detector.start()
-                if fits_channel and (response := await self.channels.send(endpoint, request, headers)) is not None:
+                if fits_channel and (response := await self.channels.send(endpoint, request, headers, timeout_s)):
                     return response
                 response = await self._send_http(endpoint, request, headers, is_streamed)
                 if fits_channel and response.is_success:

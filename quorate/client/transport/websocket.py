@@ -31,12 +31,17 @@ class Channel:
 
     Attributes:
         watched: The tasks whose results the peer has promised to push.
-        used_at: The time of the latest response, or None before the first.
+        expires_at: The time from which the channel must carry no further request.
+        has_responded: Whether a response has arrived.
+        is_silent: Whether a caller has waited in vain for a pushed result, and no message has arrived since.
     """
 
-    def __init__(self, stream: ByteStream, endpoint: str, on_result: Callable[[str, bytes], None]) -> None:
+    def __init__(
+        self, stream: ByteStream, endpoint: str, expires_at: float, on_result: Callable[[str, bytes], None]
+    ) -> None:
         self.watched: set[str] = set()
-        self.used_at: float | None = None
+        self.expires_at = expires_at
+        self.has_responded = self.is_silent = self._has_pong = False
         self._stream = stream
         self._on_result = on_result
         self._url = (
@@ -46,7 +51,7 @@ class Channel:
         self._response: ChannelResponse | None = None
 
     async def upgrade(self, headers: Mapping[str, str]) -> None:
-        """Perform the handshake. Raise `OSError` unless it succeeds."""
+        """Perform the handshake and check that frames get through. Raise `OSError` unless both succeed."""
         try:
             protocol = self._protocol = ClientProtocol(parse_uri(self._url), max_size=MAX_MESSAGE_BYTES, logger=_SILENT)
             request = protocol.connect()
@@ -55,6 +60,10 @@ class Channel:
         except WebSocketException as error:
             raise ConnectionError("the endpoint or the token is not valid for a WebSocket") from error
         while protocol.state is State.CONNECTING:
+            await self._exchange()
+        # A proxy can accept the upgrade and then stall. A request would then have an unknown outcome.
+        protocol.send_ping(b"")
+        while not self._has_pong:
             await self._exchange()
 
     async def request(self, message: bytes) -> ChannelResponse:
@@ -90,7 +99,11 @@ class Channel:
         protocol = self._protocol
         protocol.receive_data(data)
         for frame in protocol.events_received():
-            if isinstance(frame, Frame) and frame.opcode in (Opcode.TEXT, Opcode.BINARY, Opcode.CONT):
+            if not isinstance(frame, Frame):
+                continue
+            if frame.opcode is Opcode.PONG:
+                self._has_pong = True
+            elif frame.opcode in (Opcode.TEXT, Opcode.BINARY, Opcode.CONT):
                 self._fragments.append(bytes(frame.data))
                 if frame.fin:
                     message, self._fragments = b"".join(self._fragments), []
@@ -106,8 +119,9 @@ class Channel:
             message = _decode(data)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
             raise ConnectionError(f"invalid message on the channel: {error!s:.200}") from None
+        self.is_silent = False
         if isinstance(message, ChannelResponse):
-            self._response = message
+            self._response, self.has_responded = message, True
             if message.watching:
                 self.watched.add(message.watching)
         elif message.id in self.watched:

@@ -4,13 +4,22 @@ import asyncio
 import logging
 import signal
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext, suppress
+from unittest.mock import AsyncMock, Mock
 
 import pytest
+from aiohttp import web
 
 import quorate
 from quorate import AsyncClient, Client
-from quorate.client.transport import channels
+from quorate.client.core import ClientCore
+from quorate.client.transport import channels, websocket
+from quorate.client.transport.asyncio_backend import AsyncioBackend
+from quorate.client.transport.blocking_backend import BlockingBackend
+from quorate.connections import IDLE_CONNECTION_S, UnreachableError
+from quorate.connections.blocking import SocketStream
 from tests.polling import eventually
 from tests.quorate.fake_cluster import FakeCluster, FakePeer
 
@@ -99,6 +108,139 @@ def test_silent_channel_is_abandoned(client: Client, peer: FakePeer, monkeypatch
     peer.script.append("freeze")
     assert client.submit("builtin.echo", 1).result() == [1]
     assert not client._core.transport.channels._endpoints[peer.url].idle
+
+
+@pytest.fixture(params=["connection", "handshake", "frames", "library"])
+def broken_channels(request: pytest.FixtureRequest, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> Mock:
+    """Make channels fail at one stage while HTTP works. Return a mock that counts the attempts."""
+
+    async def stall(raw: web.BaseRequest, _peer: FakePeer) -> None:
+        if request.param == "frames":
+            await web.WebSocketResponse().prepare(raw)
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(channels, "MIN_PAUSE_S", 300.0)
+    monkeypatch.setattr(channels, "CONNECT_S", 0.1)
+    monkeypatch.setattr(cluster, "_serve_channel", stall)
+    if request.param == "connection":
+        for backend in (AsyncioBackend, BlockingBackend):
+            monkeypatch.setattr(backend, "connect", AsyncMock(side_effect=UnreachableError("no route to host")))
+    attempts = Mock(side_effect=ImportError if request.param == "library" else channels._import_channel_class)
+    monkeypatch.setattr(channels, "_import_channel_class", attempts)
+    return attempts
+
+
+async def test_channel_that_cannot_be_opened_fails_no_attempt(
+    cluster: FakeCluster, peer: FakePeer, broken_channels: Mock
+) -> None:
+    endpoints = [each.url for each in cluster.peers]
+    with Client(endpoints) as blocking:
+        async with AsyncClient(endpoints) as client:
+            for _ in range(8):
+                blocking.submit("builtin.noop")
+                await client.submit("builtin.noop")
+    assert (peer.transports(), broken_channels.call_count) == (["http"] * 16, 2)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("broken_channels", ["handshake"], indirect=True)
+@pytest.mark.usefixtures("broken_channels")
+def test_stalled_upgrade_leaves_time_for_http(peer: FakePeer, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(channels, "CONNECT_S", 60.0)
+    with Client(peer.url, timeout=3.0) as client:
+        for _ in range(3):
+            client.submit("builtin.noop")
+    assert peer.upgrades == 1
+
+
+def test_retry_uses_http_even_if_a_channel_is_available(
+    cluster: FakeCluster, peer: FakePeer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(channels, "MIN_HTTP_RESPONSES", 0)  # Concurrent calls have the same effect.
+    with Client(peer.url) as client:
+        warm_up(client)
+        peer.script.append("drop-after")
+        client.submit("builtin.noop")
+    assert (peer.transports(), len(cluster.tasks)) == (["channel", "channel", "http"], 2)
+
+
+def test_silent_channel_delays_only_one_result(client: Client, peer: FakePeer, monkeypatch: pytest.MonkeyPatch) -> None:
+    warm_up(client)
+    monkeypatch.setattr(channels, "PUSH_WAIT_S", 0.01)
+    first, second = client.submit("builtin.sleep"), client.submit("builtin.sleep")
+    # The client may have moved to another peer, so that no request reveals the failure of this channel.
+    assert client._runner.run(lambda core: core.transport.channels.take_result(first.id)) is None
+    monkeypatch.setattr(websocket.Channel, "receive_pushed", wait := AsyncMock())
+    assert client._runner.run(lambda core: core.transport.channels.take_result(second.id)) is None
+    assert wait.call_count == 0
+    third = client.submit("builtin.sleep")
+    assert client._runner.run(lambda core: core.transport.channels.take_result(third.id)) is None
+    assert (wait.call_count, peer.upgrades) == (1, 1)
+
+
+def test_busy_channel_is_replaced_so_that_it_follows_dns_and_load_balancers(
+    client: Client, peer: FakePeer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    warm_up(client)
+    for step in (1, 2):
+        ahead_s = step * 0.6 * IDLE_CONNECTION_S
+        clock = Mock(wraps=client._core.backend, now=lambda ahead_s=ahead_s: time.monotonic() + ahead_s)
+        monkeypatch.setattr(client._core.transport.channels, "_backend", clock)
+        assert client.run("builtin.echo", step) == [step]
+        assert (peer.transports()[-1], peer.upgrades) == ("channel", step)
+
+
+async def test_stream_to_a_discovered_https_endpoint_uses_tls(peer: FakePeer) -> None:
+    async with AsyncClient(peer.url) as client:
+        with pytest.raises(UnreachableError):  # The peer does not speak TLS.
+            await client._core.backend.connect(peer.url.replace("http:", "https:"))
+
+
+def test_slow_write_counts_against_the_deadline_of_the_read() -> None:
+    def send(_data: object) -> int:
+        stream.deadline -= 20.0
+        return 1
+
+    stream, connected = SocketStream(), Mock(send=send, sendall=send)
+    stream._socket, stream.deadline = connected, time.monotonic() + 60.0
+    stream.exchange(b"ab")
+    assert connected.settimeout.call_args.args[0] <= 20.0
+
+
+def test_expired_timeout_is_not_swallowed_by_an_inner_one(client: Client) -> None:
+    async def wait(core: ClientCore) -> None:
+        async with core.backend.timeout(60.0) as outer:
+            with suppress(TimeoutError):
+                async with core.backend.timeout(30.0):
+                    core.backend.expire(outer)
+                    await core.backend.sleep(10.0)
+
+    with pytest.raises(TimeoutError):
+        client._runner.run(wait)
+
+
+@pytest.mark.parametrize("stage", ["write", "read"])
+@pytest.mark.parametrize("is_interrupted", [False, True])
+def test_signal_handler_in_the_middle_of_a_message_crosses_no_responses(
+    client: Client, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch, stage: str, is_interrupted: bool
+) -> None:
+    def exchange(stream: SocketStream, data: bytes) -> bytes:
+        monkeypatch.setattr(SocketStream, "exchange", original)
+        received = original(stream, data) if stage == "read" else b""
+        if stage == "write":
+            stream._require_socket().sendall(data[:20])
+        assert client.run("builtin.echo", "handler") == ["handler"]
+        if is_interrupted:
+            raise KeyboardInterrupt
+        return received or original(stream, data[20:])
+
+    warm_up(client)
+    original = SocketStream.exchange
+    monkeypatch.setattr(SocketStream, "exchange", exchange)
+    with pytest.raises(KeyboardInterrupt) if is_interrupted else nullcontext():
+        assert client.run("builtin.echo", "outer") == ["outer"]
+    warm_up(client)
+    assert len(cluster.tasks) == (7 if is_interrupted and stage == "write" else 8)
 
 
 def test_large_request_uses_http_and_a_waiting_call_delays_no_other(
