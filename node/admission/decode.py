@@ -118,7 +118,8 @@ _ERROR_LOCATION: Final = re.compile(r"^(?P<detail>.*?)(?: - at (?:`key` in )?`\$
 def _validation_problem(message: str, request_type: type[msgspec.Struct]) -> ProblemError:
     found = _ERROR_LOCATION.match(message)
     assert found is not None  # Every part of the pattern is optional.
-    detail, path = found["detail"], (found["path"] or "").removeprefix(".")
+    # The name of an unknown field can imitate a location, and some of the patterns below take quadratic time.
+    detail, path = found["detail"], (found["path"] or "").removeprefix(".")[:1000]
     prefix = f"{path}." if path else ""
     if unknown := re.fullmatch(r"Object contains unknown field `(.*)`", detail, re.DOTALL):
         name = unknown[1][:100]

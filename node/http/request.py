@@ -38,7 +38,8 @@ MIN_BODY_BYTES_PER_S: Final = 10_000
 _KEY: Final = re.compile(r"^[\x21-\x7e](?:[\x20-\x7e]{0,198}[\x21-\x7e])?" + PATTERN_END)
 _QUOTED: Final = re.compile(r'^"((?:[^"\\]|\\["\\])*)"$')
 _TRACE: Final = re.compile(TRACEPARENT_PATTERN + PATTERN_END)
-_WAIT: Final = re.compile(r'^wait\s*=\s*"?([^";]*)"?\s*(?:;.*)?$', re.IGNORECASE)
+# The quantifiers are possessive, because backtracking over a run of spaces would take cubic time.
+_WAIT: Final = re.compile(r'^wait\s*=\s*+"?([^";]*+)"?\s*+(?:;.*)?$', re.IGNORECASE)
 
 
 class BodyWriter(Protocol):

@@ -315,6 +315,16 @@ async def test_error_for_invalid_query_parameter_includes_its_name(site: Site, p
     assert (status, data.get("field", "")) == (400, field)
 
 
+async def test_malformed_preference_does_not_stall_the_peer(site: Site) -> None:
+    assert (await site.post("/v1/tasks", {"handler": "shop.ship"}, Prefer="wait=" + " " * 8_000 + '"""'))[0] == 201
+
+
+async def test_field_name_that_imitates_an_error_location_does_not_stall_the_peer(site: Site) -> None:
+    status, problem = await site.post("/v1/tasks", {"handler": "shop.ship", " - at `$" + "[" * 500_000: 1})
+    assert status == 400
+    assert len(problem["field"]) <= 1_000
+
+
 async def test_invalid_last_event_id_is_rejected(site: Site) -> None:
     status, data = await site.get("/v1/events", Last_Event_ID="last")
     assert (status, data["field"]) == (400, "Last-Event-ID")
