@@ -31,13 +31,13 @@ from quorate.api.tasks import LINKS_HEADER, SUBMIT
 from quorate.consensus.protocol.ports import NoDescriptorError
 from quorate.node.admission.errors import UPGRADE_ADVICE, bad_request, invalid_field
 from quorate.node.history.database import CorruptHistoryError
-from quorate.node.http.connection import HttpConnection
+from quorate.node.http.connection import HttpConnection, head_too_large
 from quorate.node.http.gateway import Wakeup
 from quorate.node.http.request import BodyWriter, HttpRequest, body_too_large
 from quorate.node.http.route import route
 from quorate.node.http.serialization import OMITTED, encode
 from quorate.node.http.service import HttpService
-from quorate.node.http.settings import HttpSettings
+from quorate.node.http.settings import HttpLimits, HttpSettings
 from quorate.node.http.task_info import render_task
 from quorate.node.http.tasks.get import is_final_success
 from quorate.node.security.authorization import identify
@@ -68,7 +68,10 @@ async def open_channel(service: HttpService, request: HttpRequest) -> web.Stream
         autoping=False,  # aiohttp would answer all buffered pings without yielding to the event loop.
         max_msg_size=api.MAX_REQUEST_BYTES + 1,  # aiohttp rejects a message that reaches its limit.
     )
-    if request.raw.body_exists or not socket.can_prepare(request.raw):
+    if "Sec-WebSocket-Protocol" in request.headers:  # aiohttp would log the value and ignore it.
+        raise invalid_field("Sec-WebSocket-Protocol", "a channel has no subprotocols; remove this header")
+    is_key_ascii = request.headers.get("Sec-WebSocket-Key", "").isascii()  # aiohttp raises `ValueError` otherwise.
+    if request.raw.body_exists or not is_key_ascii or not socket.can_prepare(request.raw):
         detail = "expected a WebSocket handshake; a proxy must pass on the headers `Upgrade` and `Connection`"
         raise bad_request(detail, "Upgrade")
     socket.headers.update(service.responses.common_headers)
@@ -76,14 +79,17 @@ async def open_channel(service: HttpService, request: HttpRequest) -> web.Stream
     return socket
 
 
-def decode_request(data: str | bytes) -> ChannelRequest:
-    """Decode a client's message, or raise `ProblemError` (400)."""
+def decode_request(data: str | bytes, limits: HttpLimits) -> ChannelRequest:
+    """Decode a client's message, or raise `ProblemError` (400 or 431)."""
     try:
-        return _decode_request(data)
+        message = _decode_request(data)
     except (msgspec.DecodeError, UnicodeError) as error:
         raise bad_request(f"invalid message: {error!s:.200}; {UPGRADE_ADVICE}") from None
     except RecursionError:
         raise invalid_field("body", "the value is nested too deeply") from None
+    if max(map(len, (message.target, *message.headers.values()))) > limits.header_line_bytes:
+        raise head_too_large(limits)
+    return message
 
 
 class ResponseTooLargeError(ConnectionError):

@@ -114,7 +114,7 @@ class HttpConnection(web.RequestHandler):
             received = self._head_tail + data if self._head_tail else data.lstrip(b"\r\n")
             self._expects_head, self._head_tail = b"\r\n\r\n" not in received, received[-3:]
             if self._expects_head and self._head_bytes > self._limits.header_bytes:
-                self._close_with_problem(_head_too_large(self._limits))
+                self._close_with_problem(head_too_large(self._limits))
         super().data_received(data)
 
     def begin_request(self, request: BaseRequest) -> None:
@@ -146,7 +146,7 @@ class HttpConnection(web.RequestHandler):
     ) -> web.StreamResponse:
         """Respond to a request that aiohttp could not parse, or whose handler raised `ConnectionError`."""
         if isinstance(exc, LineTooLong):
-            problem = _head_too_large(self._limits)
+            problem = head_too_large(self._limits)
         else:
             first_line = (message or "not HTTP").strip().partition("\n")[0].rstrip(":")
             problem = ProblemError(status, "bad_request", f"malformed HTTP request: {first_line}")
@@ -173,7 +173,7 @@ class HttpConnection(web.RequestHandler):
         if self._head_bytes <= self._limits.header_bytes:
             return
         if sum(len(name) + len(value) + 4 for name, value in raw_headers) > self._limits.header_bytes:
-            raise _head_too_large(self._limits)
+            raise head_too_large(self._limits)
 
     def mark_established(self) -> None:
         """Record that the client has sent a complete request or has authenticated, which lifts its deadline."""
@@ -206,7 +206,7 @@ class HttpConnection(web.RequestHandler):
         return self._is_between_requests() if self._request is None else self._request.writer.output_size == 0
 
 
-def _head_too_large(limits: HttpLimits) -> ProblemError:
+def head_too_large(limits: HttpLimits) -> ProblemError:
     detail = (
         f"the request headers are too large; the limits are {limits.header_line_bytes:,} bytes per line and "
         f"{limits.header_bytes:,} bytes in total"

@@ -285,7 +285,7 @@ class HttpServer:
         """Handle a request that has arrived on a channel. See `channel.Answer`."""
         started, name, watcher = self._loop.time(), UNMATCHED_OPERATION, ""
         try:
-            message = decode_request(data)
+            message = decode_request(data, self._settings.limits)
             route, path, query = self._match(message.method, message.target)
             name = route.endpoint.name
             request = MessageRequest(raw, route.endpoint, path, query, self._settings)

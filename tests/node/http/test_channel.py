@@ -295,6 +295,30 @@ async def test_shutdown_closes_idle_channels_and_answers_waiting_ones(site: Site
 # --- Arbitrary input
 
 
+@pytest.mark.parametrize(
+    ("changed", "field"),
+    [
+        ({"Sec-WebSocket-Key": "schlüssel"}, "Upgrade"),
+        ({"Sec-WebSocket-Version": "1"}, "Upgrade"),
+        ({"Sec-WebSocket-Protocol": "chat"}, "Sec-WebSocket-Protocol"),
+    ],
+)
+async def test_invalid_handshake_is_rejected(site: Site, changed: dict[str, str], field: str) -> None:
+    headers = {"Upgrade": "websocket", "Connection": "upgrade", "Sec-WebSocket-Version": "13"}
+    status, problem = await site.get("/v1/channel", **headers | {"Sec-WebSocket-Key": "A" * 22 + "=="} | changed)
+    assert (status, problem["field"]) == (400, field)
+
+
+@pytest.mark.parametrize(
+    ("query", "headers"), [("?" + "&" * 9_000, {}), ("", {"Prefer": "," * 9_000})], ids=["target", "header"]
+)
+async def test_target_and_headers_have_the_size_limit_of_http(
+    site: Site, connect: Connect, query: str, headers: dict[str, str]
+) -> None:
+    response = await (await connect(site)).request("POST", f"/v1/tasks{query}", NOOP, headers=headers)
+    assert (response["status"], site.peer.submitted) == (431, [])
+
+
 async def test_mutated_messages_get_a_response_and_never_an_internal_error(site: Site, connect: Connect) -> None:
     client, rng, task = await connect(site), random.Random(0), site.peer.put(held=True)
     headers = {"Idempotency-Key": "k", "Quorate-Timeout": "1"}
