@@ -54,6 +54,8 @@ LARGE_TASKS = 40
 LARGE_BYTES = 5_000_000
 BACKLOG_TASKS = 100_000
 BACKLOG_BATCH = 10_000
+BACKLOG_SETTLE_S = 20.0
+"""The snapshots that follow the whole backlog are paced, and must not be part of the first rounds."""
 PAUSED_QUEUE = "paused"
 
 
@@ -87,7 +89,7 @@ class Workloads:
             for first in range(0, count, BACKLOG_BATCH):
                 batch = itertools.islice(itertools.cycle(kinds), min(BACKLOG_BATCH, count - first))
                 samples += client.submit_many(batch)[: len(kinds)]
-            time.sleep(SETTLE_S)  # The snapshots that the submissions cause are not part of the first round.
+            time.sleep(BACKLOG_SETTLE_S * self._scale)
             check_results([handle.info().state for handle in samples], ["ready"] * len(samples))
 
     def run_burst(self, workload: str) -> float:
@@ -186,7 +188,7 @@ class Workloads:
         return self._tasks_per_s(ARGUMENT_TASKS, lambda count: self._run_loop(self._system.noop, count, argument))
 
     def _objects_per_s(self) -> float:
-        argument = [{"id": n, "name": f"item-{n:05}", "price": n + 0.99, "tags": ["a", "b"]} for n in range(OBJECTS)]
+        argument = [{"id": n, "name": f"item-{n}", "price": n + 0.99, "tags": ["a", "b"]} for n in range(OBJECTS)]
         return self._tasks_per_s(OBJECT_TASKS, lambda count: self._run_loop(self._system.noop, count, argument))
 
     def _large_per_s(self) -> float:
