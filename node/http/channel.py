@@ -7,7 +7,8 @@ Invariants:
 - A request and its response are limited in size, and no flood of frames blocks the event loop.
 - Between requests, a channel holds no admission permit and counts as an idle connection, which can be evicted.
 - Only the IDs of watched tasks are buffered. Their number is limited, and the watches end with the channel.
-- A pushed task is one that the caller could have read with `consistency=final` at that moment.
+- Only a success is pushed, because it is final and needs no confirmation from the leader. The exceptions are a purge
+  and the resolution of a conflict, which is why the peer must be following a leader.
 """
 
 import asyncio
@@ -39,9 +40,8 @@ from quorate.node.http.serialization import OMITTED, encode
 from quorate.node.http.service import HttpService
 from quorate.node.http.settings import HttpLimits, HttpSettings
 from quorate.node.http.task_info import render_task
-from quorate.node.http.tasks.get import is_final_success
 from quorate.node.security.authorization import identify
-from quorate.scheduling.model.task import Task, TaskId
+from quorate.scheduling.model.task import State, Task, TaskId
 
 MAX_WATCHES: Final = 10_000
 """The number of unfinished tasks that one channel watches. A further watch ends the oldest one."""
@@ -167,6 +167,11 @@ def build_response(response: web.StreamResponse, streamed: bytes | bytearray = b
     return ChannelResponse(response.status, headers, msgspec.Raw(body) if body and is_json else ABSENT)
 
 
+def _is_final_success(task: Task) -> bool:
+    """Return whether a task has succeeded, and cannot have a conflicting result from a network partition."""
+    return task.state is State.SUCCEEDED and (task.options is None or task.options.partition is None)
+
+
 class Channel:
     """The peer's end of one open channel."""
 
@@ -287,7 +292,7 @@ class Channel:
     def _build_result(self, task_id: TaskId) -> ChannelResult:
         peer, caller = self._service.peer, identify(self._service.settings.principals, self._principal)
         task = self._find(task_id) if peer.replica.is_current() else None
-        if task is None or not is_final_success(task) or not caller.allows("read", task.namespace):
+        if task is None or not _is_final_success(task) or not caller.allows("read", task.namespace):
             return ChannelResult(task_id)
         info = render_task(task, peer.machine, caller)
         if len(task.args) > MAX_PUSHED_ARGS_BYTES:

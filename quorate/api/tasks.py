@@ -874,18 +874,14 @@ class SubmitQuery(Query, kw_only=True):
     accept: Literal["cluster", "local"] = "cluster"
 
 
-class TaskQuery(Query, kw_only=True):
+class TaskQuery(ReadQuery, kw_only=True):
     """The options of a request for one task.
 
     Attributes:
         wait: Seconds to wait for completion.
-        consistency: `stale` reads the local replica without quorum and reports its age in a header. `final` is
-            linearizable, except that a peer that is following the leader reports a succeeded task without asking the
-            leader.
     """
 
     wait: WaitSeconds | None = None
-    consistency: Literal["linearizable", "stale", "final"] = "linearizable"
 
 
 StateFilter = Literal["held", "scheduled", "blocked", "waiting", "ready", "running", "succeeded", "failed", "cancelled"]

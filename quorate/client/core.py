@@ -220,7 +220,7 @@ class ClientCore:
     async def wait_directly(self, task: str, timeout_s: float | None, *, is_own: bool) -> TaskInfo | None:
         """Wait for one task, through its pushed result or with a long poll, which avoids the cost of a background task.
 
-        If the caller has submitted the task (`is_own`), a peer may report its success without asking the leader.
+        A pushed result is not linearizable, so only a caller that has submitted the task (`is_own`) receives it.
 
         Returns:
             The finished task, or None at once for a handler or if too many callers are doing this. They use `watch`.
@@ -235,7 +235,7 @@ class ClientCore:
             async with self.backend.timeout(timeout_s):
                 if is_own and (pushed := await self.transport.channels.take_result(task)):
                     return tasks_api.GET.decode(pushed)
-                return await self.wait(task, "final" if is_own else None)
+                return await self.wait(task)
         finally:
             self._direct_waits -= 1
 
@@ -280,9 +280,9 @@ class ClientCore:
     async def retry(self, task: str, rerun: bool) -> TaskInfo:
         return await self.transport.call(tasks_api.RETRY, task, body=tasks_api.TaskRetryRequest(rerun))
 
-    async def wait(self, task: str, consistency: str | None = None) -> TaskInfo:
+    async def wait(self, task: str) -> TaskInfo:
         """Wait indefinitely for one task to finish."""
-        query = {"wait": format_seconds(LONG_POLL_S), "consistency": consistency}
+        query = {"wait": format_seconds(LONG_POLL_S)}
         while True:
             info = await self.transport.call(tasks_api.GET, task, query=query, wait_s=LONG_POLL_S)
             if info.has_ended:

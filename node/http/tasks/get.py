@@ -12,19 +12,17 @@ from quorate.api.tasks import TaskInfo, TaskQuery, TimelineInfo
 from quorate.consensus.execution.placement import RecommendedPeer, explain_placement
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.retry_advice import advise_retry
-from quorate.node.http.route import prepare_read, route
+from quorate.node.http.route import route
 from quorate.node.http.serialization import encode, format_time
 from quorate.node.http.service import HttpService
 from quorate.node.http.task_info import current_reason, has_ended, render_timeline
 from quorate.node.http.tasks.blobs import fetch_result, stream_task
 from quorate.node.http.tasks.explain import explain_task
 from quorate.scheduling.model.options import TaskOptions
-from quorate.scheduling.model.task import State, Task
+from quorate.scheduling.model.task import Task
 from quorate.scheduling.placement.constraints import dump_constraints
 from quorate.scheduling.placement.resources import to_units
 
-LOCAL_WAIT_S: Final = 1.0
-"""How long a read with `consistency=final` waits for the task before it checks that this peer still has a quorum."""
 SCORE_DIGITS: Final = 4
 SCORE_COMPONENTS: Final = ("capability", "performance", "availability")
 
@@ -39,13 +37,6 @@ async def get_task(service: HttpService, request: HttpRequest, query: TaskQuery)
 
 async def _read_task(service: HttpService, request: HttpRequest, query: TaskQuery) -> Task:
     wait_s = request.preferred_wait_s() if query.wait is None else query.wait
-    if query.consistency == "final":
-        started = service.peer.now()
-        if task := await _find_succeeded(service, request, min(wait_s, LOCAL_WAIT_S)):
-            request.index = service.peer.machine.index
-            return task
-        wait_s = max(0.0, wait_s - (service.peer.now() - started))
-    await prepare_read(service, request, query.consistency)
     if query.consistency != "stale":
         await service.wait_for_staged_tasks(request, [request.task_id])
     task = service.require_task(request)
@@ -57,29 +48,6 @@ async def _read_task(service: HttpService, request: HttpRequest, query: TaskQuer
     await service.wait_for_stacks([task.id])
     request.index = service.peer.machine.index
     return service.require_task(request)
-
-
-async def _find_succeeded(service: HttpService, request: HttpRequest, wait_s: float) -> Task | None:
-    """Return the task from the local replica if it succeeds within `wait_s`, or None if the leader must be asked.
-
-    A committed success is final, so it needs no confirmation from the leader. The exceptions are a purge and the
-    resolution of a conflict, which is why the replica must be following a leader.
-    """
-    request.timeout_s()  # Reject an invalid timeout, as a linearizable read does.
-    peer = service.peer
-    task = peer.find(request.task_id) if peer.replica.is_current() else None
-    if task is None or not request.caller.allows("read", task.namespace):
-        return None
-    if wait_s and not has_ended(task):
-        service.waiters.require_capacity(1)
-        await service.waiters.wait_for_tasks([task.id], request.clamp_wait_s(wait_s))
-        task = peer.find(task.id)
-    return task if task is not None and is_final_success(task) else None
-
-
-def is_final_success(task: Task) -> bool:
-    """Return whether a task has succeeded, and cannot have a conflicting result from a network partition."""
-    return task.state is State.SUCCEEDED and (task.options is None or task.options.partition is None)
 
 
 @route(api.EXISTS)

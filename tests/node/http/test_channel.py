@@ -117,6 +117,22 @@ async def test_failure_is_not_pushed_because_the_task_may_have_been_retried(site
     assert await client.socket.receive_json() == {"type": "result", "id": task}
 
 
+async def test_success_is_not_pushed_by_a_peer_that_has_lost_the_leader(
+    site: Site, connect: Connect, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client = await connect(site)
+    task = await submit_watched(client)
+    monkeypatch.setattr(site.peer.replica, "is_current", lambda: False)
+    site.peer.succeed(task, b"42")
+    assert await client.socket.receive_json() == {"type": "result", "id": task}
+
+
+async def test_success_is_not_pushed_if_an_island_may_have_another_result(site: Site, connect: Connect) -> None:
+    client = await connect(site)
+    site.peer.succeed(task := await submit_watched(client, partition={"on_partition": "continue"}), b"42")
+    assert await client.socket.receive_json() == {"type": "result", "id": task}
+
+
 # --- Access. `test_access_matrix.py` also sends each operation through a channel.
 
 
@@ -324,7 +340,7 @@ async def test_mutated_messages_get_a_response_and_never_an_internal_error(site:
     headers = {"Idempotency-Key": "k", "Quorate-Timeout": "1"}
     valid = [
         {"method": "POST", "target": "/v1/tasks", "headers": headers, "body": NOOP | {"args": [1]}, "watch": True},
-        {"method": "GET", "target": f"/v1/tasks/{task}?consistency=final"},
+        {"method": "GET", "target": f"/v1/tasks/{task}?consistency=stale"},
         {"method": "POST", "target": f"/v1/tasks/{task}/signals/go", "headers": headers, "body": {"value": 1}},
     ]
     pieces = [

@@ -15,10 +15,10 @@ import pytest
 from quorate.api.types import ProblemInfo
 from quorate.consensus.protocol.commands import Done, Outcome, Refused, Unknown
 from quorate.node.admission import decode, errors, tasks
+from quorate.node.http import route
 from quorate.node.http.gateway import PeerGateway
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import prepare_read
-from quorate.node.http.tasks import get
 from tests.node.http import test_bad_requests
 from tests.node.http.conftest import Site
 from tests.node.http.tasks import test_reads, test_submit
@@ -104,7 +104,7 @@ def read_stale_by_default(patch: Patch) -> None:
     async def stale(service: Any, call: HttpRequest, consistency: str) -> Any:
         return await prepare_read(service, call, "stale")
 
-    patch.setattr(get, "prepare_read", stale)
+    patch.setattr(route, "prepare_read", stale)
 
 
 def omit_staleness(patch: Patch) -> None:
@@ -112,7 +112,7 @@ def omit_staleness(patch: Patch) -> None:
         await prepare_read(service, call, consistency)
         call.response_headers.clear()
 
-    patch.setattr(get, "prepare_read", without_age)
+    patch.setattr(route, "prepare_read", without_age)
 
 
 Check = Callable[[Site], Awaitable[None]]
