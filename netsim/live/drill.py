@@ -15,6 +15,7 @@ import asyncio
 import contextlib
 import os
 import random
+import re
 import signal
 import subprocess
 import sys
@@ -39,7 +40,7 @@ from quorate.netsim.scenario.scenario import Fault
 
 LOCK_NAME = "lock"
 """Name of the lock file in a peer's data directory."""
-LOCKS = Path("/proc/locks")
+_LOCK_OWNER = re.compile(r"^lock:.* FLOCK +ADVISORY +WRITE +(\d+) ", re.MULTILINE)
 THAW_GRACE_S = 2.0
 """Seconds after the planned end of a freeze at which the watchdog process resumes the peer, if this program died."""
 _THAW = "import os, signal, sys, time; time.sleep(float(sys.argv[2])); os.kill(int(sys.argv[1]), signal.SIGCONT)"
@@ -49,21 +50,35 @@ class PeerNotLocalError(FaultSkipped):
     """The peer's process is not on this host, or this user may not signal it."""
 
 
+def _list_lock_holders(path: Path) -> Iterator[int]:
+    """Yield the owner of each lock on a file, as its open descriptors report it.
+
+    `/proc/locks` is no alternative, because a reader can miss an entry while other processes release their locks.
+    """
+    for process in Path("/proc").glob("[0-9]*"):
+        try:
+            descriptors = list((process / "fd").iterdir())
+        except OSError:
+            continue  # The process has exited, or belongs to another user.
+        for descriptor in descriptors:
+            with contextlib.suppress(OSError):
+                if descriptor.readlink() == path:
+                    details = (process / "fdinfo" / descriptor.name).read_text("ascii")
+                    yield from map(int, _LOCK_OWNER.findall(details))
+
+
 def find_peer_pid(data: Path) -> int:
     """Return the PID of the process that has locked the data directory.
 
     Raises `PeerNotLocalError` if there is none.
     """
     try:
-        stat = (data / LOCK_NAME).stat()
-        lines = LOCKS.read_text("ascii").splitlines()
+        holders = set(_list_lock_holders((data / LOCK_NAME).resolve(strict=True)))
     except OSError as error:
         raise PeerNotLocalError(f"{error.filename}: {error.strerror}") from error
-    file_id = f"{os.major(stat.st_dev):02x}:{os.minor(stat.st_dev):02x}:{stat.st_ino}"
-    holders = [fields[4] for line in lines if (fields := line.split())[1:2] == ["FLOCK"] and fields[5] == file_id]
-    if len(holders) != 1 or int(holders[0]) <= 1:
-        raise PeerNotLocalError(f"no process on this host has locked the data directory {data}")
-    pid = int(holders[0])
+    if len(holders) != 1 or min(holders) <= 1:
+        raise PeerNotLocalError(f"no process of this user on this host has locked the data directory {data}")
+    (pid,) = holders
     try:
         os.kill(pid, 0)
     except OSError as error:

@@ -281,6 +281,7 @@ def test_bulk_retry_without_capacity_stops_before_the_first_task_that_it_leaves(
     assert cluster.bulk.retry(all=True, cursor=report.cursor).done == 3
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("victim", ["a", "b", "c"])
 def test_bulk_retry_completes_although_a_peer_is_killed(
     cluster: Cluster, shop: Shop, victim: str, monkeypatch: pytest.MonkeyPatch

@@ -81,8 +81,8 @@ def test_remote_traceback_starts_at_the_handler(cluster: Cluster) -> None:
 
 
 def test_unknown_option_is_rejected_before_submission() -> None:
-    with pytest.raises(TypeError, match=r"no option 'countdown'; the options are .*delay"):
-        double.options(countdown=5)  # type: ignore[call-arg]
+    with pytest.raises(TypeError, match=r"no option 'postponement'; the options are .*delay"):
+        double.options(postponement=5)  # type: ignore[call-arg]
 
 
 @pytest.mark.parametrize("fails", [False, True])
