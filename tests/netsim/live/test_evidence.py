@@ -60,5 +60,5 @@ def test_peer_pid_is_found_from_the_process_that_locks_its_data_directory(tmp_pa
     lock = DirectoryLock(tmp_path)
     assert drill.find_peer_pid(tmp_path) == os.getpid()
     lock.release()
-    with pytest.raises(drill.PeerNotLocalError, match="no process on this host"):
+    with pytest.raises(drill.PeerNotLocalError, match="no process of this user on this host"):
         drill.find_peer_pid(tmp_path)
