@@ -85,10 +85,15 @@ def find_changes() -> list[str]:
     """Describe the samples that this installation stores differently."""
     changes = []
     for runtime, expected in DIGESTS.items():
-        differing = [name for name, digest in compute_digests(runtime).items() if digest != expected.get(name)]
+        found = compute_digests(runtime)
+        differing = [_describe(name, digest) for name, digest in found.items() if digest != expected.get(name)]
         if differing:
             changes.append(f"these samples of runtime version {runtime} have changed: {', '.join(differing)}")
     return changes
+
+
+def _describe(name: str, digest_or_error: str) -> str:
+    return name if digest_or_error.isalnum() else f"{name} ({digest_or_error})"
 
 
 def list_sources(runtime: int) -> dict[str, Callable[[], Any]]:
@@ -109,9 +114,11 @@ def compute_digests(runtime: int) -> dict[str, str]:
 
 
 def compute_sample_digest(source: Callable[[], Any]) -> str:
-    """Return the digest of a sample, or the reason why it has none."""
+    """Return the digest of a sample, or the reason why it has none. Raises MemoryError."""
     try:
         transcript = contextvars.Context().run(source)
+    except MemoryError:
+        raise  # This says nothing about the installation.
     except Exception as error:  # noqa: BLE001 - a faulty build can raise anything
         return repr(error)
     return blake2b(msgspec.json.encode(transcript), digest_size=8).hexdigest()

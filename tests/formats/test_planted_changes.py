@@ -1,6 +1,9 @@
 """An upgraded peer finds each of these undeclared changes, none of which affects the state machine."""
 
+import logging
+import runpy
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any, get_args
 
 import msgspec
@@ -91,3 +94,25 @@ def test_reordered_fields_of_a_message_make_the_builds_incompatible(monkeypatch:
     monkeypatch.setattr(schemas, "Message", changed)
     monkeypatch.setattr(schemas, "fingerprint_schemas", schemas.fingerprint_schemas.__wrapped__)
     assert "different formats for peer messages" in schemas.find_schema_difference(released)
+
+
+def run_failing_self_test(monkeypatch: pytest.MonkeyPatch, error: Exception) -> None:
+    def fail() -> None:
+        raise error
+
+    monkeypatch.setattr(digests, "list_sources", lambda _runtime: {"schedules": fail})
+    monkeypatch.setattr(logging, "disable", lambda _level: None)
+    runpy.run_path(str(Path(digests.__file__).with_name("__main__.py")))
+
+
+def test_self_test_shows_the_error_of_a_sample(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with pytest.raises(SystemExit, match="7"):
+        run_failing_self_test(monkeypatch, KeyError("hour"))
+    assert "schedules (KeyError('hour'))" in capsys.readouterr().out
+
+
+def test_self_test_without_memory_reaches_no_verdict(monkeypatch: pytest.MonkeyPatch) -> None:
+    with pytest.raises(MemoryError):
+        run_failing_self_test(monkeypatch, MemoryError())
