@@ -14,7 +14,7 @@ Daylight saving time affects cron expressions as follows:
   and does not make up for skipped minutes.
 
 Invariant: the state machine never computes occurrences. The leader computes them and writes them to the log, so peers
-may have different versions of cronsim and of the time zone database.
+cannot diverge if they have different versions of cronsim or of the time zone database.
 """
 
 import re
