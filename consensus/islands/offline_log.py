@@ -12,6 +12,7 @@ Invariants:
 
 import struct
 from collections.abc import Callable, Collection, Iterable, Sequence
+from contextlib import suppress
 from typing import Protocol
 from zlib import crc32
 
@@ -56,6 +57,8 @@ class EpisodeLog:
         self.closing = False
         """Whether the final batch of results from this network partition has been proposed."""
         self.size_bytes = 0
+        self.salvaged_bytes = 0
+        """The part of `size_bytes` that was read from damaged files."""
         self.files: list[str] = []
         self.offset = 0
         """The offset of the next record in the last file, or 0 if this process has not written to the episode."""
@@ -78,6 +81,7 @@ class OfflineLog:
 
         `last_uploaded_ms` returns the start time of the latest partition that was uploaded to the cluster, or 0.
         """
+        self._disk = disk
         self._writer = writer
         self._last_uploaded_ms = last_uploaded_ms
         self.episodes: dict[int, EpisodeLog] = {}
@@ -104,10 +108,13 @@ class OfflineLog:
                 self._mark_durable(episode, record.result)
         if read_bytes < len(data):
             self.damaged[name] = len(data)
+            episode.salvaged_bytes += read_bytes
 
     @property
     def size_bytes(self) -> int:
-        return sum([episode.size_bytes for episode in self.episodes.values()])
+        """The size of the log, including the damaged files that it keeps."""
+        intact_bytes = sum([episode.size_bytes - episode.salvaged_bytes for episode in self.episodes.values()])
+        return intact_bytes + sum(self.damaged.values())
 
     @property
     def pending_upload(self) -> int:
@@ -117,7 +124,7 @@ class OfflineLog:
     @property
     def capacity(self) -> int:
         """The number of additional results that fit in the log."""
-        if self.size_bytes + sum(self.damaged.values()) >= MAX_BYTES:
+        if self.size_bytes >= MAX_BYTES:
             return 0
         return max(0, MAX_RESULTS - sum([len(episode.results) for episode in self.episodes.values()]))
 
@@ -129,6 +136,8 @@ class OfflineLog:
 
     def begin(self, started_ms: int) -> EpisodeLog:
         """Start the log of a new network partition, or continue one that had not healed when the peer restarted."""
+        if self.damaged:
+            self._forget_removed_files()
         current = self.current
         if current is None or current.healed_ms:
             # The start time serves as the ID of the network partition, so it must increase even if the wall clock goes
@@ -136,6 +145,13 @@ class OfflineLog:
             started_ms = max(started_ms, next(reversed(self.episodes), 0) + 1, self._last_uploaded_ms() + 1)
             current = self.episodes[started_ms] = EpisodeLog(started_ms)
         return current
+
+    def _forget_removed_files(self) -> None:
+        with suppress(OSError):  # The process may have no file descriptor left.
+            names = self._disk.names()
+            for name in list(self.damaged):
+                if name not in names and DAMAGED_PREFIX + name not in names:
+                    del self.damaged[name]
 
     def append(self, result: OfflineResult, on_durable: Callable[[], None]) -> None:
         """Append a result to the current network partition's log, starting one if necessary."""

@@ -128,3 +128,20 @@ def test_file_with_unreadable_results_is_kept_and_counts_against_the_limit(monke
     assert not open_log(disk).episodes
     monkeypatch.setattr(offline_log, "MAX_BYTES", len(data))
     assert log.capacity == open_log(disk).capacity == 0
+
+
+def test_torn_file_counts_once_and_only_until_it_is_removed(monkeypatch: pytest.MonkeyPatch) -> None:
+    disk = InstantDisk()
+    append_results(open_log(disk), 1, 2, 3)
+    (data,) = disk.files.values()
+    del data[-1]
+    log = open_log(disk)
+    monkeypatch.setattr(offline_log, "MAX_BYTES", len(data) + 1)
+    assert log.capacity
+    monkeypatch.setattr(offline_log, "MAX_BYTES", len(data))
+    log.delete(*log.episodes.values())
+    log.begin(9_000)
+    assert not log.capacity
+    disk.files.clear()
+    log.begin(9_000)
+    assert log.capacity
