@@ -16,7 +16,7 @@ log = structlog.get_logger("quorate.peer")
 
 
 def list_in_directory(data: Path) -> list[Path]:
-    return sorted(data.glob(f"{DAMAGED_PREFIX}*"))
+    return sorted(path for path in data.glob(f"{DAMAGED_PREFIX}*") if path.is_file())
 
 
 class DamagedFiles:
