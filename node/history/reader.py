@@ -362,7 +362,7 @@ class HistoryReader:
             after_end = scanned_to
 
     def salvage(self) -> Iterator[list[HistoryRow]]:
-        """Yield the intact rows of a damaged database in batches, each table in turn."""
+        """Yield the intact rows of a damaged database in batches. Some rows next to an unreadable page are skipped."""
         for sql in _SALVAGE.values():
             after_end, leap = 0, 1
             while after_end < MAX_END_SEQ:

@@ -13,8 +13,8 @@ Invariants:
 - Damage makes the history unavailable until the writer thread has rebuilt it. Lookups detect changed index entries, a
   count at startup detects missing ones, and a background check finds everything else.
 - The damaged database is replaced in one transaction, so a crash leaves either it or the rebuilt one.
-- If any record may be lost, a copy of the damaged database is kept. The rebuilt one has every intact record, but claims
-  to have none, so that the peer fetches all of them again.
+- If any record may be lost, a copy of the damaged database is kept. The rebuilt one has the salvaged records, but
+  claims to have none, so that the peer fetches all of them again.
 """
 
 import asyncio
