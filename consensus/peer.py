@@ -500,9 +500,12 @@ class Peer:
                 proposer.on_applied(number, outcome, index)
 
     def _sample_waiting(self) -> bool:
-        """Return whether anything but an attempt's completion is waiting for a commit here, or did so recently."""
+        """Return whether anything is waiting for a commit here, or did so recently.
+
+        An attempt's completion counts only if this peer has a backlog, because its next claim may depend on it.
+        """
         replica, now, pending = self.replica, self.now(), len(self.replica.proposer.pending)
-        has_requests = (pending and pending > self.attempts.finishing) or replica.reads.open
+        has_requests = (pending and (self.attempts.busy or pending > self.attempts.finishing)) or replica.reads.open
         has_waiters = replica.reactor.waiters or replica.reactor.streams or replica.waiters
         if has_requests or has_waiters or replica.divergence.other_builds:
             self._waiting_until = now + WAITING_LINGER_S

@@ -3,6 +3,7 @@
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from quorate.consensus.execution.planner import find_successors, find_woken
 from quorate.consensus.fsm.queries import claimable, reservations
@@ -20,6 +21,7 @@ from quorate.consensus.protocol.commands import (
     SetRollout,
 )
 from quorate.consensus.protocol.commands.cluster import Limits
+from quorate.netsim.world.workers import SLOTS, HandlerBehavior
 from quorate.scheduling.model.breaker import BreakerRule
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.options import TaskOptions
@@ -27,6 +29,7 @@ from quorate.scheduling.model.rollout import FULL_SHARE
 from tests.consensus.execution.support import make_planner
 from tests.consensus.fsm.harness import LogHarness, check_claimable, check_invariants, id_of, new
 from tests.consensus.fsm.tasks.workflow_harness import WorkflowHarness
+from tests.mutation.scenarios.harness import ScenarioCluster
 
 FOR_EVER_MS = 1 << 40
 ON_A = Pool("a", is_async=False)
@@ -179,3 +182,23 @@ def test_call_examines_no_class_that_cannot_run(scope: str, monkeypatch: pytest.
     log.run(1)
     assert set(examined) == {id_of(1)}
     check_invariants(log.machine)
+
+
+class UnobservedCluster(ScenarioCluster):
+    """Has no checkers, because their waits for tasks keep the leader from deferring updates."""
+
+    def _install_checkers(self) -> None:
+        pass
+
+
+def test_follower_with_a_backlog_refills_its_workers_without_waiting_for_a_heartbeat() -> None:
+    """A task that can expire is not prefetched, so its claim needs the commit of an earlier result."""
+    cluster, rounds, run_s = UnobservedCluster(1), 5, 0.33
+    leader = cluster.peer(cluster.leader())
+    for peer in (leader.id, cluster.others(leader.id)[0]):
+        leader.propose(Pause("peer", peer), leader.now() + 5, lambda _outcome, _index: None)
+    cluster.run(1.0)
+    args, options = HandlerBehavior(run_s, 0).encode(), TaskOptions(expires_in_ms=600_000)
+    tasks = [replace(cluster.new_task(leader.id), args=args, options=options) for _ in range(rounds * SLOTS)]
+    cluster.run_until(cluster.submit(leader.id, tasks).answered, 1.0, "the tasks are submitted")
+    cluster.run_until(lambda: not leader.machine.tasks, rounds * (run_s + 0.02), "all tasks have ended")
