@@ -147,6 +147,20 @@ with Session(engine) as session:
     session.execute(submissions.table.select()).all()
     report(lambda: handle.result(0.01))
 """
+WAITS_WITH_IMPLICIT_TRANSACTIONS = """
+import sqlite3
+
+class AlwaysInTransaction(sqlite3.Connection):  # Like the option `autocommit=False`, which needs Python 3.12.
+    in_transaction = True
+
+engine = create_engine("sqlite:///alchemy.sqlite3", connect_args={"factory": AlwaysInTransaction})
+with engine.connect() as connection:
+    handle = submissions.submit(connection, echo, 1)
+    connection.commit()
+    report(lambda: handle.result(0.01))
+    connection.execute(submissions.table.select()).all()
+    report(lambda: handle.result(5))
+"""
 WAITS_WITH_ASYNC_SQLALCHEMY = """
 async def main():
     engine = create_async_engine("sqlite+aiosqlite:///alchemy.sqlite3")
@@ -175,9 +189,10 @@ def report(wait):
     [
         (DJANGO + WAITS_WITH_DJANGO, ["RuntimeError"] * 2),
         (SQLALCHEMY + WAITS_WITH_SQLALCHEMY, ["RuntimeError"] * 2 + ["TimeoutError"] * 2),
+        (SQLALCHEMY + WAITS_WITH_IMPLICIT_TRANSACTIONS, ["TimeoutError", "RuntimeError"]),
         (SQLALCHEMY + WAITS_WITH_ASYNC_SQLALCHEMY, ["RuntimeError", "TimeoutError"]),
     ],
-    ids=["django", "sqlalchemy", "async-sqlalchemy"],
+    ids=["django", "sqlalchemy", "implicit-transactions", "async-sqlalchemy"],
 )
 def test_wait_fails_at_once_if_the_callers_transaction_locks_the_relay_out(
     tmp_path: Path, program: str, errors: list[str]

@@ -8,11 +8,11 @@ import os
 import socket
 import threading
 import weakref
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextvars import ContextVar
 from typing import Any, TypeVar
 
-from sqlalchemy import Connection, Dialect, Engine, PoolProxiedConnection, Table, event, text
+from sqlalchemy import Connection, Engine, PoolProxiedConnection, Table, event, text
 from sqlalchemy.util import greenlet_spawn
 
 from quorate.client.transactional.table import Result
@@ -20,10 +20,10 @@ from quorate.platforms import delay_forks
 
 T = TypeVar("T")
 
-_Checkout = tuple["weakref.ref[Dialect]", "weakref.ref[PoolProxiedConnection]"]
-_checkouts = ContextVar[tuple[_Checkout, ...]]("quorate.checkouts", default=())
-"""The SQLite connections that this thread or task has taken from a pool. A task inherits those of its creator, which
-may be waiting for it, as in `asyncio.gather`."""
+_Checkout = tuple["weakref.ref[Connection]", "weakref.ref[PoolProxiedConnection]"]
+_begun = ContextVar[tuple[_Checkout, ...]]("quorate.begun", default=())
+"""The SQLite connections on which this thread or task has begun a transaction. A task inherits those of its creator,
+which may be waiting for it, as in `asyncio.gather`."""
 
 
 def execute_on(connection: Connection, statement: str, parameters: Mapping[str, Any]) -> Result:
@@ -61,8 +61,6 @@ class EngineDatabase:
         self._source = engine
         self._engines: dict[int, _PrivateEngine] = {}
         """By process ID. A child keeps the engine of its parent, so that it does not close the parent's connections."""
-        if (dialect := engine.dialect).name == "sqlite":
-            event.listen(engine.pool, "checkout", lambda _driver, _record, proxy: note_checkout(dialect, proxy))
 
     def execute(self, statement: str, parameters: Mapping[str, Any], /) -> Result:
         pid = os.getpid()
@@ -90,17 +88,24 @@ class EngineDatabase:
 
     def hides_delivery(self) -> bool:
         # A handle reads through its own connection, so only SQLite's lock on the whole database matters.
-        connections = [_find_checked_out(each) for each in _checkouts.get() if each[0]() is self._source.dialect]
-        return any(getattr(each.driver_connection, "in_transaction", False) for each in connections if each is not None)
+        # Neither flag suffices. By default, the driver begins only with a write, and with `autocommit=False` it begins
+        # again as soon as it has committed.
+        return any(
+            connection.dialect is self._source.dialect and getattr(pooled.driver_connection, "in_transaction", False)
+            for connection, pooled in _list_open_transactions()
+        )
 
 
-def note_checkout(dialect: Dialect, connection: PoolProxiedConnection) -> None:
-    """Record that the calling thread or task uses a connection of the engine that has this dialect."""
-    if dialect.name == "sqlite":
-        others = [each for each in _checkouts.get() if _find_checked_out(each) not in (None, connection)]
-        _checkouts.set((*others, (weakref.ref(dialect), weakref.ref(connection))))
+@event.listens_for(Engine, "begin")
+def _on_begin(connection: Connection) -> None:
+    """Listens to all engines, because a relay may be created after the transaction has begun."""
+    if connection.dialect.name == "sqlite":
+        checkouts = [*_list_open_transactions(), (connection, connection.connection)]
+        _begun.set(tuple([(weakref.ref(each), weakref.ref(pooled)) for each, pooled in checkouts]))
 
 
-def _find_checked_out(checkout: _Checkout) -> PoolProxiedConnection | None:
-    connection = checkout[1]()
-    return connection if connection is not None and connection.is_valid else None
+def _list_open_transactions() -> Iterator[tuple[Connection, PoolProxiedConnection]]:
+    for find_connection, find_pooled in _begun.get():
+        connection, pooled = find_connection(), find_pooled()
+        if connection is not None and connection.in_transaction() and pooled is not None and pooled.is_valid:
+            yield connection, pooled

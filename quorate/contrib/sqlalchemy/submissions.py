@@ -25,7 +25,7 @@ from quorate.client.transactional.backlog import Backlog
 from quorate.client.transactional.handles import TransactionalHandle, write_signal
 from quorate.client.transactional.relay import RELAY_SOURCES, Relay, Transaction
 from quorate.client.transactional.table import TABLE_NAME
-from quorate.contrib.sqlalchemy.database import EngineDatabase, note_checkout
+from quorate.contrib.sqlalchemy.database import EngineDatabase
 from quorate.contrib.sqlalchemy.transactions import CallerTransaction
 
 P = ParamSpec("P")
@@ -246,9 +246,7 @@ class TransactionalSubmissions:
         else:
             advice = "; use the method whose name begins with `a`" * hasattr(caller, "run_sync")
             raise TypeError(f"session: got a {type(caller).__name__}, expected a Session or a Connection{advice}")
-        connection = transaction.connection
-        note_checkout(connection.dialect, connection.connection)  # The relay may have been created after the checkout.
-        return self._find_relay(connection.engine), transaction
+        return self._find_relay(transaction.connection.engine), transaction
 
     def _find_relay(self, engine: Engine) -> Relay:
         if (relay := self._relays.get(engine.dialect)) is None:
