@@ -505,7 +505,8 @@ class Peer:
         An attempt's completion counts only if this peer has a backlog, because its next claim may depend on it.
         """
         replica, now, pending = self.replica, self.now(), len(self.replica.proposer.pending)
-        has_requests = (pending and (self.attempts.busy or pending > self.attempts.finishing)) or replica.reads.open
+        attempts = self.attempts
+        has_requests = (pending and (attempts.has_backlog or pending > attempts.finishing)) or replica.reads.open
         has_waiters = replica.reactor.waiters or replica.reactor.streams or replica.waiters
         if has_requests or has_waiters or replica.divergence.other_builds:
             self._waiting_until = now + WAITING_LINGER_S

@@ -238,6 +238,8 @@ class AttemptManager(Tickable):
         """Attempts that have finished locally and whose outcome is not yet committed."""
         self.busy = True
         """Whether `step` must be called even if no task is ready, for example to resend a `Finish` command."""
+        self.has_backlog = False
+        """Whether the last step found a claimable task for this peer that it was not already claiming."""
         self._finish_retries: list[Callable[[], None]] = []
         """`Finish` proposals to retry, because they timed out or need task history that is still being fetched."""
 
@@ -276,7 +278,8 @@ class AttemptManager(Tickable):
             self._claim_urgent()
         if self._replica.machine.claimable.unchecked:
             self._replica.machine.claimable.check_code()
-        if self.planner.is_idle(self._replica.machine):
+        self.has_backlog = not self.planner.is_idle(self._replica.machine)
+        if not self.has_backlog:
             self.busy = bool(self._finish_retries or self._urgent)
             return
         self.busy = True
