@@ -50,12 +50,12 @@ class Backlog:
         Yields:
             The submissions of each database, oldest first.
         """
-        served = {(table.database, table.backend) for _, table in self._list_tables()}
+        served = {(table.database.location, table.backend) for _, table in self._list_tables()}
         for _, table in self._list_databases():
             for backend, row in table.list_undelivered():
                 created_at = datetime.fromtimestamp(row.created_ms / 1000, UTC)
                 error = str(row.to_error()) if row.error else ""
-                if (table.database, backend) not in served:
+                if (table.database.location, backend) not in served:
                     name = f"the backend {backend!r}" if backend else "the first backend"
                     error = f"{name} is no longer configured for this database; restore it, or discard the submission"
                 yield SubmissionInfo(row.id, row.state, row.handler, row.target, created_at, row.attempts, error)
@@ -117,7 +117,7 @@ class Backlog:
 
     def _list_databases(self) -> Iterable[tuple[Relay, SubmissionTable]]:
         """Like `_list_tables`, with only one backend for each database."""
-        return {table.database: (relay, table) for relay, table in self._list_tables()}.values()
+        return {table.database.location: (relay, table) for relay, table in self._list_tables()}.values()
 
     def _list_tables(self) -> Iterator[tuple[Relay, SubmissionTable]]:
         return ((relay, relay.find_table(relay.find_runner())) for relay in tuple(self._list_relays()))

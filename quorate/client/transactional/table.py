@@ -13,7 +13,7 @@ Invariants:
 import sqlite3
 import threading
 import weakref
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple, Protocol
 
 import msgspec
@@ -51,6 +51,10 @@ class Database(Protocol):
     def table_name(self) -> str:
         """The quoted name of the table."""
 
+    @property
+    def location(self) -> Hashable:
+        """A value that is equal for two objects that reach the same table."""
+
     def execute(self, statement: str, parameters: Mapping[str, Any], /) -> Result:
         """Run a statement, and commit it unless the framework has put the calling thread into a transaction."""
 
@@ -74,6 +78,10 @@ class MemoryDatabase:
         self._connection = sqlite3.connect(":memory:", isolation_level=None, check_same_thread=False)
         self._connection.execute(f"CREATE TABLE {TABLE_NAME} (ordinal INTEGER PRIMARY KEY, backend, {_COLUMNS})")
         weakref.finalize(self, self._connection.close)
+
+    @property
+    def location(self) -> Hashable:
+        return self
 
     def execute(self, statement: str, parameters: Mapping[str, Any], /) -> Result:
         with self._lock:

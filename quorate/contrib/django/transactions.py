@@ -7,7 +7,7 @@ Invariants:
 
 import functools
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
@@ -65,6 +65,13 @@ class DjangoDatabase:
 
     alias: str
     table_name: str = TABLE_NAME
+
+    @property
+    def location(self) -> Hashable:
+        """The connection's address, which several aliases can share. Its user and options can select the schema."""
+        settings = connections[self.alias].settings_dict
+        address = [str(settings[name]) for name in ("ENGINE", "HOST", "PORT", "NAME", "USER")]
+        return (*address, *(settings["OPTIONS"].get(name) for name in ("service", "options")))
 
     def execute(self, statement: str, parameters: Mapping[str, Any], /) -> Result:
         connection = connections[self.alias]

@@ -8,7 +8,7 @@ import os
 import socket
 import threading
 import weakref
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Hashable, Iterator, Mapping
 from contextvars import ContextVar
 from typing import Any, TypeVar
 
@@ -61,6 +61,10 @@ class EngineDatabase:
         self._source = engine
         self._engines: dict[int, _PrivateEngine] = {}
         """By process ID. A child keeps the engine of its parent, so that it does not close the parent's connections."""
+
+    @property
+    def location(self) -> Hashable:
+        return self
 
     def execute(self, statement: str, parameters: Mapping[str, Any], /) -> Result:
         pid = os.getpid()
