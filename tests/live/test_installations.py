@@ -1,6 +1,7 @@
 """Real peers whose installation of Quorate is replaced, either while they run or between two starts."""
 
 import os
+import re
 import shutil
 import signal
 from collections.abc import Iterator
@@ -142,7 +143,7 @@ def test_release_with_another_encoding_does_not_start_and_changes_no_file(site: 
     site.install("conversion/extensions.py", "def _sort_sets(value, data): pass\n")
     site.cluster.start_from(site.tree, "a")
     assert site.cluster.wait_for_exit("a", PATIENCE_S) != 0
-    assert "have changed: encoding of pydantic. Roll back to Quorate" in site.cluster.log("a")
+    assert re.search(r"have changed: encoding of pydantic.*\. Roll back to Quorate", site.cluster.log("a"), re.DOTALL)
     assert site.read_data() == before
     site.install("conversion/extensions.py")
     site.start()

@@ -234,7 +234,8 @@ def test_trace_survives_killed_peer_and_lost_quorum(traced: TracedCluster) -> No
     with quorate.Client([traced.url(survivor)], timeout=60) as site:
         eventually(lambda: site.outbox.list() == [] and site.island == (survivor,), 30, "the quorum is lost")
         with traced.request_span() as trace_id:
-            stored = site.outbox.put(handlers.leaf.request(1))
+            # An attempt could otherwise be lost with the old session of a peer that has just restarted.
+            stored = site.outbox.put(handlers.leaf.options(where={"peer": survivor}).request(1))
             site.outbox.put({"handler": "builtin.echo", "partition": {"island": "run"}})
             site.outbox.put({"handler": "builtin.noop", "after": ["01JD2X5Q8ZK4M7N9P3R6T1V0WB"]})
         eventually(lambda: traced.receiver.find(trace_id, "process builtin.echo"), 30, "the task ran offline")
