@@ -7,6 +7,7 @@ Invariants:
 """
 
 import asyncio
+import inspect
 import selectors
 from collections.abc import Callable
 from typing import Any, TypeVar, TypeVarTuple
@@ -58,6 +59,14 @@ class VirtualLoop(asyncio.SelectorEventLoop):
 
     def time(self) -> float:
         return self._clock.monotonic()
+
+    def run_until_complete(self, future: Any) -> Any:
+        try:
+            return super().run_until_complete(future)
+        finally:
+            # A kill during the first pause leaves a coroutine of `Runner.close` unstarted, about which Python warns.
+            if inspect.iscoroutine(future) and inspect.getcoroutinestate(future) == inspect.CORO_CREATED:
+                future.close()
 
     def run_in_executor(
         self,
