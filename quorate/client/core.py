@@ -284,7 +284,11 @@ class ClientCore:
         """Wait indefinitely for one task to finish."""
         query = {"wait": format_seconds(LONG_POLL_S)}
         while True:
-            info = await self.transport.call(tasks_api.GET, task, query=query, wait_s=LONG_POLL_S)
+            try:
+                info = await self.transport.call(tasks_api.GET, task, query=query, wait_s=LONG_POLL_S)
+            except QuorateError as error:
+                await self.transport.tolerate_outage(error)
+                continue
             if info.has_ended:
                 return info
 

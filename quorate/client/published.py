@@ -7,6 +7,7 @@ from quorate.client.core import ClientCore
 from quorate.client.protocol.messages import Query, format_seconds
 from quorate.client.transport.http import LONG_POLL_S
 from quorate.conversion.untyped import decode_untyped
+from quorate.errors import QuorateError
 from quorate.scheduling.model.published import PublishedValue
 
 T_co = TypeVar("T_co", covariant=True)
@@ -50,7 +51,13 @@ async def read_values(
         left_s = max(0.0, deadline - core.backend.now())
         wait_s = round(min(LONG_POLL_S, left_s), 3)
         query: Query = {"name": name, "after": after, "wait": format_seconds(wait_s)}
-        info = await core.transport.call(PUBLISHED, task, query=query, wait_s=wait_s)
+        try:
+            info = await core.transport.call(PUBLISHED, task, query=query, wait_s=wait_s)
+        except QuorateError as error:
+            if core.backend.now() >= deadline:
+                raise
+            await core.transport.tolerate_outage(error)
+            continue
         if info.version > after or info.has_ended:
             return info
         if not wait_s:

@@ -25,6 +25,7 @@ from quorate.conversion.uploads import PendingBlobs
 from quorate.errors import (
     ConnectError,
     OutcomeUnknownError,
+    QuorateError,
     RequestRejectedError,
     UpdateRejectedError,
     UpdateUnansweredError,
@@ -94,7 +95,12 @@ class UpdateCall:
         advice = f"repeat the call with the key {self._key!r} to wait again"
         try:
             while info is None or info.state == "pending":
-                info = await self._poll(is_first=info is None)
+                try:
+                    info = await self._poll(is_first=info is None)
+                except QuorateError as error:
+                    if not self._remaining_s:
+                        raise
+                    await self._transport.tolerate_outage(error)
             data = await load_value(self._transport, info.value)
         except TimeoutError:
             raise TimeoutError(f"workflow {self._task} did not reply within {self._timeout_s} s; {advice}") from None

@@ -13,6 +13,7 @@ from quorate.api.barriers import DAY_S, MINUTE_S, BallotRequest, ProposalRequest
 from quorate.client.core import AsyncResource, ClientCore
 from quorate.client.protocol.messages import format_seconds
 from quorate.client.transport.http import LONG_POLL_S
+from quorate.errors import QuorateError
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.scheduling.policy.votes import Choice, VoteRule
 
@@ -97,7 +98,13 @@ class AsyncVoteHandle(AsyncResource):
         while True:
             wait_s = max(0.0, min(LONG_POLL_S, deadline - self._backend.now()))
             query = {**self._query, "wait": format_seconds(wait_s)}
-            vote = await self._transport.call(barriers_api.GET_VOTE, self._name, query=query, wait_s=wait_s)
+            try:
+                vote = await self._transport.call(barriers_api.GET_VOTE, self._name, query=query, wait_s=wait_s)
+            except QuorateError as error:
+                if self._backend.now() >= deadline:
+                    raise
+                await self._transport.tolerate_outage(error)
+                continue
             if vote.state != "open":
                 return vote
             if not wait_s:

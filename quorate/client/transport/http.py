@@ -4,6 +4,7 @@ Each request is tried on one peer after another, as `Failover` directs, so a dea
 request but does not lose it.
 """
 
+import logging
 import math
 import warnings
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
@@ -18,7 +19,7 @@ from quorate.api.cluster import LIVEZ
 from quorate.api.endpoint import Endpoint, PathParameter
 from quorate.api.shards import SHARD_HEADER
 from quorate.api.tasks import LINKS_HEADER, SHORT_STREAM_BYTES, SUBMIT
-from quorate.client.protocol.failover import PEER_TIMEOUT_S, EndpointPool, Failover
+from quorate.client.protocol.failover import PEER_TIMEOUT_S, TRANSIENT_STATUSES, EndpointPool, Failover
 from quorate.client.protocol.messages import (
     ClientRequest,
     ClientResponse,
@@ -35,7 +36,7 @@ from quorate.client.transport.routing import ShardRouter
 from quorate.client.transport.transfers import watch_transfer
 from quorate.connections import UnreachableError
 from quorate.connections.tls_errors import explain_rejected_client
-from quorate.errors import ConnectError, IncompleteListWarning
+from quorate.errors import ConnectError, IncompleteListWarning, InvalidResponseError, QuorateError, RequestRejectedError
 
 
 class HasCursor(Protocol):
@@ -62,6 +63,7 @@ STREAM_READ_TIMEOUT_S = 45.0
 MIN_TRANSFER_BYTES_PER_S = 10_000
 """A slower transfer is abandoned even though its peer responds to other requests."""
 REOPEN_PAUSE_S = 0.25
+OUTAGE_WARNING_INTERVAL_S = 60.0
 SILENT_S = 0.5
 """An attempt that fails later than this was not refused at once, so the peer's whole site may be unreachable."""
 
@@ -88,6 +90,8 @@ class HttpTransport:
         """The peers on the responding peer's side of a network partition, or empty if that peer had a quorum."""
         self.timeout_s = timeout_s
         self._connect_s = connect_s
+        self._has_succeeded = False
+        self._next_warning_at = -math.inf
 
     async def close(self) -> None:
         await self.router.close()
@@ -107,6 +111,24 @@ class HttpTransport:
         if "Idempotency-Key" in endpoint.headers and not options.get("key"):
             options["key"] = self.backend.new_key()
         return endpoint.decode((await self.send(build_request(endpoint, parameter, **options))).body)
+
+    async def tolerate_outage(self, error: QuorateError) -> None:
+        """Pause before a wait repeats its failed poll, or raise the error unless it means that the cluster is down.
+
+        The client's timeouts limit one request, whereas only the caller limits a wait. A client that has never reached
+        the cluster is probably misconfigured, so it does not wait.
+        """
+        if isinstance(error, RequestRejectedError):
+            is_outage = error.status in TRANSIENT_STATUSES
+        else:
+            is_outage = isinstance(error, ConnectError) and not isinstance(error, InvalidResponseError)
+        if not is_outage or not self._has_succeeded or self.backend.is_closed:
+            raise error
+        if self.backend.now() >= self._next_warning_at:
+            self._next_warning_at = self.backend.now() + OUTAGE_WARNING_INTERVAL_S
+            message = "The cluster is unavailable, and the client keeps waiting: %s"
+            self.backend.notify(partial(logging.getLogger("quorate").warning, message, str(error)))
+        await self.backend.sleep(REOPEN_PAUSE_S)
 
     async def paginate(
         self, endpoint: Endpoint[PageT], items: Callable[[PageT], Sequence[T]], query: Query, parameter: str = ""
@@ -184,7 +206,11 @@ class HttpTransport:
         while True:
             headers = {"Accept": "text/event-stream"} | ({"Last-Event-ID": after} if after else {})
             request = build_request(events_api.STREAM, query=query, headers=headers, shard=shard)
-            head = await self.send(request, is_streamed=True)
+            try:
+                head = await self.send(request, is_streamed=True)
+            except QuorateError as error:
+                await self.tolerate_outage(error)
+                continue
             previous, shard = shard, head.headers.get(SHARD_HEADER, "")
             if previous and shard and shard != previous:
                 # The namespace has moved, and the position means nothing in the log of its new shard.
@@ -247,6 +273,7 @@ class HttpTransport:
                 router.on_response(request, shard, endpoint, result)
                 self.island = tuple(filter(None, result.headers.get("Quorate-Island", "").split(",")))
                 if failover.on_response(endpoint, result, now()):
+                    self._has_succeeded = True
                     return result._replace(follows_unanswered=True) if failover.in_doubt else result
             router.on_failure(shard, endpoint)
         raise failover.closed_error()
@@ -309,8 +336,9 @@ class HttpTransport:
         return ClientResponse(stream.status, stream.headers, bytes(body), endpoint)
 
 
-def _oversized_error(what: str, endpoint: str, limit_bytes: int) -> ConnectError:
-    return ConnectError(f"a {what} from {endpoint} exceeds {limit_bytes} bytes; check that it is a Quorate peer")
+def _oversized_error(what: str, endpoint: str, limit_bytes: int) -> InvalidResponseError:
+    message = f"a {what} from {endpoint} exceeds {limit_bytes} bytes; check that it is a Quorate peer"
+    return InvalidResponseError(message)
 
 
 async def collect(items: AsyncGenerator[T, None], limit: float = math.inf) -> list[T]:

@@ -104,7 +104,12 @@ class TaskWaiter:
             wait_s = 0 if self._guard is not None and await self._guard.is_own_cluster() else LONG_POLL_S
             body = WaitRequest(list(ids), wait_s)
             request = build_request(tasks_api.WAIT, body=body, wait_s=wait_s, identifier=body.ids[0])
-            await self._transport.long_poll(request, on_lines)
+            try:
+                await self._transport.long_poll(request, on_lines)
+            except QuorateError as error:
+                if not wait_s:
+                    raise
+                await self._transport.tolerate_outage(error)
             if not wait_s:
                 raise WaitInHandlerError
             if len(ids) == len(body.ids):

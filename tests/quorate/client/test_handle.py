@@ -109,8 +109,8 @@ def test_waiting_for_result_can_be_retried_after_an_error(cluster: FakeCluster) 
     with Client(cluster.endpoints, timeout=2.0, connect_timeout=2.0) as client:
         handle = client.submit("builtin.noop")
         for peer in cluster.peers:
-            peer.script.extend(["drop"] * 1_000)
-        with pytest.raises(ConnectError):
+            peer.script.append((403, {}, {"type": "urn:quorate:problem:forbidden", "detail": "not yet"}))
+        with pytest.raises(quorate.RequestRejectedError):
             handle.result(timeout=30)
         for peer in cluster.peers:
             peer.script.clear()

@@ -242,10 +242,15 @@ async def test_async_timeouts_cover_the_wait_for_a_pipelined_submission(cluster:
 
 
 @pytest.mark.usefixtures("skipped_pauses")
-def test_run_does_not_report_an_accepted_task_as_rejected() -> None:
+def test_run_keeps_waiting_for_an_accepted_task_without_quorum() -> None:
     with fake_cluster(1) as cluster, Client(cluster.endpoints) as client:
         task = client.submit({"handler": "builtin.noop", "held": True}).id
-        cluster.peers[0].script.extend([(201, {}, cluster.tasks[task]), *[NO_QUORUM] * 1_000])
+        accepted: tuple[int, dict[str, str], dict[str, Any]] = 201, {}, dict(cluster.tasks[task])
+        cluster.peers[0].script.extend([accepted, *[NO_QUORUM] * 100])
+        cluster.finish(task, result=7)
+        assert client.run("builtin.noop") == 7
+
+        cluster.peers[0].script.extend([accepted, (200, {}, {})])
         with pytest.raises(quorate.OutcomeUnknownError, match=f"task {task} was submitted"):
             client.run("builtin.noop")
 

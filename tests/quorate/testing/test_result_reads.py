@@ -13,5 +13,5 @@ def test_isolated_peer_answers_no_request_for_a_result(cluster: Cluster, handler
     cluster.run_until(lambda: cluster.info(handle.id).has_ended)
     cluster.run(1)
     cluster.partition(isolated)
-    with pytest.raises(quorate.NoQuorumError):
-        handle.result()
+    with pytest.raises(TimeoutError):
+        handle.result(timeout=20)
