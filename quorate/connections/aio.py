@@ -12,6 +12,7 @@ import errno
 import io
 import os
 import ssl
+import weakref
 from collections.abc import AsyncIterable, Awaitable, Callable, Mapping, MutableMapping
 from contextlib import suppress
 from typing import Any, cast
@@ -72,6 +73,8 @@ class _Connector(aiohttp.BaseConnector):
         super().__init__(limit=limit, keepalive_timeout=IDLE_CONNECTION_S, **options)
         self.exchanges: dict[aiohttp.ClientRequest, AsyncExchange] = {}
         self.is_aborted = False
+        self.servers = weakref.WeakKeyDictionary[asyncio.Protocol, tuple[str | None, int | None] | None]()
+        """The host and port of each connection that has been used, or None if it must not be used again."""
 
     def check_open(self) -> None:
         if self.is_aborted:
@@ -79,6 +82,12 @@ class _Connector(aiohttp.BaseConnector):
 
     async def connect(self, req: aiohttp.ClientRequest, *args: Any, **kwargs: Any) -> aiohttp.connector.Connection:
         connection, exchange = await super().connect(req, *args, **kwargs), self.exchanges[req]
+        server = req.url.raw_host, req.url.port
+        while connection.protocol is not None and self.servers.setdefault(connection.protocol, server) is None:
+            if connection.transport is not None:
+                connection.transport.abort()  # An orderly close of TLS would wait for the server.
+            connection.close()
+            connection = await super().connect(req, *args, **kwargs)
         try:
             if connection.transport is None:
                 raise ConnectionResetError("the server closed the connection")
@@ -198,6 +207,13 @@ class AsyncPool:
         if self._connector.is_aborted:
             exchange.close()
         return exchange
+
+    def retire_connections(self, url: str) -> None:
+        """Send no further request on the existing connections to the server of a URL."""
+        parsed, servers = URL(url, encoded=True), self._connector.servers
+        for protocol, server in list(servers.items()):
+            if server == (parsed.raw_host, parsed.port):
+                servers[protocol] = None
 
     def abort(self) -> None:
         """Fail the requests in progress and all later ones."""

@@ -145,7 +145,9 @@ class _EventStream:
             cause = "because the cluster was restored from a backup that predates it"
             preamble += self._encode_gap(after, f"the stream cannot resume at the requested event, {cause}")
             after = None
-        response = service.responses.stream(self.format.content_type, headers={"Cache-Control": "no-store"})
+        # A client that has received no event yet resumes after this index.
+        index = service.peer.machine.index
+        response = service.responses.stream(self.format.content_type, index, {"Cache-Control": "no-store"})
         self._last_id = after or self._last_id
         subscription = service.peer.subscribe(after, self._on_events)
         subscription.expedite()

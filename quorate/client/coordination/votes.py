@@ -13,8 +13,8 @@ from quorate.api.barriers import DAY_S, MINUTE_S, BallotRequest, ProposalRequest
 from quorate.client.core import AsyncResource, ClientCore
 from quorate.client.protocol.messages import format_seconds
 from quorate.client.transport.http import LONG_POLL_S
-from quorate.errors import QuorateError
 from quorate.conversion.durations import Duration, to_seconds
+from quorate.errors import QuorateError
 from quorate.scheduling.policy.votes import Choice, VoteRule
 
 

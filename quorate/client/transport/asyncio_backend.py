@@ -8,11 +8,14 @@ from typing import Any, TypeVar, cast
 from quorate.client.protocol.messages import ClientRequest, ResponseStream
 from quorate.client.protocol.settings import ConnectionSettings
 from quorate.client.transport.backend import MAX_CONNECTIONS, Backend, BackgroundTask, ByteStream
+from quorate.client.transport.tls import ClientTls
 from quorate.connections import UnreachableError
 from quorate.connections.aio import AsyncPool, AsyncStream
 from quorate.connections.unix import find_socket_path
 
 T = TypeVar("T")
+
+SOCKET_URL = "http://localhost"
 
 _inherited: list[object] = []
 """The connections and tasks that this process inherited through a fork.
@@ -25,7 +28,7 @@ class AsyncioBackend(Backend):
     """Runs a client on the current event loop."""
 
     def __init__(self, settings: ConnectionSettings) -> None:
-        self._ssl = settings.ssl_context()
+        self._tls = ClientTls(settings, self.notify)
         self._pools: dict[tuple[int, str, str], AsyncPool] = {}
         """The connection pools, keyed by their maximum number of connections (0 means unlimited), shard and socket."""
         self._streams: set[AsyncStream] = set()
@@ -39,14 +42,20 @@ class AsyncioBackend(Backend):
     async def open(self, endpoint: str, request: ClientRequest) -> ResponseStream:
         socket_path = find_socket_path(endpoint)
         pool = self._pool(0 if request.wait_s else MAX_CONNECTIONS, request.shard, socket_path)
-        url = ("http://localhost" if socket_path else endpoint) + request.target
-        return await pool.open(request.method, url, request.headers, request.body, self._ssl)
+        url = (SOCKET_URL if socket_path else endpoint) + request.target
+        return await pool.open(request.method, url, request.headers, request.body, self._tls.current())
 
     async def connect(self, endpoint: str) -> ByteStream:
         self._check_usable()
         stream = AsyncStream(self._streams)
-        await stream.connect(endpoint, self._ssl)
+        await stream.connect(endpoint, self._tls.current())
         return stream
+
+    def retire_connections(self, endpoint: str) -> None:
+        socket_path = find_socket_path(endpoint)
+        for (_, _, pool_path), pool in self._pools.items():
+            if pool_path == socket_path:
+                pool.retire_connections(SOCKET_URL if socket_path else endpoint)
 
     async def resolve(self, host: str) -> set[str]:
         found = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)

@@ -114,6 +114,10 @@ class Backend(ABC):
         """Return the description of the client's process that operators see in lists of lock holders."""
         return process_label(Path(sys.argv[0]).name)
 
+    @abstractmethod
+    def retire_connections(self, endpoint: str) -> None:
+        """Send no further request on the existing HTTP connections to an endpoint. Requests in progress continue."""
+
     def can_delegate(self) -> bool:
         """Return whether the caller can safely wait for a background task to send its request."""
         return True

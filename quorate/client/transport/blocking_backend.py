@@ -39,6 +39,7 @@ from urllib.parse import urlsplit
 from quorate.client.protocol.messages import ClientRequest, ResponseStream
 from quorate.client.protocol.settings import ConnectionSettings
 from quorate.client.transport.backend import MAX_CONNECTIONS, Backend, BackgroundTask, ByteStream, Signal
+from quorate.client.transport.tls import ClientTls
 from quorate.connections import CONNECT_S, IDLE_CONNECTION_S
 from quorate.connections.callers import RETURN_HOOKS
 from quorate.connections.unix import find_socket_path
@@ -172,8 +173,8 @@ class BlockingBackend(Backend):
 
         self._create_pool, self._create_exchange = blocking.create_pool, blocking.Exchange
         self._create_stream = blocking.SocketStream
-        self._settings = settings
-        self._tls = settings.ssl_context()
+        self._tls_files = ClientTls(settings, self.notify)
+        self._tls = self._tls_files.current()
         self._watchdog = _Task()
         self._current = self._idle = _Task()
         """The task of the thread that holds the lock."""
@@ -312,10 +313,15 @@ class BlockingBackend(Backend):
             raise
         return stream
 
+    def retire_connections(self, endpoint: str) -> None:
+        self._pools.pop(endpoint, None)
+
     def _expire_pools(self) -> None:
-        """Discard the pools if their connections may have been idle for too long, or predate gevent's patches."""
+        """Discard the pools if they may have been idle for too long, or predate the TLS files or gevent's patches."""
         if self._tls is not None and type(self._tls) is not ssl.SSLContext:
-            self._tls, self._pools = self._settings.ssl_context(), {}
+            self._tls_files = ClientTls(self._tls_files.settings, self.notify)
+        if self._tls is not None and (tls := self._tls_files.current()) is not self._tls:
+            self._tls, self._pools = tls, {}
         if self._socket_class is not socket.socket and (gevent := sys.modules.get("gevent")):
             # Import these under the lock. gevent raises `LoopExit` if two native threads import them at the same time.
             _ = gevent.config.loop, gevent.config.resolver, gevent.config.threadpool

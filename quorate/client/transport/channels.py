@@ -87,6 +87,10 @@ class ChannelPool:
     def on_http_success(self, endpoint: str) -> None:
         self._endpoints[endpoint].http_responses += 1
 
+    def retire(self, endpoint: str) -> None:
+        """Close the idle channels to an endpoint, and use HTTP until it responds again."""
+        self._on_failure(self._endpoints[endpoint], is_new=False)
+
     async def send(
         self, endpoint: str, request: ClientRequest, headers: dict[str, str], timeout_s: float
     ) -> ClientResponse | None:

@@ -2,6 +2,9 @@
 
 Each request is tried on one peer after another, as `Failover` directs, so a dead, frozen or leaderless peer delays a
 request but does not lose it.
+
+After an endpoint has failed to respond or has reported a server error, the next request to it uses a new connection. A
+load balancer or a DNS name may by then lead to another peer, and a firewall may have dropped all the old connections.
 """
 
 import logging
@@ -10,6 +13,7 @@ import warnings
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from contextlib import aclosing, suppress
 from functools import partial
+from http import HTTPStatus
 from typing import Protocol, TypeVar, Unpack, cast
 
 import msgspec
@@ -29,7 +33,7 @@ from quorate.client.protocol.messages import (
     build_request,
 )
 from quorate.client.protocol.settings import ConnectionSettings
-from quorate.client.protocol.sse import START_OF_LOG, Event, EventReader
+from quorate.client.protocol.sse import LAST_EVENT_OF_ENTRY, START_OF_LOG, Event, EventReader
 from quorate.client.transport.backend import Backend
 from quorate.client.transport.channels import ChannelPool
 from quorate.client.transport.routing import ShardRouter
@@ -193,6 +197,7 @@ class HttpTransport:
                 yield chunk
         except OSError:
             pool.mark_failed(head.endpoint)
+            self._retire_connections(head.endpoint)
             raise
         finally:
             head.stream.close()
@@ -200,7 +205,7 @@ class HttpTransport:
     async def events(self, after: str, query: Mapping[str, str]) -> AsyncGenerator[Event, None]:
         """Yield events indefinitely.
 
-        A broken stream resumes on another peer of the same shard after the last event received.
+        A broken stream resumes on another peer of the same shard after the last event received, or where it began.
         """
         shard = ""
         while True:
@@ -217,6 +222,8 @@ class HttpTransport:
                 cast(ResponseStream, head.stream).close()
                 after = START_OF_LOG
                 continue
+            if not after and (index := head.headers.get("Quorate-Index")):
+                after = f"{index}.{LAST_EVENT_OF_ENTRY}"
             reader = EventReader(after)
             try:
                 async with aclosing(self.read(request, head)) as chunks:
@@ -262,10 +269,9 @@ class HttpTransport:
                 if isinstance(error, UnreachableError):
                     failover.on_unreachable(endpoint, str(error), now())
                 else:
-                    reason = str(error) or f"timed out after {min(timeout_s, now() - sent_at):.1f} s"
-                    if self._settings.cert and endpoint in closed_by and not isinstance(error, TimeoutError):
-                        reason += f"; {explain_rejected_client(self._settings.cert)}"
+                    reason = self._explain_silence(error, min(timeout_s, now() - sent_at), endpoint in closed_by)
                     closed_by.add(endpoint)
+                    self._retire_connections(endpoint)
                     failover.on_no_response(endpoint, reason, now())
                 if may_search and now() - sent_at >= min(SILENT_S, timeout_s):
                     may_search = not await router.skip_silent_peers(failover.pool, endpoint, deadline - now())
@@ -275,8 +281,21 @@ class HttpTransport:
                 if failover.on_response(endpoint, result, now()):
                     self._has_succeeded = True
                     return result._replace(follows_unanswered=True) if failover.in_doubt else result
+                if result.status >= HTTPStatus.INTERNAL_SERVER_ERROR:
+                    self._retire_connections(endpoint)
             router.on_failure(shard, endpoint)
         raise failover.closed_error()
+
+    def _explain_silence(self, error: OSError, waited_s: float, is_repeated: bool) -> str:
+        """Describe an attempt without a response. A peer that keeps closing connections may reject the certificate."""
+        reason = str(error) or f"timed out after {waited_s:.1f} s"
+        if self._settings.cert and is_repeated and not isinstance(error, TimeoutError):
+            reason += f"; {explain_rejected_client(self._settings.cert)}"
+        return reason
+
+    def _retire_connections(self, endpoint: str) -> None:
+        self.backend.retire_connections(endpoint)
+        self.channels.retire(endpoint)
 
     async def _send_after_probe(
         self, endpoint: str, probe: ClientRequest, request: ClientRequest, timeout_s: float

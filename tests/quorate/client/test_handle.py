@@ -11,7 +11,7 @@ import pytest
 
 import quorate
 import quorate.client.handle
-from quorate import ConnectError, NotFoundError, State, TaskCancelledError, TaskFailedError
+from quorate import NotFoundError, State, TaskCancelledError, TaskFailedError
 from quorate.client.sync import Client
 from tests.polling import eventually
 from tests.quorate.fake_cluster import FakeCluster

@@ -2,7 +2,6 @@
 
 import pytest
 
-import quorate
 from quorate.testing import Cluster
 
 
