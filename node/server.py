@@ -46,12 +46,14 @@ from quorate.node.disk import blobs
 from quorate.node.disk.backend import StorageFactory
 from quorate.node.disk.blobs import BlobDirectory, ThreadedBlobs
 from quorate.node.disk.directory import DirectoryDisk
+from quorate.node.disk.displacement import require_in_place
 from quorate.node.driver import EventLoopDriver
 from quorate.node.erasure import FileEraser
 from quorate.node.handlers.registry import Definition, HandlerRegistry, HandlerSources, find_reference
 from quorate.node.history import SqliteHistory
 from quorate.node.history.damage import find_unreadable_row
 from quorate.node.history.database import FILE_NAME as HISTORY_FILE
+from quorate.node.history.database import identify_files
 from quorate.node.history.store import LIST_READERS
 from quorate.node.http import HttpServer, create_server
 from quorate.node.http.monitoring.problems import MAX_LISTED_TASKS
@@ -161,7 +163,7 @@ class Node:
         self._failure: asyncio.Future[BaseException] = self._loop.create_future()
         self._durable = asyncio.Event()
         self._housekeeper = Housekeeper(self._loop, self._keep_house, self._is_busy)
-        self._usage_sampled_at = self._pruned_at = self._inbox_cleared_at = self._loop.time()
+        self._usage_sampled_at = self._pruned_at = self._inbox_cleared_at = self._files_checked_at = self._loop.time()
         self._seen_index = 0
         self._slot_filter = SlotFilter()
         self._storage = ExitStack()
@@ -226,6 +228,7 @@ class Node:
         loop, data, entropy = self._loop, self.me.data, SecureEntropy()
         self.history = SqliteHistory(data, loop, self._on_disk_error, has_other_copies=len(self.settings.voters) > 1)
         self._storage.callback(self.history.close)
+        self._history_files = identify_files(data / HISTORY_FILE)
         files = BlobDirectory(data / blobs.DIRECTORY_NAME, self.settings.free_space_floor_bytes)
         files.prepare()
         self.blobs = ThreadedBlobs(files, loop, lambda: self.driver.wake())  # noqa: PLW0108 - created later
@@ -514,6 +517,26 @@ class Node:
         if now - self._pruned_at >= MAINTENANCE_INTERVAL_S and not self.peer.replica.divergence.quarantined:
             self._pruned_at = now
             self.history.shrink(self.peer.machine.deletion_floor(age))
+        if now - self._files_checked_at >= MAINTENANCE_INTERVAL_S and not self._failure.done():
+            self._files_checked_at = now
+            self._check_files()
+
+    def _check_files(self) -> None:
+        """Stop if the history or its directory is gone, and replace a deleted socket. Each write checks the log."""
+        try:
+            for file, opened in self._history_files.items():
+                require_in_place(file, opened)
+        except OSError as error:
+            self._on_disk_error(error)
+            return
+        if (path := self.me.socket_path) is not None and not os.path.lexists(path):
+            try:
+                self._listen_on_socket(path)
+            except OSError as error:
+                self._log_once("socket_lost", "the socket was deleted, and the peer keeps trying", error=str(error))
+            else:
+                self._logged_faults.discard("socket_lost")
+                log.warning("socket_recreated", socket=str(path), hint="another program has deleted the socket")
 
     def _log_faults(self) -> None:
         if reason := self.peer.replica.undecodable:
@@ -548,7 +571,7 @@ class Node:
     # --- Failure and shutdown ---
 
     def _on_disk_error(self, error: Exception) -> None:
-        log.error("disk_failed", error=str(error), hint="free up disk space or replace the disk, then restart the peer")
+        log.error("disk_failed", error=str(error), hint="this peer is stopping; fix the cause so that it can restart")
         self._fail(error)
 
     def _on_step_error(self, error: BaseException) -> None:
@@ -571,6 +594,7 @@ class Node:
         shutdown_s = self.config.timeouts.shutdown_s
         ends_at = self._loop.time() + shutdown_s
         if self._failure.done():
+            self.pool.notify_lease_lost()  # Handlers in threads of this process outlive the peer.
             await self.pool.close(0.0)
         else:
             self.peer.replica.stopping = True

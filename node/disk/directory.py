@@ -50,25 +50,35 @@ class DirectoryInUseError(QuorateError):
 
 
 class DirectoryLock:
-    """An exclusive lock on a directory, held from construction until `release()`."""
+    """An exclusive lock on a directory, held from construction until `release()`.
+
+    It locks the directory itself, so that deleting the lock file admits no second process. It also locks that file,
+    because a network file system shares only the locks of regular files between hosts.
+    """
 
     def __init__(self, directory: Path) -> None:
         """Acquire the lock. Raises DirectoryInUseError if it is held, or OSError if the directory is not writable."""
         import fcntl
 
-        self._descriptor = open_private(directory / LOCK_NAME, os.O_RDWR)
-        try:
-            fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            holder = os.pread(self._descriptor, 32, 0).decode("ascii", "replace").strip()
-            os.close(self._descriptor)
-            owner = f"process {holder}" if holder else "another process"
-            fix = "stop that process or use a different directory"
-            raise DirectoryInUseError(f"data directory {directory} is in use by {owner}; {fix}") from None
-        except OSError:
-            os.close(self._descriptor)
-            raise
-        _held.add(self._descriptor)
+        self._descriptors: list[int] = []
+        with contextlib.ExitStack() as on_failure:
+            on_failure.callback(self.release)
+            self._descriptor = self._hold(open_private(directory / LOCK_NAME, os.O_RDWR))
+            directory_descriptor = self._hold(os.open(directory, os.O_RDONLY | os.O_DIRECTORY))
+            try:
+                fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                _lock_if_supported(directory_descriptor)
+            except BlockingIOError:
+                holder = os.pread(self._descriptor, 32, 0).decode("ascii", "replace").strip()
+                owner = f"process {holder}" if holder else "another process"
+                fix = "stop that process or use a different directory"
+                raise DirectoryInUseError(f"data directory {directory} is in use by {owner}; {fix}") from None
+            on_failure.pop_all()
+
+    def _hold(self, descriptor: int) -> int:
+        self._descriptors.append(descriptor)
+        _held.add(descriptor)
+        return descriptor
 
     def record_holder(self) -> None:
         """Write this process's ID to the lock file, for the error that another process reports."""
@@ -78,9 +88,21 @@ class DirectoryLock:
 
     def release(self) -> None:
         """Release the lock. The lock file is kept because deleting it would race with other starting processes."""
-        if self._descriptor in _held:
-            _held.discard(self._descriptor)
-            os.close(self._descriptor)
+        while self._descriptors:
+            if (descriptor := self._descriptors.pop()) in _held:
+                _held.discard(descriptor)
+                os.close(descriptor)
+
+
+def _lock_if_supported(directory_descriptor: int) -> None:
+    """Lock a directory unless its file system cannot. Raises BlockingIOError if another process holds the lock."""
+    import fcntl
+
+    try:
+        fcntl.flock(directory_descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except OSError as error:
+        if isinstance(error, BlockingIOError):
+            raise
 
 
 MAX_LOOP_WRITE_BYTES = 512 * 1024

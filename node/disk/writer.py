@@ -1,7 +1,9 @@
 """Execute batches of disk operations durably.
 
-Invariant: when `execute` returns, all of its operations are durable. If it raises, the state on disk is unknown and the
-writer must not be used again.
+Invariants:
+- When `execute` returns, all of its operations are durable. If it raises, the state on disk is unknown and the writer
+  must not be used again.
+- A write fails if its file or the directory is no longer at its path, because the next start would not find the data.
 """
 
 import errno
@@ -15,6 +17,7 @@ from pathlib import Path
 import structlog
 
 from quorate.consensus.protocol.ports import Create, DiskOp, Remove, Rename, Sync, Write
+from quorate.node.disk.displacement import require_in_place
 from quorate.node.system.open_files import EXHAUSTED_ERRNOS, open_file_limit
 from quorate.node.system.private_files import open_private
 from quorate.platforms import flush_file
@@ -36,6 +39,8 @@ class DirectoryWriter:
         self._known = known
         """Names of the existing files. Opening any other name creates a file, so the directory then needs an fsync."""
         self._open: OrderedDict[str, int] = OrderedDict()
+        self._locations: dict[int, tuple[str, os.stat_result]] = {}
+        """The path and the identity of each open file, by descriptor."""
         self._dirty: dict[str, None] = {}
         self._directory_dirty = False
         self._directory_descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
@@ -43,13 +48,14 @@ class DirectoryWriter:
 
     def execute(self, ops: Sequence[DiskOp]) -> None:
         """Execute and sync a batch. Raises an OSError that names the file and the operation."""
+        require_in_place(self._directory, os.fstat(self._directory_descriptor))
         for op in ops:
             self._execute_op(op)
         for name in list(self._dirty):
             self._sync(name)
         self._sync_directory()
         while len(self._open) > MAX_OPEN_FILES:
-            os.close(self._open.popitem(last=False)[1])
+            self._close_file(next(iter(self._open)))
 
     def stop_waiting(self) -> None:
         """Make `execute` fail instead of waiting for a file descriptor. Any thread may call this."""
@@ -65,6 +71,7 @@ class DirectoryWriter:
         descriptor = self._open.get(write.name)
         if descriptor is not None:
             self._write(write.name, write.offset, write.data)
+            require_in_place(*self._locations[descriptor])
             del self._dirty[write.name]
         return descriptor
 
@@ -109,7 +116,7 @@ class DirectoryWriter:
             os.rename(self._directory / old, self._directory / new)
         self._close_file(new)
         if old in self._open:
-            self._open[new] = self._open.pop(old)
+            self._add_open(new, self._open.pop(old))
         self._known.discard(old)
         self._known.add(new)
         self._directory_dirty = True
@@ -125,9 +132,10 @@ class DirectoryWriter:
     def _sync(self, name: str) -> None:
         if name in self._dirty:
             try:
-                flush_file(self._descriptor(name), data_only=True)
+                flush_file(descriptor := self._descriptor(name), data_only=True)
             except OSError as error:
                 raise self.wrap_error(error, "flushing", name) from error
+            require_in_place(*self._locations[descriptor])
             del self._dirty[name]
 
     def _sync_directory(self) -> None:
@@ -139,16 +147,24 @@ class DirectoryWriter:
     def _descriptor(self, name: str) -> int:
         descriptor = self._open.get(name)
         if descriptor is None:
+            if name in self._known:  # Opening a deleted file would create one that lacks the earlier writes.
+                with self._explain_errors("opening", name):
+                    os.stat(self._directory / name)
             return self._open_file(name, 0)
         self._open.move_to_end(name)
         return descriptor
 
     def _open_file(self, name: str, flags: int) -> int:
-        descriptor = self._open[name] = self._wait_for_open(name, os.O_RDWR | flags)
+        descriptor = self._wait_for_open(name, os.O_RDWR | flags)
+        self._add_open(name, descriptor)
         if name not in self._known:
             self._known.add(name)
             self._directory_dirty = True
         return descriptor
+
+    def _add_open(self, name: str, descriptor: int) -> None:
+        self._open[name] = descriptor
+        self._locations[descriptor] = str(self._directory / name), os.fstat(descriptor)
 
     def _wait_for_open(self, name: str, flags: int) -> int:
         """Open a file. If the process has no descriptor left, reuse one of this writer's or wait for one."""
@@ -180,6 +196,7 @@ class DirectoryWriter:
         self._dirty.pop(name, None)
         descriptor = self._open.pop(name, None)
         if descriptor is not None:
+            del self._locations[descriptor]
             os.close(descriptor)
 
     @contextmanager

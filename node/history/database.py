@@ -234,6 +234,11 @@ def disk_bytes(path: Path) -> int:
     return total
 
 
+def identify_files(path: Path) -> dict[Path, os.stat_result]:
+    """Return the identities of an open database's files, which do not change until it is closed."""
+    return {file: file.stat() for file in _list_files(path) if file.exists()}
+
+
 def open_for_reading(path: Path) -> sqlite3.Connection:
     """Open a read-only connection to an existing database. Only one thread may use it at a time."""
     with _connect(path) as connection:

@@ -173,6 +173,7 @@ class HttpServer:
         self._server = web.Server(self._handle, handler_cancellation=True)
         self._limiter = ConnectionLimiter(self._settings.limits)
         self._listeners: list[HttpListener] = []
+        self._socket_listener: HttpListener | None = None
         self._dashboard: Dashboard | None = None
         self.sweeper = Housekeeper(loop, self._sweep, self._is_busy)
         self._swept_index = 0
@@ -192,8 +193,12 @@ class HttpServer:
         return await self._add_listener(tls).listen(host, port)
 
     def listen_on_socket(self, path: Path, *, is_locked: bool) -> None:
-        """Listen on a Unix socket, which never uses TLS. See `Acceptor.listen_on_socket`."""
-        self._add_listener(None).listen_on_socket(path, is_locked=is_locked)
+        """Listen on a Unix socket, without TLS, in place of any earlier one. See `Acceptor.listen_on_socket`."""
+        if self._socket_listener is not None:
+            self._socket_listener.close()
+            self._listeners.remove(self._socket_listener)
+        self._socket_listener = self._add_listener(None)
+        self._socket_listener.listen_on_socket(path, is_locked=is_locked)
 
     def _add_listener(self, tls: ssl.SSLContext | None) -> HttpListener:
         listener = HttpListener(self._loop, self._limiter, self._protocol, tls, self._settings.limits.pre_auth_s)

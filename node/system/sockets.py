@@ -44,7 +44,7 @@ class Acceptor:
         self._on_accept, self._on_failure, self._may_accept = on_accept, on_failure, may_accept
         self._loop = asyncio.get_running_loop()
         self._sockets: list[socket.socket] = []
-        self._socket_file: Path | None = None
+        self._socket_file: tuple[Path, os.stat_result] | None = None
 
     async def listen(self, host: str, port: int, setting: str) -> int:
         """Start listening and return the bound port. Raise an `OSError` that names the address and its setting."""
@@ -84,20 +84,21 @@ class Acceptor:
                     listening.bind(address)
                 path.chmod(SOCKET_MODE)  # Nobody can connect before `listen`.
                 listening.listen(BACKLOG)
+                self._socket_file = path, path.lstat()
             except OSError as error:
                 reason = error.strerror or error
                 raise OSError(error.errno, f"cannot listen on {path}: {reason}; choose another `socket`") from error
             on_failure.pop_all()
         listening.setblocking(False)
-        self._socket_file = path
         self._sockets.append(listening)
         self._resume(listening)
 
     def close(self) -> None:
-        path, self._socket_file = self._socket_file, None
-        if path is not None:
+        if self._socket_file is not None:
+            (path, bound), self._socket_file = self._socket_file, None
             with suppress(OSError):
-                path.unlink()
+                if os.path.samestat(path.lstat(), bound):  # If ours was deleted, the path may be another peer's by now.
+                    path.unlink()
         while self._sockets:
             listening = self._sockets.pop()
             self._loop.remove_reader(listening)

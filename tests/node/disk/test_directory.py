@@ -5,6 +5,7 @@ import errno
 import math
 import os
 import resource
+import shutil
 import subprocess
 import sys
 import threading
@@ -254,6 +255,50 @@ async def test_directory_lock_is_exclusive(harness: DiskHarness, tmp_path: Path)
         DiskHarness(tmp_path, harness.files, None)
     await harness.run(Write("a", 0, b"still works"))
     assert harness.disk.read("a") == b"still works"
+
+
+def test_deleting_the_lock_file_admits_no_second_process(tmp_path: Path) -> None:
+    lock = DirectoryLock(tmp_path)
+    (tmp_path / "lock").unlink()
+    with pytest.raises(DirectoryInUseError, match="another process"):
+        DirectoryLock(tmp_path)
+    lock.release()
+    DirectoryLock(tmp_path).release()
+
+
+@pytest.mark.parametrize("change", ["deleted", "replaced", "directory deleted"])
+async def test_write_to_a_displaced_file_is_not_acknowledged(harness: DiskHarness, tmp_path: Path, change: str) -> None:
+    await harness.run(Create("new", 100), Rename("new", "wal"))
+    await harness.run(Write("wal", 0, b"kept"))
+    if change == "replaced":
+        os.replace(shutil.copy(tmp_path / "wal", tmp_path / "copy"), tmp_path / "wal")
+    elif change == "deleted":
+        os.unlink(tmp_path / "wal")
+    else:
+        shutil.rmtree(tmp_path)
+    await harness.run(Write("wal", 4, b"lost"))
+    assert harness.tickets == [1, 2]
+    assert "deleted, moved or replaced" in str(harness.failures[0])
+
+
+async def test_directory_that_replaces_the_locked_one_is_not_written(
+    tmp_path: Path, files: RecordingFileSystem
+) -> None:
+    harness = DiskHarness(data := tmp_path / "data", files, None)
+    data.rename(tmp_path / "old")
+    data.mkdir()
+    await harness.run(Create("snapshot", 10))
+    harness.disk.close()
+    assert (harness.tickets, os.listdir(data)) == ([], [])
+
+
+async def test_deleted_file_is_not_recreated_by_a_write(tmp_path: Path, files: RecordingFileSystem) -> None:
+    (wal := tmp_path / "wal").write_bytes(b"kept")
+    harness = DiskHarness(tmp_path, files, None)
+    wal.unlink()
+    await harness.run(Write("wal", 4, b"lost"))
+    harness.disk.close()
+    assert (harness.tickets, wal.exists()) == ([], False)
 
 
 FORKS_AND_DIES = """
