@@ -1,7 +1,10 @@
 """`quorate.Peer`, a peer embedded in an application.
 
-Invariant: an embedded peer behaves like a `quorate peer` process, but leaves the application's signal handlers, logging
-handlers, event loop policy and garbage collector unchanged.
+Invariants:
+- An embedded peer behaves like a `quorate peer` process, but leaves the application's signal handlers, logging
+  handlers, event loop policy and garbage collector unchanged.
+- After a fatal error, it releases everything and starts again from its data directory. No process manager would restart
+  it, because the application keeps running.
 """
 
 import asyncio
@@ -30,7 +33,8 @@ from quorate.platforms.streams import open_closed_streams
 HOST_LOCK_DIRECTORY = "host"
 """Subdirectory of the data directory whose lock selects the process that hosts a shared peer."""
 TAKEOVER_INTERVAL_S = 0.2
-TAKEOVER_RETRY_S = 2.0
+RESTART_DELAY_S = 2.0
+"""Seconds between a fatal error or a failed start and the next start."""
 
 log = structlog.get_logger("quorate.peer")
 
@@ -41,7 +45,8 @@ class Peer:
     With `async with`, the peer runs on the current event loop. With `with`, it runs in a background thread. Entering
     either block raises the same exceptions as `start`.
 
-    While it runs, `f.submit` uses this peer, unless the application has configured another default client.
+    While it runs, `f.submit` uses this peer, unless the application has configured another default client. After a
+    fatal error, such as a full disk, the peer stops and then tries to start again every two seconds.
 
     The peer logs to the `quorate` logger. If the cluster file lists `modules`, the file's directory is added to
     `sys.path`.
@@ -97,7 +102,10 @@ class Peer:
         )
         self._shared = shared
         self._host_lock = ExitStack()
-        self._takeover: asyncio.Task[None] | None = None
+        self._supervisor: asyncio.Task[None] | None = None
+        self._stopping: asyncio.Task[None] | None = None
+        """The shutdown of the latest node, which must finish even if the supervisor is cancelled."""
+        self._next_failure: asyncio.Future[BaseException] | None = None
         self._node: Node | None = None
         self._default: EmbeddedPeer | None = None
 
@@ -128,14 +136,15 @@ class Peer:
             PluginError: An installed plugin is invalid.
         """
         configure_embedded_logging()
-        if not await self._try_to_host():
-            self._takeover = asyncio.create_task(self._take_over())
+        await self._try_to_host()
+        self._next_failure = asyncio.get_running_loop().create_future()
+        self._supervisor = asyncio.create_task(self._supervise())
         ca = None if self.config.tls is None else str(self.config.tls.ca)
         self._default = EmbeddedPeer(asyncio.get_running_loop(), local_endpoints(self.config, self.id), ca)
         EMBEDDED_PEERS.append(self._default)
 
-    async def _try_to_host(self) -> bool:
-        """Start the peer unless another process hosts it, and return whether it was started."""
+    async def _try_to_host(self) -> None:
+        """Start the peer unless another process hosts it."""
         with ExitStack() as host_lock:
             if self._shared:
                 directory = self.config.peer(self.id).data / HOST_LOCK_DIRECTORY
@@ -143,37 +152,58 @@ class Peer:
                 try:
                     host_lock.callback(DirectoryLock(directory).release)
                 except DirectoryInUseError:
-                    return False
+                    return
             node = self._create_node()
             await node.start()
             self._node, self._host_lock = node, host_lock.pop_all()
-        return True
 
-    async def _take_over(self) -> None:
+    async def _supervise(self) -> None:
+        """Start the peer whenever no process hosts it, and stop it when it fails."""
         while True:
+            if self._node is not None:
+                await self._stop_after_failure(self._node)
             await asyncio.sleep(TAKEOVER_INTERVAL_S)
             try:
-                if await self._try_to_host():
-                    return
+                await self._try_to_host()
             # The application is already serving requests, and the cause, such as a port in use, may be temporary.
             except Exception:
-                log.exception("takeover_failed", peer=self.id, retry_in_s=TAKEOVER_RETRY_S)
-                await asyncio.sleep(TAKEOVER_RETRY_S)
+                log.exception("restart_failed", peer=self.id, retry_in_s=RESTART_DELAY_S)
+                await asyncio.sleep(RESTART_DELAY_S)
+
+    async def _stop_after_failure(self, node: Node) -> None:
+        error = await node.wait_for_failure()
+        log.warning("restarting", peer=self.id, retry_in_s=RESTART_DELAY_S)
+        assert self._next_failure is not None
+        self._next_failure.set_result(error)
+        self._next_failure = asyncio.get_running_loop().create_future()
+        self._node, self._stopping = None, asyncio.create_task(self._stop_node(node))
+        try:
+            await asyncio.shield(self._stopping)
+        except Exception:  # The cause of the failure can also make the shutdown fail.
+            log.exception("stop_failed", peer=self.id)
+        self._stopping = None
+        await asyncio.sleep(RESTART_DELAY_S)
+
+    async def _stop_node(self, node: Node) -> None:
+        with self._host_lock:
+            await node.stop()
+        await asyncio.to_thread(embedded_log_queue.drain)
 
     async def stop(self) -> None:
         """Shut down gracefully. Running handlers get `timeouts.shutdown_s`. Does nothing if the peer is not running."""
         EMBEDDED_PEERS[:] = [peer for peer in EMBEDDED_PEERS if peer is not self._default]
-        takeover, self._takeover = self._takeover, None
-        if takeover is not None and takeover.cancel():
-            await asyncio.wait([takeover])
-        node, self._node = self._node, None
+        supervisor, self._supervisor = self._supervisor, None
+        if supervisor is not None and supervisor.cancel():
+            await asyncio.wait([supervisor])
+        node, stopping = self._node, self._stopping
+        self._node = self._stopping = self._next_failure = None
+        if stopping is not None:
+            await stopping
         if node is not None:
-            with self._host_lock:
-                await node.stop()
-            await asyncio.to_thread(embedded_log_queue.drain)
+            await self._stop_node(node)
 
     async def wait_for_failure(self) -> BaseException:
-        """Wait until the peer hits a fatal error, such as a disk failure.
+        """Wait for the peer's next fatal error, such as a disk failure. The peer then restarts by itself.
 
         A shared peer reports the error only in the process that hosts it.
 
@@ -183,11 +213,9 @@ class Peer:
         Raises:
             RuntimeError: The peer is not running.
         """
-        if self._takeover is not None:
-            await asyncio.wait([self._takeover])
-        if self._node is None:
+        if self._next_failure is None:
             raise RuntimeError("the peer is not running; call start() first")
-        return await self._node.wait_for_failure()
+        return await asyncio.shield(self._next_failure)
 
     async def __aenter__(self) -> "Peer":
         await self.start()
@@ -210,18 +238,18 @@ class Peer:
         return self
 
     def __exit__(self, *_exception: object) -> None:
-        with suppress(RuntimeError):  # The event loop has closed after a fatal error.
+        with suppress(RuntimeError):  # The event loop has already closed.
             self._request_stop()
         self._thread.join()
 
     async def _serve(self, started: Future[Callable[[], object]]) -> None:
-        """Run the peer until it fails or is stopped. `started` receives the function that stops it."""
+        """Run the peer until it is stopped. `started` receives the function that stops it."""
         try:
             await self.start()
         except BaseException as error:  # noqa: BLE001 - re-raised by `__enter__`
             started.set_exception(error)
             return
-        running = asyncio.ensure_future(self.wait_for_failure())
-        started.set_result(partial(running.get_loop().call_soon_threadsafe, running.cancel))
-        await asyncio.wait([running])
+        stop_requested = asyncio.Event()
+        started.set_result(partial(asyncio.get_running_loop().call_soon_threadsafe, stop_requested.set))
+        await stop_requested.wait()
         await self.stop()

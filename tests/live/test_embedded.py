@@ -1,13 +1,18 @@
 """`quorate.Peer` embedded in an application, on its event loop or in a thread."""
 
 import ast
+import asyncio
+import errno
 import gc
+import os
+import queue
 import signal
 import socket
 import sys
 import threading
 import weakref
 from collections.abc import Iterator
+from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 
 import pytest
@@ -15,8 +20,10 @@ import structlog
 
 import quorate
 from quorate.consensus.execution.proctor import Proctor
+from quorate.node import embedded, server
 from quorate.node.config import ConfigError
 from quorate.node.disk.directory import DirectoryLock
+from quorate.node.disk.writer import DirectoryWriter
 from quorate.node.http.service import HttpService
 from quorate.node.http.tasks import validation
 from tests.live.processes import ROOT, LiveCluster
@@ -186,7 +193,7 @@ async def test_shared_peer_retries_a_failed_takeover(tmp_path: Path) -> None:
     first, second, third = (quorate.Peer(cluster.file, "a", shared=True) for _ in range(3))
 
     async def takeover_failed() -> bool:
-        return any(entry["event"] == "takeover_failed" for entry in logs)
+        return any(entry["event"] == "restart_failed" for entry in logs)
 
     async def second_is_host() -> bool:
         return second.is_host
@@ -213,3 +220,93 @@ def test_shared_peer_reports_a_startup_error_and_releases_its_lock(tmp_path: Pat
     ):
         pass
     DirectoryLock(tmp_path / "data/a/host").release()
+
+
+@pytest.fixture
+def lone_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    monkeypatch.setattr(embedded, "RESTART_DELAY_S", 0.1)
+    monkeypatch.setattr(server, "MAINTENANCE_INTERVAL_S", 0.1)
+    (file := tmp_path / "cluster.yaml").write_text("cluster: web\npeers: [{id: a, data: data}]\n")
+    return file
+
+
+def fail_write(*_arguments: object) -> None:
+    raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+
+@pytest.mark.parametrize("mode", ["async", "shared", "thread"])
+async def test_peer_restarts_when_its_disk_has_room_again(lone_file: Path, mode: str) -> None:
+    peer = quorate.Peer(lone_file, "a", shared=mode == "shared")
+
+    async def restart_failed() -> bool:
+        return any(entry["event"] == "restart_failed" for entry in logs)
+
+    async with AsyncExitStack() as stack:
+        if mode == "thread":
+            stack.enter_context(peer)
+        else:
+            await stack.enter_async_context(peer)
+        client = await stack.enter_async_context(quorate.AsyncClient([peer.url], connect_timeout=30))
+        before = await client.submit("builtin.echo", x=1)
+        with structlog.testing.capture_logs() as logs, pytest.MonkeyPatch.context() as full_disk:
+            full_disk.setattr(DirectoryWriter, "_write", fail_write)
+            during = asyncio.ensure_future(client.submit("builtin.echo", x=2))
+            await eventually_async(restart_failed, 30)
+            assert not during.done()
+        assert await (await during).result(60) == {"x": 2}
+        assert await before.result(60) == {"x": 1}
+
+
+async def test_peer_that_is_stopped_during_a_failure_releases_its_directory(
+    lone_file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with quorate.Peer(lone_file, "a") as peer, quorate.AsyncClient([peer.url]) as client:
+        monkeypatch.setattr(DirectoryWriter, "_write", fail_write)
+        submission = asyncio.ensure_future(client.submit("builtin.echo"))
+        assert "No space" in str(await asyncio.wait_for(peer.wait_for_failure(), 30))
+        submission.cancel()
+        await peer.stop()
+        DirectoryLock(lone_file.parent / "data").release()
+        with suppress(asyncio.CancelledError):
+            await submission
+
+
+@pytest.mark.parametrize("name", ["history.sqlite", "history.sqlite-wal"])
+async def test_peer_stops_when_its_history_is_deleted(lone_file: Path, name: str) -> None:
+    async with quorate.Peer(lone_file, "a") as peer:
+        (lone_file.parent / "data" / name).unlink()
+        error = await asyncio.wait_for(peer.wait_for_failure(), 30)
+    assert isinstance(error, OSError)
+    assert (error.errno, Path(error.filename).name) == (errno.ESTALE, name)
+
+
+async def test_peer_recreates_its_deleted_socket_and_spares_that_of_another(lone_file: Path) -> None:
+    path = lone_file.parent / "data" / "quorate.sock"
+    async with quorate.Peer(lone_file, "a") as peer, quorate.AsyncClient([peer.url], connect_timeout=30) as client:
+        path.unlink()
+        assert await (await client.submit("builtin.echo", x=1)).result(60) == {"x": 1}
+        path.unlink()
+        path.touch()
+    assert path.exists()
+
+
+async def test_handler_in_a_thread_learns_that_its_peer_has_failed(
+    lone_file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    started: queue.SimpleQueue[quorate.Context] = queue.SimpleQueue()
+    may_finish = threading.Event()
+
+    @quorate.task("embedded.outlive")
+    def outlive() -> None:
+        started.put(quorate.current())
+        may_finish.wait(60)
+
+    async with quorate.Peer(lone_file, "a", [outlive]) as peer:
+        await outlive.asubmit()
+        context = await asyncio.to_thread(started.get, timeout=30)
+        monkeypatch.setattr(embedded, "RESTART_DELAY_S", 60.0)
+        (lone_file.parent / "data" / "history.sqlite").unlink()
+        await asyncio.wait_for(peer.wait_for_failure(), 30)
+    is_lost = context.lost.is_set()
+    may_finish.set()
+    assert is_lost
