@@ -197,6 +197,8 @@ class Replay:
         self._calls_end = 0
         """The position after the last `Called` or `Replied` entry."""
         self._succeeded: set[TaskId] = set()
+        self._children_without_result: dict[TaskId, Call] = {}
+        """The `calls` of the kind `task` that are not in `_succeeded`. The end of a workflow visits only these."""
         self._rejections: dict[TaskId, Ended] = {}
         """The latest outcomes that are rejections, without those of the calls that a retry repeats."""
         self._cancelled: set[TaskId] = set()
@@ -252,6 +254,7 @@ class Replay:
             self.first_sent_ms.pop(event.call, None)
         if event.result is not None:
             self._succeeded.add(event.call)
+            self._children_without_result.pop(event.call, None)
         if event.rejection:
             self._rejections[event.call] = event
         elif self._rejections:
@@ -548,6 +551,8 @@ class Replay:
             heapq.heappush(self._timers, (record.due_ms, next(self._timer_numbers), call))
         elif record.kind == "step":
             self.steps[call.id] = call
+        elif record.kind == "task" and call.id not in self._succeeded:
+            self._children_without_result[call.id] = call
         if self.is_recorded(call) and call.id not in self.unfinished_sends:
             return call
         if record.kind in ("task", "detached"):
@@ -668,8 +673,7 @@ class Replay:
 
     def list_ignored_children(self) -> list[TaskId]:
         """List the children that have failed or may still fail, and whose error the code has not taken care of."""
-        calls = [call for call_id, call in self.calls.items() if call_id not in self._succeeded]
-        children = [call.id for call in calls if call.record.kind == "task" and not call.is_cancelled]
+        children = [call.id for call in self._children_without_result.values() if not call.is_cancelled]
         if not children:
             return []
         handled: set[TaskId] = set()
