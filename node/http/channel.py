@@ -1,4 +1,4 @@
-"""`GET /v1/channel`: serves requests that arrive on a WebSocket, and pushes the results of submitted tasks.
+"""`GET /v1/channel`: serves requests that arrive on a WebSocket, and pushes the results of watched tasks.
 
 A request takes the same path as one that arrives over HTTP, from authentication to the audit log and the metrics.
 
@@ -16,7 +16,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, cast
+from typing import Any, Final, NamedTuple, cast
 
 import msgspec
 import structlog
@@ -29,6 +29,7 @@ from quorate.api.channel import ABSENT, ChannelRequest, ChannelResponse, Channel
 from quorate.api.endpoint import JSON, Endpoint
 from quorate.api.shards import SHARD_HEADER
 from quorate.api.tasks import LINKS_HEADER, SUBMIT
+from quorate.api.workflows import SIGNAL
 from quorate.consensus.protocol.ports import NoDescriptorError
 from quorate.node.admission.errors import UPGRADE_ADVICE, bad_request, invalid_field
 from quorate.node.history.database import CorruptHistoryError
@@ -154,8 +155,24 @@ class MessageRequest(HttpRequest):
         """Do nothing, because the channel sends the response as one message."""
 
 
-Answer = Callable[[BaseRequest, str | bytes], Awaitable[tuple[ChannelResponse, str]]]
-"""Handles a message. It returns the response and, if the message asks for a watch, the caller's principal."""
+class Watch(NamedTuple):
+    """A caller's request for the result of a task."""
+
+    principal: str
+    task: TaskId
+
+
+Answer = Callable[[BaseRequest, str | bytes], Awaitable[tuple[ChannelResponse, Watch | None]]]
+"""Handles a message. It returns the response and the watch that the message asks for, if any."""
+
+
+def find_watch(endpoint: Endpoint[Any], request: HttpRequest, response: ChannelResponse) -> Watch | None:
+    """Return a watch of the single task that a request has submitted or signalled, if there is one."""
+    if endpoint is SIGNAL and response.status == SIGNAL.status:
+        return Watch(request.principal, request.task_id)
+    if (location := response.headers.get("Location", "")).startswith(_TASK_PATH):
+        return Watch(request.principal, TaskId(location.removeprefix(_TASK_PATH)))
+    return None
 
 
 def build_response(response: web.StreamResponse, streamed: bytes | bytearray = b"") -> ChannelResponse:
@@ -225,23 +242,19 @@ class Channel:
                 return
             self._is_idle = False
             connection.begin_request(self._raw)
-            response, principal = await self._answer(self._raw, message.data)
+            response, watch = await self._answer(self._raw, message.data)
             del message  # An idle channel must not keep the arguments.
-            if principal:
-                self._principal, response.watching = principal, self._find_task_to_watch(response)
+            if watch is not None and self._can_watch(watch.task):
+                self._principal, response.watching = watch
             await self._socket.send_frame(encode(response), WSMsgType.TEXT)
             if response.watching:
                 self._watch(TaskId(response.watching))
             elif response.status >= 400:  # A rejection may not have used the time slice, and more may be queued.
                 await asyncio.sleep(0)
 
-    def _find_task_to_watch(self, response: ChannelResponse) -> str:
-        """Return the ID of the task that a response acknowledges, or "" if this channel cannot watch it."""
-        service, location = self._service, response.headers.get("Location", "")
-        if not location.startswith(_TASK_PATH) or service.channel_watches >= service.settings.limits.waiters:
-            return ""
-        task = self._find(TaskId(location.removeprefix(_TASK_PATH)))  # It may belong to another shard.
-        return "" if task is None else task.id
+    def _can_watch(self, task: TaskId) -> bool:
+        has_room = self._service.channel_watches < self._service.settings.limits.waiters
+        return has_room and self._find(task) is not None  # The task may belong to another shard.
 
     def _find(self, task: TaskId) -> Task | None:
         with suppress(CorruptHistoryError, NoDescriptorError):  # The client then requests the task, and gets the error.

@@ -46,7 +46,7 @@ from quorate.node.history.database import CorruptHistoryError
 from quorate.node.http.audit import AuditRecord, is_audited, log_audit_event
 from quorate.node.http.authentication import ANONYMOUS, Authenticator, RevocationSync
 from quorate.node.http.blob_gateway import BlobGateway
-from quorate.node.http.channel import Channel, MessageRequest, build_response, decode_request
+from quorate.node.http.channel import Channel, MessageRequest, Watch, build_response, decode_request, find_watch
 from quorate.node.http.cluster.metrics import PeerCollector, RequestMetrics, TaskMetrics
 from quorate.node.http.connection import HttpConnection
 from quorate.node.http.connection_limits import TOO_MANY_FILES, ConnectionLimiter, ConnectionSlot
@@ -286,9 +286,9 @@ class HttpServer:
         connection.end_request()
         return response
 
-    async def _handle_message(self, raw: BaseRequest, data: str | bytes) -> tuple[ChannelResponse, str]:
+    async def _handle_message(self, raw: BaseRequest, data: str | bytes) -> tuple[ChannelResponse, Watch | None]:
         """Handle a request that has arrived on a channel. See `channel.Answer`."""
-        started, name, watcher = self._loop.time(), UNMATCHED_OPERATION, ""
+        started, name, watch = self._loop.time(), UNMATCHED_OPERATION, None
         try:
             message = decode_request(data, self._settings.limits)
             route, path, query = self._match(message.method, message.target)
@@ -296,13 +296,13 @@ class HttpServer:
             request = MessageRequest(raw, route.endpoint, path, query, self._settings)
             request.set_content(message)
             response = build_response(await self._dispatch(route, request), request.streamed)
-            watcher = request.principal if message.watch else ""
+            watch = find_watch(route.endpoint, request, response) if message.watch else None
         except ConnectionError:
             raise
         except Exception as error:  # noqa: BLE001 - a bug in one handler must not stop the peer
             response = build_response(self._service.responses.problem(_to_problem(error, name)))
         self._request_metrics.observe(name, response.status, self._loop.time() - started)
-        return response, watcher
+        return response, watch
 
     async def _handle_dashboard(self, raw: BaseRequest) -> web.StreamResponse:
         if self._dashboard is None:

@@ -24,7 +24,7 @@ class ChannelRequest(msgspec.Struct, omit_defaults=True, forbid_unknown_fields=T
         target: Path and query, percent-encoded.
         headers: Request headers that the operation supports.
         body: Request body.
-        watch: Whether the peer should push the result of the task that this request submits.
+        watch: Whether the peer should push the result of the task that this request submits or signals.
     """
 
     method: str

@@ -79,7 +79,7 @@ class AsyncHandle(HandleBase[R]):
         self, signal: TypedSignal[V_contra] | str, value: V_contra | None = None, *, key: str = ""
     ) -> None:
         """Send a signal to the workflow. See `Client.signal`."""
-        await self._call(lambda core, task: core.signal(task, signal, value, key))
+        await self._call(lambda core, task: core.signal(task, signal, value, key, is_own=bool(self.key)))
 
     @overload
     async def read(

@@ -239,9 +239,15 @@ class ClientCore:
         finally:
             self._direct_waits -= 1
 
-    async def signal(self, task: str, signal: TypedSignal[Any] | str, value: Any, key: str) -> TaskInfo:
+    async def signal(
+        self, task: str, signal: TypedSignal[Any] | str, value: Any, key: str, *, is_own: bool = False
+    ) -> TaskInfo:
+        """Send a signal. For a caller that has submitted the workflow (`is_own`), also ask for its pushed result.
+
+        The channel that carried the submission may have been replaced while the workflow waited.
+        """
         key = key or self.backend.new_key()
-        info = await send_signal(self.transport, SIGNAL, task, build_signal(signal, value), key=key)
+        info = await send_signal(self.transport, SIGNAL, task, build_signal(signal, value), key=key, watch=is_own)
         if isinstance(signal, str):  # The sender of a `Signal` object has not misspelled its name.
             for warning in info.warnings:
                 logging.getLogger("quorate").warning("Sent a signal to task %s, but %s", info.id, warning)

@@ -43,6 +43,7 @@ class ClientRequest(NamedTuple):
     deadline: float = math.inf
     """The time at which to give up, if that is earlier than the client's timeout allows."""
     probe: "ClientRequest | None" = None
+    watch: bool = False
     fits_channel: bool = False
     """Whether a channel can carry the request."""
 
@@ -81,6 +82,7 @@ class RequestOptions(TypedDict, total=False):
         shard: The shard for a request without a namespace or ID, instead of the one in the client's settings.
         transfer_bytes: Size of the large values that the peer must receive, send or check before it has responded.
         probe: A request to which a peer must respond successfully before this one is retried there.
+        watch: Whether a channel should push the result of the task in the path, as it does after a submission.
     """
 
     body: msgspec.Struct | Mapping[str, Any] | bytes
@@ -96,6 +98,7 @@ class RequestOptions(TypedDict, total=False):
     shard: str
     transfer_bytes: int
     probe: ClientRequest
+    watch: bool
 
 
 def build_request(

@@ -105,7 +105,7 @@ class ChannelPool:
         if state.http_responses < MIN_HTTP_RESPONSES or not self._backend.has_channels:
             return None
         body = msgspec.Raw(request.body) if request.body else ABSENT
-        is_watched = request.path == SUBMIT.path and not request.wait_s
+        is_watched = request.watch or (request.path == SUBMIT.path and not request.wait_s)
         message = _encode(ChannelRequest(request.method, request.target, headers, body, is_watched))
         if len(message) > MAX_REQUEST_BYTES:
             return None

@@ -111,6 +111,18 @@ async def test_success_is_pushed_without_large_arguments(
     assert ("args" in pushed["task"], count_watches(site)) == (has_args, (0, 0))
 
 
+async def test_result_is_pushed_after_a_signal_that_was_accepted(site: Site, connect: Connect) -> None:
+    client, task = await connect(site), site.peer.put()
+    path = f"/v1/tasks/{task}/signals/go"
+    assert "watching" not in await client.request("POST", path, {"value": 1})
+    assert "watching" not in await client.request("POST", path, {"unknown": 1}, watch=True)
+    for _ in range(2):
+        assert (await client.request("POST", path, {"value": 1}, watch=True))["watching"] == task
+    assert count_watches(site) == (1, 1)
+    site.peer.succeed(task, b"42")
+    assert (await client.socket.receive_json())["task"]["result"] == 42
+
+
 async def test_failure_is_not_pushed_because_the_task_may_have_been_retried(site: Site, connect: Connect) -> None:
     client = await connect(site)
     site.peer.fail(task := await submit_watched(client))
@@ -367,6 +379,30 @@ async def test_mutated_messages_get_a_response_and_never_an_internal_error(site:
 
 
 # --- The real clients
+
+
+@pytest.mark.parametrize(("is_own", "reads"), [(True, 0), (False, 2)])
+async def test_signal_of_the_submitter_renews_the_watch_that_ended_with_its_channel(
+    site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_own: bool, reads: int
+) -> None:
+    monkeypatch.setattr("quorate.client.transport.channels.MIN_HTTP_RESPONSES", 0)
+    monkeypatch.setattr("quorate.client.transport.channels.PUSH_WAIT_S", 60.0)
+    site.server.listen_on_socket(path := tmp_path / "socket", is_locked=True)
+    with Client(f"unix:{path}") as blocking:
+        async with AsyncClient(f"unix:{path}") as client:
+            with monkeypatch.context() as patch:
+                patch.setattr("quorate.client.transport.channels.IDLE_CONNECTION_S", 0.0)
+                first = await asyncio.to_thread(blocking.submit, "builtin.echo")
+                second = await client.submit("builtin.echo")
+            if not is_own:
+                first, second = blocking.task(first.id), client.task(second.id)
+            await asyncio.to_thread(first.signal, "go")
+            await second.signal("go")
+            await wait_until(lambda: count(site, "channel", 101) == 4 and count_watches(site)[0] == 2 * is_own)
+            for handle in (first, second):
+                site.peer.succeed(TaskId(handle.id), b"7")
+            assert (await asyncio.to_thread(first.result), await second.result()) == (7, 7)
+            assert count(site, "get", 200) == reads
 
 
 async def test_both_clients_receive_pushed_results_through_a_unix_socket(
