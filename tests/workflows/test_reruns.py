@@ -739,3 +739,20 @@ def test_failed_child_is_kept_while_the_retry_of_its_workflow_waits(cluster: Clu
     shop.is_up = True
     cluster.resume("cluster")
     assert (failed.result(), shop.charges) == (1, {100: 1, 101: 1})
+
+
+@pytest.mark.quorate(peers=1)
+@pytest.mark.parametrize("action", ["cancel", "escalate"])
+def test_retry_removes_a_deadline_that_has_passed_and_keeps_a_later_one(
+    cluster: Cluster, shop: Shop, action: Any
+) -> None:
+    handlers = (shop.ship, shop.plain, shop.saga)
+    for order, handler in enumerate(handlers):
+        handler.options(deadline=HOUR / 2, at_deadline=action).submit(order)
+    timely = shop.ship.options(deadline=5 * HOUR, at_deadline=action).submit(3)
+    deadline = timely.info().deadline
+
+    assert shop.repair() == (3, 1, {})
+    assert sorted(shop.shipped) == [0, 1, 2, 3]
+    assert {task.priority for task in cluster.tasks()} == {0}
+    assert timely.info().deadline == deadline

@@ -1,7 +1,7 @@
 """Enforcement of task deadlines (scheduling time), total timeouts (cluster monotonic time) and expiry.
 
 Invariant: housekeeping handles one task per step and continues in the next log entry if its budget runs out. A manual
-retry does not reset a deadline, so a deadline in the past applies again immediately.
+retry keeps only a deadline that has not passed.
 """
 
 from quorate.consensus.fsm.resources.priority import pass_priority_to_children
@@ -49,6 +49,11 @@ def has_expired(store: Store, task: Task) -> bool:
 def expire(store: Store, task: Task) -> None:
     """Cancel a task that has not started in time."""
     transitions.cancel(store, task, EXPIRED)
+
+
+def deadline_for_retry(store: Store, task: Task) -> int:
+    """Return the deadline of a manual retry, or 0. One that has passed could cancel the retry before it starts."""
+    return task.deadline_ms if task.deadline_ms > store.scheduling_ms else 0
 
 
 def start_total_timeout(store: Store, task: Task) -> None:

@@ -20,6 +20,7 @@ from quorate.consensus.fsm.store.ownership import check_owned
 from quorate.consensus.fsm.store.store import FAILED, Store
 from quorate.consensus.fsm.store.unread_signals import begin_rerun
 from quorate.consensus.fsm.tasks import submit, transitions, workflows
+from quorate.consensus.fsm.tasks.deadlines import deadline_for_retry
 from quorate.consensus.protocol.commands import Done, FinishRenewal, Rejection, RenewRow, RetryTask
 from quorate.consensus.protocol.commands.tasks import RERUN
 from quorate.scheduling.model.task import NewTask, Task, TaskId, unique_key_of
@@ -41,6 +42,7 @@ def retry(store: Store, command: RetryTask) -> Done:
     submit.check_limits(store, submission)
     (run,) = submission.new
     if submission.rerun_of is None:
+        task.deadline_ms = deadline_for_retry(store, task)
         submit.resume_task(store, submission, task)
     else:
         _rerun(store, submission, task, run)
@@ -158,7 +160,7 @@ def _describe_rerun(store: Store, task: Task) -> NewTask:
         task.namespace,
         task.queue,
         task.priority,
-        deadline_ms=task.deadline_ms if task.deadline_ms > store.scheduling_ms else 0,
+        deadline_ms=deadline_for_retry(store, task),
         timeout_ms=task.timeout_ms,
         after=task.after,
         run_after_failure=task.run_after_failure,
