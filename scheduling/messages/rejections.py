@@ -31,6 +31,10 @@ MESSAGES: Final[Mapping[str, str]] = {
     "children_running": (
         "cannot run workflow {task} again before the calls that it has left behind have stopped; retry later"
     ),
+    "children_running.workflow": (
+        "cannot resume workflow {task} while a child workflow is being cancelled, because the child may compensate "
+        "its work; retry later, or with the option `rerun`"
+    ),
     "dependency_lost": (
         "cannot retry task {task} because its dependency {dependency} is no longer retained; submit a new task"
     ),

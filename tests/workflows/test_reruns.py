@@ -756,3 +756,34 @@ def test_retry_removes_a_deadline_that_has_passed_and_keeps_a_later_one(
     assert sorted(shop.shipped) == [0, 1, 2, 3]
     assert {task.priority for task in cluster.tasks()} == {0}
     assert timely.info().deadline == deadline
+
+
+@pytest.mark.quorate(peers=1)
+def test_plain_retry_is_rejected_while_a_child_workflow_compensates(cluster: Cluster, shop: Shop) -> None:
+    @quorate.workflow("shop.reserve")
+    def reserve() -> str:
+        with quorate.saga() as undo:
+            undo(shop.charge.options(delay=600), 1, -1)
+            shop.charge(1, 1)
+            quorate.sleep(600)
+        return "reserved"
+
+    @quorate.workflow("shop.parent")
+    def parent() -> str:
+        reservation = reserve.submit()
+        quorate.sleep(10)
+        shop.ship(1)
+        try:
+            return reservation.result()
+        except Exception:  # noqa: BLE001
+            return "sold out"
+
+    cluster.register(reserve, parent)
+    handle = parent.submit()
+    handle.exception()
+    shop.is_up = True
+    assert cluster.bulk.preview("retry", all=True).reasons == {"children_running": 1}
+    with pytest.raises(quorate.ConflictError, match="while a child workflow is being cancelled"):
+        handle.retry()
+    assert handle.retry(rerun=True).result() == "reserved"
+    assert (shop.shipped, shop.charges) == ([1], {1: 1})

@@ -71,6 +71,8 @@ def plan_retry(store: Store, command: RetryTask) -> RetryPlan:
         raise Rejection("not_retryable", task=task.id, obstacle=obstacle or "child")
     if obstacle and (task.id in store.abandoned.records or task.id in store.stopping.records):
         raise Rejection("children_running", task=task.id)
+    if not command.rerun and _has_stopping_child_workflow(store, task):
+        raise Rejection("children_running.workflow", task=task.id)
     submission = submit.SubmissionPlan(may_rerun=command.rerun)
     if obstacle and not runtime.is_child_workflow:
         new = _describe_rerun(store, task)
@@ -97,6 +99,13 @@ def _find_failed(store: Store, command: RetryTask) -> Task:
     if task.runtime is not None and task.runtime.rerun_as:
         raise Rejection("already_rerun", task=task.id, rerun=task.runtime.rerun_as)
     return task
+
+
+def _has_stopping_child_workflow(store: Store, task: Task) -> bool:
+    """Return whether a child workflow that a retry would repeat may still compensate, and thus need a rerun."""
+    abandoned = store.abandoned.records.get(task.id)
+    repeated = (task.runtime or EMPTY_RUNTIME).repeated_workflows
+    return abandoned is not None and not set(repeated).isdisjoint(abandoned.children)
 
 
 def _check_superseded(store: Store, task: Task, command: RetryTask) -> None:
