@@ -31,7 +31,7 @@ from quorate.node.history.database import (
 from quorate.node.history.failures import FailureQuery, build_failure_query
 from quorate.scheduling.messages import MESSAGE_TAG
 from quorate.scheduling.model.history import ArchivedRecord, HistoryRow, RetentionFloor, decode_row
-from quorate.scheduling.model.lifecycle import DEPENDENCY_FAILED
+from quorate.scheduling.model.lifecycle import DEPENDENCY_ERROR
 from quorate.scheduling.model.task import State, Task, TaskId, UniqueKey, unique_key_of
 
 SqlValue = str | int | bytes
@@ -121,10 +121,10 @@ def _choose_index(task_filter: TaskFilter) -> str:
 
 def _build_failure_condition(task_filter: TaskFilter) -> tuple[str, tuple[SqlValue, ...]]:
     condition, group = "failure_group <> ''", task_filter.failure_group
-    if group is not None:
+    if group is not None and task_filter.includes_skipped:
+        condition += f" AND (failure_group = ? OR error = '{DEPENDENCY_ERROR}')"
+    elif group is not None:
         condition += " AND failure_group = ?"
-    if task_filter.includes_skipped:
-        condition = f"({condition} OR reason GLOB '{DEPENDENCY_FAILED}*')"
     return f"state = 'failed' AND state <> 'succeeded' AND {condition}", () if group is None else (group,)
 
 

@@ -53,8 +53,8 @@ REASON_DESCRIPTIONS: Final = {
 class TaskFilterRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, kw_only=True):
     """Selects the tasks that match all of the given fields.
 
-    In a retry, `handler`, `queue` and `error` also select the workflows that a matching call has made fail. They,
-    `open_failures` and `failure_group` also select the tasks that were skipped because of a matching dependency.
+    In a retry, `handler`, `queue` and `error` also select the workflows that a matching call has made fail. They
+    and `failure_group` also select the tasks that were skipped because of a matching dependency.
 
     Attributes:
         namespace: Namespace name.

@@ -120,8 +120,8 @@ class FailureGroupInfo(msgspec.Struct):
 class FailureSummaryInfo(msgspec.Struct):
     """The open failures: the failed tasks that are still retained and have been neither retried nor purged.
 
-    A workflow counts once, and the calls for which it waited do not count. Neither do tasks that were skipped because
-    a dependency did not succeed.
+    A workflow counts once, and the calls for which it waited do not count. A task that was skipped because a
+    dependency did not succeed counts with the error `DependencyFailed`.
 
     Attributes:
         total: Number of tasks, including those of groups that are not listed.

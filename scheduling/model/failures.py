@@ -2,18 +2,18 @@
 
 Invariant: a failure counts once, for the task that the user submitted. A call that fails while its workflow waits for
 it is either handled by that workflow or becomes the cause of the workflow's failure. If the workflow returns or
-restarts without having read it, it counts by itself from then on. A task that is skipped because of a failed
-dependency is not counted, but a bulk retry selects it together with that dependency.
+restarts without having read it, it counts by itself from then on. A task that is skipped because of a dependency
+counts too, because it stays failed if that dependency is retried alone. A bulk retry selects the two together.
 """
 
-from quorate.scheduling.model.lifecycle import is_skipped
+from quorate.scheduling.model.lifecycle import DEPENDENCY_ERROR
 from quorate.scheduling.model.task import State, Task
 from quorate.scheduling.model.types import MAX_FAILED_CALLS, FailedCall
 
 
 def is_open_failure(task: Task) -> bool:
-    """Return whether a task has failed, unless it was skipped, run again, superseded or awaited by a workflow."""
-    if task.state is not State.FAILED or is_skipped(task.state, task.reason):
+    """Return whether a task has failed, unless it was run again, superseded or awaited by a workflow."""
+    if task.state is not State.FAILED:
         return False
     runtime = task.runtime
     return runtime is None or not (runtime.failed_while_awaited or runtime.rerun_as or runtime.successor_seq)
@@ -47,23 +47,24 @@ def list_causes(task: Task) -> tuple[FailedCall, ...]:
 
 def list_skip_causes(task: Task) -> tuple[FailedCall, ...]:
     """Return `list_causes` of the failed dependency for which a task was skipped, if that is known."""
-    return task.runtime.skipped_for if task.runtime is not None and is_skipped(task.state, task.reason) else ()
+    # The error decides, because a task that has run its failure handler ends without a `reason`.
+    has_dependency_error = task.state is State.FAILED and task.error is not None and task.error.type == DEPENDENCY_ERROR
+    return task.runtime.skipped_for if task.runtime is not None and has_dependency_error else ()
 
 
-def failure_group_of(task: Task, *, includes_skipped: bool = False) -> str:
-    """Return the name of an open failure's group, or "" for any other task.
+def failure_group_of(task: Task) -> str:
+    """Return the name of an open failure's group, or "" for any other task."""
+    return name_failure_group(task.namespace, list_causes(task)) if is_open_failure(task) else ""
+
+
+def name_failure_group(namespace: str, causes: tuple[FailedCall, ...]) -> str:
+    """Return the name of the group for the `list_causes` of a task.
 
     The name is `namespace/handler,error`. If a call has caused the failure, it is `namespace/handler,call,error`, and
-    the workflow's own error follows if it has another type. With `includes_skipped`, a skipped task belongs to the
-    group of its failed dependency.
+    the workflow's own error follows if it has another type.
     """
-    if is_open_failure(task):
-        *calls, failed = list_causes(task)
-    elif includes_skipped and (causes := list_skip_causes(task)):
-        *calls, failed = causes
-    else:
-        return ""
-    parts = [f"{task.namespace}/{failed.handler}"]
+    *calls, failed = causes
+    parts = [f"{namespace}/{failed.handler}"]
     if calls:
         parts.append(calls[0].handler)
         if calls[0].error != failed.error:

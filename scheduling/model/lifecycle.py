@@ -48,6 +48,8 @@ RETRIED_HOLDS: Final = (DIVERGED, VALUE_LOST)
 """The reasons for which a task is tried again for some time before it is held."""
 DEPENDENCY_FAILED = "dependency_failed: "
 """The start of the `reason` of a skipped task. The ID of the dependency follows."""
+DEPENDENCY_ERROR: Final = "DependencyFailed"
+"""The type of the error of a task whose dependency has failed or was cancelled."""
 
 
 def is_held(task: Task) -> bool:

@@ -31,7 +31,7 @@ from tests.planting import plant
 CHANGES: list[tuple[str, Callable[..., Any], str, str]] = [
     ("history rows", database.checksum_of, ">> 32", "& 0xFFFFFFFF"),
     ("history rows", writer._to_columns, "row.key,", "row.key.lower(),"),
-    ("history rows", failures.failure_group_of, '",".join', '";".join'),
+    ("history rows", failures.name_failure_group, '",".join', '";".join'),
     ("log files", wal_format.read_record, "if mask:", "if False:"),
     ("log files", wal_recovery._WalReplay._apply_record, ".decode() or None", ".decode() and None"),
     ("log files", RaftLog.checksum_at, "crc32(command, checksum)", "crc32(command)"),

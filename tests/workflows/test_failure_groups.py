@@ -163,7 +163,7 @@ def test_retry_includes_the_tasks_that_a_selected_failure_has_skipped(
     direct = notify.options(after=[order.submit("plain")]).submit()
     indirect = notify.options(after=[direct]).submit()
     unrelated = notify.options(after=[order.submit("invalid")]).submit()
-    assert summarize(cluster).total == 2
+    assert summarize(cluster).total == 5
     direct.retry()  # It is skipped again, although its dependency has left the replicated state.
     cluster.run(120)
     down.clear()

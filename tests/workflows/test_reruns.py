@@ -432,10 +432,11 @@ def test_retry_of_a_failure_includes_the_tasks_that_were_skipped_for_it(
     first = shop.saga.submit(1)
     shop.ship.options(after=[shop.plain.options(after=[first]).submit(2)]).submit(3).exception()
     unwanted = shop.ship.options(held=True).submit(4)
-    shop.ship.options(after=[unwanted]).submit(5)
+    stranded = shop.ship.options(after=[unwanted]).submit(5)
     unwanted.cancel()
     cluster.run(HOUR)
-    assert [task.id for task in cluster.tasks(open_failures=True)] == [first.id]
+    assert cluster.diagnostics.open_failures().total == 4
+    assert cluster.bulk.purge(ids=[stranded.id]).done == 1
     shop.is_up = True
     assert cluster.bulk.retry(**selection).reasons == {"not_retryable": 1}
     cluster.run(HOUR)
@@ -787,3 +788,31 @@ def test_plain_retry_is_rejected_while_a_child_workflow_compensates(cluster: Clu
         handle.retry()
     assert handle.retry(rerun=True).result() == "reserved"
     assert (shop.shipped, shop.charges) == ([1], {1: 1})
+
+
+@pytest.mark.quorate(peers=1)
+def test_skipped_task_is_an_open_failure_until_it_is_retried(cluster: Cluster, shop: Shop) -> None:
+    first = shop.ship.options(delay=5).submit(1)
+    early = shop.ship.options(after=[first]).submit(2)
+    cluster.run(HOUR)
+    late = shop.ship.options(after=[first]).submit(3)
+    shop.is_up = True
+    assert first.retry().result() == 1
+    assert {task.id for task in cluster.tasks(open_failures=True)} == {early.id, late.id}
+
+    (group,) = cluster.diagnostics.open_failures().groups
+    assert (group.name, group.count) == ("default/shop.ship,DependencyFailed", 2)
+    assert cluster.bulk.retry(failure_group=group.name).done == 2
+    assert (early.result(), late.result(), cluster.diagnostics.open_failures().total) == (2, 3, 0)
+
+
+@pytest.mark.quorate(peers=1)
+def test_retry_of_a_failure_includes_a_dependent_that_has_run_its_failure_handler(cluster: Cluster, shop: Shop) -> None:
+    first = shop.ship.options(delay=5).submit(1)
+    second = shop.ship.options(after=[first], on_failure=shop.charge.request(2, 0)).submit(2)
+    shop.ship.options(after=[second]).submit(3)
+    cluster.run(HOUR)
+    shop.is_up = True
+    assert cluster.bulk.retry(failure_group="default/shop.ship,ConnectionError").done == 3
+    cluster.run(HOUR)
+    assert shop.shipped == [1, 2, 3]

@@ -29,6 +29,7 @@ from quorate.scheduling.model.failures import (
     failed_calls_of,
     failure_group_of,
     list_skip_causes,
+    name_failure_group,
     was_retried,
 )
 from quorate.scheduling.model.journal import JournalPage
@@ -164,7 +165,7 @@ class TaskFilter(msgspec.Struct, frozen=True, dict=True):
     failed_call: CallFilter | None = None
     """Selects the tasks that match it themselves, and those that a matching call or dependency has made fail."""
     includes_skipped: bool = False
-    """Whether `open_failures` and `failure_group` also select the tasks that were skipped for such a failure."""
+    """Whether `failure_group` also selects the tasks that were skipped for a failure of that group."""
 
     def widen_for_retry(self) -> "TaskFilter":
         """Return a filter that also selects the workflows and dependents that the matching failures have made fail."""
@@ -176,7 +177,7 @@ class TaskFilter(msgspec.Struct, frozen=True, dict=True):
 
     @property
     def selects_failures(self) -> bool:
-        """Whether only open failures, and the tasks that were skipped for them, can match."""
+        """Whether only open failures can match."""
         return self.open_failures or self.failure_group is not None
 
     @property
@@ -245,8 +246,12 @@ class TaskFilter(msgspec.Struct, frozen=True, dict=True):
         )
 
     def _matches_failure_group(self, task: Task) -> bool:
-        group = failure_group_of(task, includes_skipped=self.includes_skipped)
-        return bool(group) and self.failure_group in (None, group)
+        if not (group := failure_group_of(task)):
+            return False
+        if self.failure_group in (None, group):
+            return True
+        causes = list_skip_causes(task) if self.includes_skipped else ()
+        return bool(causes) and self.failure_group == name_failure_group(task.namespace, causes)
 
 
 def is_waiting(task: Task, record: WorkflowRecord | None) -> bool:

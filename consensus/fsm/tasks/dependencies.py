@@ -15,7 +15,7 @@ from quorate.consensus.fsm.tasks.tombstones import drop_if_unused
 from quorate.consensus.fsm.tasks.transitions import unblock
 from quorate.scheduling.messages import coded
 from quorate.scheduling.model.failures import list_causes, list_skip_causes
-from quorate.scheduling.model.lifecycle import DEPENDENCY_FAILED
+from quorate.scheduling.model.lifecycle import DEPENDENCY_ERROR, DEPENDENCY_FAILED
 from quorate.scheduling.model.task import State, Task, TaskError
 
 MAX_EARLY_NOTIFICATIONS = 256
@@ -74,7 +74,7 @@ def fail_dependent(store: Store, task: Task, ended: Tombstone) -> None:
             runtime_of(task).skipped_for = list_skip_causes(dependency) or list_causes(dependency)
     else:
         message = coded("dependency.cancelled", task=ended.id)
-    fail_task(store, task, TaskError.detected("DependencyFailed", message), DEPENDENCY_FAILED + ended.id, "dependency")
+    fail_task(store, task, TaskError.detected(DEPENDENCY_ERROR, message), DEPENDENCY_FAILED + ended.id, "dependency")
 
 
 def retract_notifications(store: Store, ended: Tombstone) -> None:

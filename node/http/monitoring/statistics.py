@@ -20,6 +20,8 @@ from quorate.api.overview import DepthInfo, IntervalInfo, PercentilesInfo, Stati
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.protocol.events import TaskEvent
 from quorate.scheduling.model.failures import is_open_failure
+from quorate.scheduling.model.lifecycle import is_skipped
+from quorate.scheduling.model.task import Task
 
 INTERVALS: Final = 60
 STEPS_MS: Final[Mapping[Window, int]] = {"5m": 5_000, "1h": 60_000, "24h": 1_440_000}
@@ -200,7 +202,7 @@ def _count_events(counters: list[int], events: Iterable[TaskEvent], stamp: int) 
             # The search starts at 1, so that a negative duration falls into the first bin.
             counters[_WAIT_BINS - 1 + bisect_right(_BOUNDS_MS, (stamp - event.record.ready_stamp) >> 16, 1)] += 1
         elif kind in _OUTCOME_COUNTERS:
-            counters[_OUTCOME_COUNTERS[kind]] += kind != "failed" or is_open_failure(event.record)
+            counters[_OUTCOME_COUNTERS[kind]] += kind != "failed" or _has_failed_by_itself(event.record)
             if event.peer and (started := event.record.started_stamp):
                 counters[_RUN_BINS - 1 + bisect_right(_BOUNDS_MS, (stamp - started) >> 16, 1)] += 1
 
@@ -245,3 +247,7 @@ def _estimate_percentiles(bins: Sequence[int]) -> PercentilesInfo | None:
         lower, upper = _BOUNDS_MS[position], _BOUNDS_MS[min(position + 1, len(bins) - 1)]
         seconds.append(round((upper - (upper - lower) * (cumulative[position] - rank) / bins[position]) / 1000, 4))
     return PercentilesInfo(*seconds)
+
+
+def _has_failed_by_itself(task: Task) -> bool:
+    return is_open_failure(task) and not is_skipped(task.state, task.reason)

@@ -143,7 +143,7 @@ async def test_retrying_tasks_are_distinguished_from_delayed_ones(site: Site) ->
     assert (info["state"], info["reason"]) == ("ready", None)
 
 
-async def test_task_that_never_ran_is_not_shown_or_counted_as_a_failure(site: Site) -> None:
+async def test_task_that_never_ran_is_shown_as_skipped_and_stays_open(site: Site) -> None:
     first = site.peer.put()
     second = site.peer.put(after=(first,))
     site.peer.fail(first)
@@ -154,7 +154,7 @@ async def test_task_that_never_ran_is_not_shown_or_counted_as_a_failure(site: Si
     detail = await visitor.get(f"task?id={second}")
     assert ("did not run" in detail.text, "error-text" in detail.html) == (True, False)
     assert (await site.get("/v1/statistics"))[1]["total"]["failed"] == 1
-    assert (await site.get("/v1/statistics/failures"))[1]["total"] == 1
+    assert (await site.get("/v1/statistics/failures"))[1]["total"] == 2
 
 
 async def test_time_filter_limits_list_counts_and_action_on_matching_tasks(site: Site) -> None:
