@@ -291,13 +291,27 @@ class Application:
             self._cluster.ready(task, skip=intervention.kind == "skip")
             return
         try:
-            self._cluster.retry(task)
+            self._retry(task)
         except quorate.ConflictError as error:
             if intervention.kind == "retry":
                 raise ScriptError(f"the retry was rejected: {error}") from error
         else:
             if intervention.kind == "rejected retry":
                 raise ScriptError("the workflow was retried after it had compensated")
+
+    def _retry(self, task: str) -> None:
+        """Retry a workflow as soon as its cancelled child workflows have ended."""
+        waited_s = 1
+        while True:
+            try:
+                self._cluster.retry(task)
+            except quorate.ConflictError as error:
+                if error.kind != "children_running" or waited_s >= PATIENCE_S:
+                    raise
+            else:
+                return
+            self._stage.wait(waited_s)
+            waited_s *= 2
 
     def _await_workflow(self, intervention: Intervention, state: str) -> str:
         waited_s = 1

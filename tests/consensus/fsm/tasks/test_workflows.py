@@ -398,7 +398,8 @@ def test_outcome_of_a_child_workflow_waits_until_its_descendants_have_stopped(
 def test_manual_retry_voids_the_withheld_outcome_of_a_child(log: WorkflowHarness) -> None:
     start_chain(log)
     log.raise_error(2)
-    log.done(RetryTask(id_of(2)))
+    log.rejected(RetryTask(id_of(2)), "children_running")
+    log.done(RetryTask(id_of(2), rerun=True))
     log.succeed(4)
     log.end(3, AcceptCancel())
     assert log.state(1) == "blocked"
