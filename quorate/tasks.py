@@ -29,7 +29,7 @@ from quorate.client.protocol.tasks import (
     build_signal,
     build_update,
 )
-from quorate.connections.callers import HANDLER_LISTENERS
+from quorate.connections.callers import HANDLER_LISTENERS, TRANSACTION_CHECKS
 from quorate.conversion.converter import join_arguments
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.conversion.plain import ConversionError
@@ -138,14 +138,14 @@ class ConfiguredTask(Generic[P, R_co]):
         Outside a handler, this uses the default client (see `quorate.configure`) and returns once the cluster has
         stored the task. Inside a handler, the task is created atomically with that handler's result. In the body of a
         workflow, it becomes a child. In a Django project, it is a transactional submission: a row in the caller's
-        transaction, which a relay delivers after the commit.
+        transaction, which a relay delivers after the commit. That also applies in a handler's own `atomic` block.
 
         Args:
             *args: Positional arguments for the handler. A handle stands for the result of its task.
             **kwargs: Keyword arguments for the handler.
 
         Returns:
-            A handle for the task. Inside a handler, it is a `StagedHandle`, which can only be passed to other tasks.
+            A handle for the task. If a handler stages the task, it is a `StagedHandle`, which can only be passed on.
             In a workflow, it has `result`, `exception`, `done`, `cancel` and `signal`, and is awaitable.
 
         Raises:
@@ -154,6 +154,8 @@ class ConfiguredTask(Generic[P, R_co]):
             QuorateError: The cluster is unreachable or rejected the task, as with `Client.submit`.
         """
         if (context := _find_context()) is not None:
+            if _may_be_in_transaction(context) and (written := self._write_row(context, args, kwargs)) is not None:
+                return written
             return cast("Handle[Any]", context.submit(self, *args, **kwargs))
         with LAZY_IMPORT_LOCK:
             from quorate.client import default
@@ -170,12 +172,33 @@ class ConfiguredTask(Generic[P, R_co]):
         """Like `submit`, but awaitable. The handle works on any event loop."""
         if (body := find_workflow()) is not None:
             return cast("AsyncHandle[Any]", body.submit_async(self.request(*args, **kwargs)))
-        if (context := _find_context()) is not None:
+        context = _find_context()
+        if context is not None and not _may_be_in_transaction(context):
             return cast("AsyncHandle[Any]", context.submit(self, *args, **kwargs))
         with LAZY_IMPORT_LOCK:
             from quorate.client import default
 
-        return await default.submit_async(self.request(*args, **kwargs))
+        if context is None:
+            return await default.submit_async(self.request(*args, **kwargs))
+        if (implicit := default.find_implicit_transactions()) is not None:
+            written = await implicit.call_async(lambda: self._write_row(context, args, kwargs))
+            if written is not None:
+                return default.to_async(written)
+        return cast("AsyncHandle[Any]", context.submit(self, *args, **kwargs))
+
+    def _write_row(self, context: "Context", args: Any, kwargs: Any) -> "Handle[Any] | None":
+        """Write a handler's task in the open transaction of this thread, or return None if there is none.
+
+        A staged task would survive the rollback of that transaction, and be lost if the attempt failed later.
+        """
+        with LAZY_IMPORT_LOCK:
+            from quorate.client import default
+            from quorate.client.transactional.handles import TransactionalHandle
+
+        if (implicit := default.find_implicit_transactions()) is None or not implicit.is_in_transaction():
+            return None
+        request = context._inherit_fields(self.request(*args, **kwargs))
+        return TransactionalHandle.submit(*implicit.locate(), request, implicit, context.hooks.submit_middleware)
 
     @overload
     def signal_with_start(
@@ -211,11 +234,7 @@ class ConfiguredTask(Generic[P, R_co]):
         """
         if (body := find_workflow()) is not None:
             return cast("Handle[Any]", body.signal_with_start(self.request(*args, **kwargs), signal, value))
-        call = self._with_signal(signal, value)
-        context = _find_context()
-        if context is not None:
-            return cast("Handle[Any]", context.submit_detached(call, *args, **kwargs))
-        return call.submit(*args, **kwargs)
+        return self._with_signal(signal, value).submit(*args, **kwargs)
 
     @overload
     async def asignal_with_start(
@@ -235,8 +254,6 @@ class ConfiguredTask(Generic[P, R_co]):
         if (body := find_workflow()) is not None:
             request = self.request(*args, **kwargs)
             return cast("AsyncHandle[Any]", await body.signal_with_start_async(request, signal, value))
-        if _find_context() is not None:
-            return cast("AsyncHandle[Any]", self.signal_with_start(signal, value, *args, **kwargs))
         return await self._with_signal(signal, value).asubmit(*args, **kwargs)
 
     def _with_signal(self, signal: TypedSignal[Any] | str, value: Any) -> "ConfiguredTask[P, R_co]":
@@ -444,6 +461,10 @@ def _find_context() -> "Context | None":
     from quorate.node.handlers.threads import find_submitting_context
 
     return find_submitting_context()
+
+
+def _may_be_in_transaction(context: "Context") -> bool:
+    return bool(TRANSACTION_CHECKS) and context.workflow is None and any(check() for check in TRANSACTION_CHECKS)
 
 
 def _prepare_find(keys: FindOptions) -> "Body | None":

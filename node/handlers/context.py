@@ -745,6 +745,13 @@ class Context:
         allows_batches = self.origin is None and self.workflow is None and attempt.on_partition == "stop"
         return EffectBuffer(attempt, self.settings, self.hooks.submit_middleware, self.open_values(), allows_batches)
 
+    def _inherit_fields(self, request: Mapping[str, Any]) -> dict[str, Any]:
+        """Give a task that is not staged this attempt's namespace and trace, and check that it may be submitted."""
+        buffer = self._effect_buffer()
+        inherited = {"namespace": self.namespace, **({"traceparent": buffer.trace} if buffer.trace else {}), **request}
+        buffer.check_permission("submit", inherited["namespace"])
+        return inherited
+
     def _effect_buffer(self) -> EffectBuffer:
         if self.workflow is not None:
             raise NoContextError(

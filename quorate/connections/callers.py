@@ -32,6 +32,8 @@ HANDLER_LISTENERS: list[Callable[[Any], None]] = []
 """These receive each handler for which a task request is built, so that a test mode needs no registration."""
 FAILURE_LISTENERS: list[Callable[[str], None]] = []
 """These receive the ID of each failed task whose error a caller gets, so that a test mode can report the others."""
+TRANSACTION_CHECKS: list[Callable[[], bool]] = []
+"""Django adds a fast function that returns False if the caller is certainly not in a database transaction."""
 
 
 def find_calling_task() -> str:

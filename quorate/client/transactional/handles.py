@@ -7,7 +7,7 @@ Invariants:
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable, Coroutine, Generator, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Mapping, Sequence
 from datetime import UTC, datetime
 from functools import partial
 from typing import Any, Protocol, TypeVar
@@ -29,6 +29,7 @@ from quorate.conversion.converter import Converter
 from quorate.conversion.requests import find_converter
 from quorate.errors import ConnectError
 from quorate.scheduling.model.addresses import is_submission_id, parse_address
+from quorate.scheduling.model.hooks import Hook
 from quorate.scheduling.model.task import State
 
 R = TypeVar("R")
@@ -45,6 +46,9 @@ class ImplicitTransactions(Protocol):
 
     def locate(self) -> tuple[Relay, Transaction]:
         """Return where the calling thread writes its submissions."""
+
+    def is_in_transaction(self) -> bool:
+        """Return whether the calling thread has an open transaction."""
 
     def call_async(self, function: Callable[[], T], /) -> Awaitable[T]:
         """Call a function in the thread that has the transaction of the calling coroutine."""
@@ -83,8 +87,9 @@ class TransactionalHandle(CheckedHandle[T]):
         transaction: Transaction,
         request: Mapping[str, Any],
         implicit: ImplicitTransactions | None = None,
+        middleware: Sequence[Hook] | None = None,
     ) -> "TransactionalHandle[Any]":
-        row, key = relay.write_task(transaction, request)
+        row, key = relay.write_task(transaction, request, middleware=middleware)
         handle = cls(relay.find_runner(), row.id, find_converter(request), implicit)
         handle.key, handle._relay, handle._stream = key, relay, row.stream
         return handle

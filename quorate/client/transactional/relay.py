@@ -17,7 +17,7 @@ import sys
 import threading
 import time
 import weakref
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Protocol
@@ -33,7 +33,7 @@ from quorate.client.transactional.table import Claim, Database, MemoryDatabase, 
 from quorate.connections.callers import is_test_mode_active
 from quorate.errors import QuorateError, RequestRejectedError
 from quorate.scheduling.model.addresses import format_submission_id
-from quorate.scheduling.model.hooks import apply_submit_middleware
+from quorate.scheduling.model.hooks import Hook, apply_submit_middleware
 
 POLL_S = 5.0
 """How often an idle relay looks for the rows of processes that have stopped."""
@@ -117,11 +117,22 @@ class Relay:
     # --- Writing ---
 
     def write_task(
-        self, transaction: Transaction, request: Mapping[str, Any], submission_id: str = ""
+        self,
+        transaction: Transaction,
+        request: Mapping[str, Any],
+        submission_id: str = "",
+        middleware: Sequence[Hook] | None = None,
     ) -> tuple[Row, str]:
-        """Write a task request inside the client's submit middleware. Return the row and its idempotency key."""
+        """Write a task request inside the submit middleware. Return the row and its idempotency key.
+
+        A handler passes its worker's `middleware`, which replaces that of the process. The client's also applies.
+        """
         runner = self.find_runner()
-        with apply_submit_middleware((*runner.core.middleware, *PROCESS_MIDDLEWARE), [request]) as (prepared,):
+        if middleware is None:
+            hooks = (*runner.core.middleware, *PROCESS_MIDDLEWARE)
+        else:
+            hooks = (*middleware, *(hook for hook in runner.core.middleware if hook not in middleware))
+        with apply_submit_middleware(hooks, [request]) as (prepared,):
             submission_id = submission_id or create_id(runner, namespace_of(prepared))
             key = prepared["key"] = prepared.get("key") or submission_id
             row = build_task_row(submission_id, prepared, read_clock_ms(runner))

@@ -21,6 +21,7 @@ from quorate.client.blobs import load_value
 from quorate.client.sync import Client
 from quorate.client.transactional.backlog import Backlog
 from quorate.client.transactional.relay import RELAY_SOURCES, Relay, create_id
+from quorate.connections.callers import TRANSACTION_CHECKS
 from quorate.contrib.django import catalog, payload
 from quorate.contrib.django.api import (
     BaseTaskBackend,
@@ -33,7 +34,7 @@ from quorate.contrib.django.api import (
     signals,
     task_backends,
 )
-from quorate.contrib.django.transactions import DjangoTransactions, list_open_transactions
+from quorate.contrib.django.transactions import DjangoTransactions, list_open_transactions, may_be_in_transaction
 from quorate.conversion.converter import join_arguments
 from quorate.conversion.durations import convert_durations
 from quorate.conversion.requests import encode_untyped_arguments
@@ -258,6 +259,7 @@ def list_relays() -> list[Relay]:
 
 
 default.transaction_finders.append(find_transactions)
+TRANSACTION_CHECKS.append(may_be_in_transaction)
 RELAY_SOURCES.append(list_relays)
 
 backlog = Backlog(list_relays)

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from asgiref.sync import AsyncToSync, sync_to_async
+from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
@@ -45,9 +46,11 @@ class DjangoTransactions:
             )
         return self._find_relay(alias), _Transaction(connections[alias])
 
+    def is_in_transaction(self) -> bool:
+        return bool(list_open_transactions())
+
     async def call_async(self, function: Callable[[], T], /) -> T:
-        has_outer_thread = getattr(AsyncToSync.executors, "current", None) is not None
-        if self.find_runner().is_simulated and not has_outer_thread:
+        if self.find_runner().is_simulated and not _has_outer_thread():
             return function()  # There is no transaction, and the cluster belongs to the calling thread.
         return await sync_to_async(function)()
 
@@ -69,9 +72,9 @@ class DjangoDatabase:
     @property
     def location(self) -> Hashable:
         """The connection's address, which several aliases can share. Its user and options can select the schema."""
-        settings = connections[self.alias].settings_dict
-        address = [str(settings[name]) for name in ("ENGINE", "HOST", "PORT", "NAME", "USER")]
-        return (*address, *(settings["OPTIONS"].get(name) for name in ("service", "options")))
+        entry = connections[self.alias].settings_dict
+        address = [str(entry[name]) for name in ("ENGINE", "HOST", "PORT", "NAME", "USER")]
+        return (*address, *(entry["OPTIONS"].get(name) for name in ("service", "options")))
 
     def execute(self, statement: str, parameters: Mapping[str, Any], /) -> Result:
         connection = connections[self.alias]
@@ -123,6 +126,15 @@ class _Transaction:
 def list_open_transactions() -> list[str]:
     """Return the databases on which this thread is in a transaction. Unlike `get_autocommit`, this never connects."""
     return [each.alias for each in connections.all(initialized_only=True) if _is_in_transaction(each)]
+
+
+def may_be_in_transaction() -> bool:
+    """Return whether this thread is in a transaction, or the caller has come through `async_to_sync`."""
+    return settings.configured and (_has_outer_thread() or bool(list_open_transactions()))
+
+
+def _has_outer_thread() -> bool:
+    return getattr(AsyncToSync.executors, "current", None) is not None
 
 
 def _is_in_transaction(connection: Any) -> bool:

@@ -317,6 +317,20 @@ def test_submit_commits_with_the_transaction(tasks):
             invoice.handle(handle.id).result()
 
 
+@pytest.mark.parametrize("name", ["place", "place_async"])
+def test_submit_in_a_handler_commits_with_its_transaction_or_else_with_its_result(tasks, name):
+    getattr(tasks, name).options(namespace=name).submit(name).result(60)
+    wait_for_delivery()
+    receipts = list(get_client().tasks(handler="shop.receipt", namespace=name))
+    assert sorted(task.args["name"].removeprefix(f"{name} ") for task in receipts) == [
+        "async attempt=2",
+        "async is_rolled_back=False",
+        "attempt=2",
+        "is_rolled_back=False",
+    ]
+    assert [task.labels for task in receipts] == [{"marked": "yes"}] * 4
+
+
 def test_signal_follows_its_workflow_in_one_transaction(tasks):
     async def resume(task):
         handle = tasks.connect.ahandle(task)

@@ -1,8 +1,8 @@
 import asyncio
 import functools
 
-from asgiref.sync import sync_to_async
-from django.db import connection
+from asgiref.sync import async_to_sync, sync_to_async
+from django.db import connection, transaction
 from django.dispatch import receiver
 
 import quorate
@@ -158,6 +158,44 @@ def connect() -> None:
 @quorate.workflow("shop.peek")
 def peek() -> int:
     return Order.objects.count()
+
+
+@quorate.submit_middleware
+def mark_receipts(request):
+    if request["handler"] == "shop.receipt":
+        request["labels"] = {"marked": "yes"}
+    yield
+
+
+@quorate.task("shop.receipt")
+def receipt(name: str) -> None:
+    pass
+
+
+def place_orders(name):
+    """Commit one order and roll another back, unless an earlier attempt has. Then fail in the first attempt."""
+    if not Order.objects.filter(name=name).exists():
+        for is_rolled_back in (False, True):
+            with transaction.atomic():
+                Order.objects.create(name=name)
+                receipt.submit(f"{name} {is_rolled_back=}")
+                async_to_sync(receipt.asubmit)(f"{name} async {is_rolled_back=}")
+                transaction.set_rollback(is_rolled_back)
+    attempt = quorate.current().attempt
+    receipt.submit(f"{name} {attempt=}")
+    async_to_sync(receipt.asubmit)(f"{name} async {attempt=}")
+    if attempt == 1:
+        raise OutOfStockError
+
+
+@quorate.task("shop.place", retry=quorate.Retry(max=1, schedule=(0.01,)))
+def place(name: str) -> None:
+    place_orders(name)
+
+
+@quorate.task("shop.place_async", retry=quorate.Retry(max=1, schedule=(0.01,)))
+async def place_async(name: str) -> None:
+    await sync_to_async(place_orders)(name)
 
 
 @receiver([signals.task_started, signals.task_finished])

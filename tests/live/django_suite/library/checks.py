@@ -94,6 +94,10 @@ class InlineTests(BookTestCase):
             self.assertEqual(self.read_pages(), {"Emma": 0})
         self.assertEqual((self.read_pages(), handle.state), ({"Emma": 4}, "succeeded"))
 
+    def test_submission_of_a_handler_commits_with_its_block(self):
+        tasks.announce_and_undo.submit(self.book.id)
+        self.assertEqual((self.read_pages(), mail.outbox), ({"Emma": 4}, []))
+
     def test_running_task_can_read_its_own_result(self):
         result = tasks.read_own_status.enqueue()
         result.refresh()

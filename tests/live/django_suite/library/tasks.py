@@ -55,6 +55,15 @@ def add_copy(title: str):
     Book.objects.create(title=title + "!" * (quorate.current().attempt - 1))
 
 
+@quorate.task
+def announce_and_undo(book_id: int):
+    with transaction.atomic():
+        count_pages.submit(book_id)
+        with transaction.atomic():
+            announce.submit(book_id)
+            transaction.set_rollback(True)
+
+
 @quorate.step
 def create(title: str) -> int:
     with transaction.atomic():
