@@ -2,25 +2,28 @@
 
 Invariants:
 - An attempt never starts with a connection that the server has closed, even without `CONN_HEALTH_CHECKS`.
+- A connection whose server has refused a write as read-only is not used for another attempt.
 - A worker's async handlers use at most `DATABASE_THREADS` connections per database, however many of them run.
 - A cached workflow has no connection.
 - In a test mode, the connections and their query logs belong to the test, and are left as they are.
 """
 
 import sys
+import weakref
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from typing import Any
 
 from asgiref.sync import ThreadSensitiveContext, sync_to_async
-from django.db import close_old_connections, connections, reset_queries
+from django.db import DatabaseError, close_old_connections, connections, reset_queries
 from django.db.backends.signals import connection_created
 
 from quorate.context import Context
 from quorate.scheduling.model.hooks import attempt_middleware
 
 DATABASE_THREADS = 8
+READ_ONLY_SQLSTATE = "25006"
 
 
 @dataclass(slots=True)
@@ -32,6 +35,8 @@ class _DatabaseThread:
 
 
 _threads = [_DatabaseThread() for _ in range(DATABASE_THREADS)]
+_read_only = weakref.WeakSet[Any]()
+"""The driver's connections that have refused a write. After a failover, they pass every health check."""
 
 
 @attempt_middleware
@@ -54,7 +59,7 @@ def manage_connections(context: Context) -> Iterator[None]:
     try:
         yield
     finally:
-        close_old_connections()
+        _release_connections()
 
 
 manage_connections.wraps_workflows = True
@@ -80,12 +85,13 @@ async def manage_async_connections(context: Context) -> AsyncIterator[None]:
             thread.attempts -= 1
             # Closing a working connection would break the server-side cursor of another attempt on this thread.
             if not thread.attempts:
-                await sync_to_async(close_old_connections)()
+                await sync_to_async(_release_connections)()
 
 
 def _watch_queries(connection: Any, **_: object) -> None:
     if _announce_query not in connection.execute_wrappers:
-        connection.execute_wrappers.insert(0, _announce_query)  # Django removes its temporary wrappers from the end.
+        # Django removes its temporary wrappers from the end.
+        connection.execute_wrappers[:0] = [_announce_query, _detect_read_only]
 
 
 def _announce_query(execute: Callable[..., Any], *args: Any) -> Any:
@@ -94,8 +100,33 @@ def _announce_query(execute: Callable[..., Any], *args: Any) -> Any:
     return execute(*args)
 
 
+def _detect_read_only(execute: Callable[..., Any], statement: str, parameters: Any, many: bool, context: Any) -> Any:
+    try:
+        return execute(statement, parameters, many, context)
+    except DatabaseError as error:
+        if getattr(getattr(error.__cause__, "diag", None), "sqlstate", None) == READ_ONLY_SQLSTATE:
+            _read_only.add(context["connection"].connection)
+        raise
+
+
+def _close_read_only_connections() -> None:
+    if not _read_only:
+        return
+    for connection in connections.all(initialized_only=True):
+        if connection.connection in _read_only:
+            _read_only.discard(connection.connection)
+            connection.connection.close()  # Django alone would return it to a pool.
+            connection.close()
+
+
+def _release_connections() -> None:
+    _close_read_only_connections()
+    close_old_connections()
+
+
 def _prepare_connections(*, shared: bool) -> None:
     reset_queries()
+    _close_read_only_connections()  # Even if it is shared, because a busy thread may never be without an attempt.
     if not shared:
         close_old_connections()
     for connection in connections.all(initialized_only=True):

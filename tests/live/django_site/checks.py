@@ -404,6 +404,12 @@ def test_database_restart_between_tasks_fails_none(tasks, postgres):
     create_orders(tasks)
 
 
+def test_database_connection_that_has_refused_a_write_is_replaced(tasks):
+    for task in (tasks.write_to_demoted_server, tasks.write_to_demoted_server_async):
+        assert "read-only" in finished(task.enqueue()).errors[0].traceback
+    create_orders(tasks)
+
+
 def test_database_restart_between_the_steps_of_a_workflow_fails_none(tasks, postgres):
     counting, adding = (get_client().submit(workflow, "step") for workflow in (tasks.count_twice, tasks.add_twice))
     eventually(lambda: counting.state == adding.state == "blocked", 30, "both workflows wait")

@@ -95,6 +95,19 @@ async def create_async(name):
 
 
 @task
+def write_to_demoted_server():
+    with connection.cursor() as cursor:
+        cursor.execute("SET default_transaction_read_only = on")
+    with transaction.atomic():
+        Order.objects.create(name="refused")
+
+
+@task
+async def write_to_demoted_server_async():
+    await write_to_demoted_server.acall()
+
+
+@task
 async def read_together(number):
     """Keep a server-side cursor open until all of these tasks are running, and then read the rest of it."""
     rows = Order.objects.filter(name="row").aiterator(chunk_size=1)
