@@ -9,6 +9,7 @@ import pytest
 
 import quorate
 from tests.live import transaction_handlers as handlers
+from tests.live.postgres import PostgresServer
 from tests.live.processes import LiveCluster
 from tests.live.transaction_app import FRAMEWORKS
 from tests.live.transaction_drill import DATABASES, run_drill
@@ -199,6 +200,48 @@ def test_wait_fails_at_once_if_the_callers_transaction_locks_the_relay_out(
 ) -> None:
     """No peer runs, so the row stays pending, and a wait that could end with a peer times out."""
     assert run_program(create_site(tmp_path), REPORT + program + "os._exit(0)").stdout.split() == errors
+
+
+TENANTS = """
+import os, django, sqlalchemy
+from django.conf import settings
+database = {{"ENGINE": "django.db.backends.postgresql", "HOST": "127.0.0.1", "PORT": {port}, "USER": "postgres"}}
+database["NAME"] = "postgres"
+settings.configure(INSTALLED_APPS=["quorate.contrib.django"], DATABASES={{"default": database}})
+django.setup()
+from django.db import connection, transaction
+from quorate.contrib.sqlalchemy import TransactionalSubmissions
+from tests.live.transaction_handlers import echo
+submissions = TransactionalSubmissions(metadata := sqlalchemy.MetaData())
+engine = sqlalchemy.create_engine("postgresql+psycopg://postgres@127.0.0.1:{port}/postgres")
+metadata.create_all(engine)
+connection.cursor().execute("CREATE SCHEMA a; CREATE SCHEMA b; CREATE TABLE b.quorate_submission "
+                            "(LIKE quorate_submission INCLUDING ALL)")
+
+def attempt(submit):
+    try:
+        submit()
+        print("written", flush=True)
+    except RuntimeError as error:
+        print("refused" if "search_path" in str(error) else error, flush=True)
+
+for tenant in "aba":
+    with transaction.atomic():
+        connection.cursor().execute(f"SET LOCAL search_path = {{tenant}}, public")
+        attempt(lambda: echo.submit(1))
+    with engine.begin() as caller:
+        caller.exec_driver_sql(f"SET LOCAL search_path = {{tenant}}, public")
+        attempt(lambda: submissions.submit(caller, echo, 1))
+os._exit(0)
+"""
+
+
+def test_submission_is_refused_if_the_search_path_selects_a_copy_of_the_table(tmp_path: Path) -> None:
+    with PostgresServer() as server:
+        ran = run_program(LiveCluster(tmp_path, "a"), TENANTS.format(port=server.port))
+        assert ran.stdout.split() == ["written"] * 2 + ["refused"] * 2 + ["written"] * 2
+        assert server.query("SELECT count(*) FROM public.quorate_submission") == [4]
+        assert server.query("SELECT count(*) FROM b.quorate_submission") == [0]
 
 
 def test_backlog_reports_the_rows_of_a_renamed_backend(tmp_path: Path) -> None:

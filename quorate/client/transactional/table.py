@@ -4,6 +4,7 @@ Invariants:
 - Each statement of a relay commits by itself, so no lock outlasts it.
 - No statement assumes that rows become visible in the order of `ordinal`, because transactions commit in any order.
 - Rows that keep failing never hold back a new row, except in their own stream.
+- On PostgreSQL, a row is never left in a table of the same name that the relay does not read.
 - A relay writes only after a read has found work, so an idle one never takes SQLite's write lock.
 """
 
@@ -14,6 +15,7 @@ import sqlite3
 import threading
 import weakref
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any, NamedTuple, Protocol
 
 import msgspec
@@ -31,6 +33,8 @@ _FIELDS = Row.__struct_fields__
 _COLUMNS = ", ".join(_FIELDS)
 _COLUMNS_WITHOUT_BODY = ", ".join("''" if name == "body" else name for name in _FIELDS)
 _UNCLAIM = "claim = '', sent_ms = CASE WHEN sent_ms = :unsent_ms THEN 0 ELSE sent_ms END"
+_TABLE_OID = "CAST(CAST(to_regclass(:table) AS oid) AS bigint)"
+"""The table that the name stands for in the `search_path` of a PostgreSQL session."""
 
 
 class Result(NamedTuple):
@@ -55,6 +59,10 @@ class Database(Protocol):
     def location(self) -> Hashable:
         """A value that is equal for two objects that reach the same table."""
 
+    @property
+    def is_postgresql(self) -> bool:
+        """Whether the server is PostgreSQL."""
+
     def execute(self, statement: str, parameters: Mapping[str, Any], /) -> Result:
         """Run a statement, and commit it unless the framework has put the calling thread into a transaction."""
 
@@ -72,6 +80,7 @@ class MemoryDatabase:
     """A private table for tests. It receives a row when the application commits."""
 
     table_name = TABLE_NAME
+    is_postgresql = False
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -119,13 +128,36 @@ class SubmissionTable:
         self.database = database
         self._name = database.table_name
         self.backend = backend
+        self._checked_oid: int | None = None
 
     # --- The application ---
 
     def insert(self, row: Row, execute: Execute) -> None:
         values = ", ".join(f":{name}" for name in _FIELDS)
         statement = f"INSERT INTO {self._name} (backend, {_COLUMNS}) VALUES (:backend, {values})"
-        execute(statement, {"backend": self.backend, **msgspec.structs.asdict(row)})
+        parameters = {"backend": self.backend, **msgspec.structs.asdict(row)}
+        if not self.database.is_postgresql:
+            execute(statement, parameters)
+            return
+        ((oid,),) = execute(f"{statement} RETURNING {_TABLE_OID}", parameters | {"table": self._name}).rows
+        if oid != self._checked_oid and self._is_other_table(oid, execute):
+            execute(f"DELETE FROM {self._name} WHERE id = :id", {"id": row.id})
+            raise RuntimeError(
+                f"the submission would never be delivered, because this transaction's `search_path` selects a table "
+                f"{self._name} that the relay does not read; keep only the table in the schema that a new connection "
+                "uses, and see `quorate docs guide/transactions#postgresql-schemas`"
+            )
+        self._checked_oid = oid
+
+    def _is_other_table(self, oid: int, execute: Execute) -> bool:
+        """Return whether several schemas have the table, and the relay does not read the caller's."""
+        # A second connection may have to wait for a pool, so it is opened only if the name is ambiguous.
+        namesakes = "SELECT COUNT(*) FROM pg_class WHERE relname = :name"
+        if execute(namesakes, {"name": TABLE_NAME}).rows[0][0] == 1:
+            return False
+        with ThreadPoolExecutor(1) as thread:  # Django would run the statement on the caller's connection.
+            seen = thread.submit(self._run, f"SELECT {_TABLE_OID}", table=self._name).result()
+        return bool(seen.rows[0][0] != oid)
 
     def find(self, submission_id: str, *, with_body: bool = False) -> Row | None:
         columns = _COLUMNS if with_body else _COLUMNS_WITHOUT_BODY

@@ -76,6 +76,10 @@ class DjangoDatabase:
         address = [str(entry[name]) for name in ("ENGINE", "HOST", "PORT", "NAME", "USER")]
         return (*address, *(entry["OPTIONS"].get(name) for name in ("service", "options")))
 
+    @property
+    def is_postgresql(self) -> bool:
+        return bool(connections[self.alias].vendor == "postgresql")
+
     def execute(self, statement: str, parameters: Mapping[str, Any], /) -> Result:
         connection = connections[self.alias]
         if connection.connection is not None or connection.in_atomic_block:

@@ -58,6 +58,7 @@ class EngineDatabase:
 
     def __init__(self, engine: Engine, table: Table) -> None:
         self.table_name = engine.dialect.identifier_preparer.format_table(table)
+        self.is_postgresql = engine.dialect.name == "postgresql"
         self._source = engine
         self._engines: dict[int, _PrivateEngine] = {}
         """By process ID. A child keeps the engine of its parent, so that it does not close the parent's connections."""

@@ -131,6 +131,7 @@ class TransactionalSubmissions:
         Raises:
             TypeError: The arguments do not match the handler's signature or annotations.
             ValueError: An option is invalid.
+            RuntimeError: The transaction's `search_path` selects another table than the one that the relay reads.
         """
         request = build_task_request(handler, args, kwargs, {})
         return TransactionalHandle.submit(*self._locate(session), {**default.find_client()[1], **request})
