@@ -63,7 +63,7 @@ class AsyncExchange:
             self.response.close()
         transport, self.transport = self.transport, None
         if transport is not None and (self.response is None or transport.is_closing()):
-            transport.abort()  # An orderly close would first send the rest of the request.
+            _abort(transport)  # An orderly close would first send the rest of the request.
 
 
 class _Connector(aiohttp.BaseConnector):
@@ -85,7 +85,7 @@ class _Connector(aiohttp.BaseConnector):
         server = req.url.raw_host, req.url.port
         while connection.protocol is not None and self.servers.setdefault(connection.protocol, server) is None:
             if connection.transport is not None:
-                connection.transport.abort()  # An orderly close of TLS would wait for the server.
+                _abort(connection.transport)  # An orderly close of TLS would wait for the server.
             connection.close()
             connection = await super().connect(req, *args, **kwargs)
         try:
@@ -220,7 +220,7 @@ class AsyncPool:
         self._connector.is_aborted = True
         for exchange in list(self._in_progress):
             if exchange.transport is not None:
-                exchange.transport.abort()
+                _abort(exchange.transport)
             if exchange.response is not None:
                 exchange.response.close()  # Closing the session would not wake a task that is reading the response.
 
@@ -284,7 +284,7 @@ class AsyncStream(asyncio.Protocol):
         self.connection_lost(None)
         if transport is not None:
             with suppress(RuntimeError):  # Its event loop has been closed.
-                transport.abort()
+                _abort(transport)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
@@ -302,6 +302,12 @@ class AsyncStream(asyncio.Protocol):
         self._transport, self._is_closed = None, True
         self._open_streams.discard(self)
         self._arrived.set()
+
+
+def _abort(transport: asyncio.Transport) -> None:
+    # asyncio's TLS transport fails to abort if it has been closed twice, as by the server and then by aiohttp.
+    with suppress(AttributeError):
+        transport.abort()
 
 
 async def _explain(error: BaseException) -> UnreachableError:

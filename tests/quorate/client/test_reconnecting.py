@@ -14,6 +14,7 @@ import quorate
 from quorate.api.cluster import LIVEZ
 from quorate.client.core import ClientCore
 from quorate.client.protocol.messages import build_request
+from quorate.connections.aio import AsyncPool
 from tests.node.security.certificates import files_of, with_certificates
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"
@@ -120,3 +121,21 @@ async def test_client_follows_its_tls_files(
         server.load_cert_chain(new.cert, new.key)
         await ping()
     assert serials[0] == serials[1] == serials[2] != serials[3]
+
+
+@pytest.mark.slow
+async def test_exchange_can_be_closed_after_its_tls_connection_has_begun_to_close(tmp_path: Path) -> None:
+    files = files_of(with_certificates(tmp_path), "a")
+    server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    server.load_cert_chain(files.cert, files.key)
+
+    async def respond(_: asyncio.StreamWriter) -> bytes:
+        return b"HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\n"
+
+    async with serve(respond, server) as address, contextlib.aclosing(AsyncPool()) as pool:
+        exchange = await pool.open("GET", f"https://{address}", {}, b"", ssl.create_default_context(cafile=files.ca))
+        assert exchange.transport is not None
+        exchange.transport.close()
+        exchange.close()
+        with pytest.raises(ConnectionError):
+            await exchange.read()
