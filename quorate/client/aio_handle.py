@@ -158,7 +158,7 @@ class AsyncHandle(HandleBase[R]):
         task, ended = self.id, self._find_details(self._core)
         self._future, self._pid = asyncio.get_running_loop().create_future(), os.getpid()
         if ended is None:
-            self._core.watch(task, FutureListener(self._future))
+            self._core.watch(task, FutureListener(self._future, is_own=bool(self.key)))
         else:
             self._future.set_result(ended)
 

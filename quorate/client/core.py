@@ -333,10 +333,11 @@ class FutureListener:
     The future is weakly referenced, so the client can stop polling for the task once the caller discards the future.
     """
 
-    __slots__ = ("_future",)
+    __slots__ = ("_future", "is_own")
 
-    def __init__(self, future: AnyFuture) -> None:
+    def __init__(self, future: AnyFuture, *, is_own: bool) -> None:
         self._future = weakref.ref(future)
+        self.is_own = is_own
 
     @property
     def is_active(self) -> bool:

@@ -127,24 +127,24 @@ class ChannelPool:
         state.idle.append(channel)
         return ClientResponse(response.status, response.headers, bytes(response.body), endpoint)
 
-    async def take_result(self, task: str) -> bytes | None:
-        """Return a succeeded task as JSON, if a peer has pushed it or does so soon."""
+    async def take_result(self, task: str, *, may_wait: bool = True) -> bytes | None:
+        """Return a succeeded task as JSON, if a peer has pushed it or, with `may_wait`, does so soon."""
         if task not in self._results:
             for state in list(self._endpoints.values()):
                 if channel := next((channel for channel in state.idle if task in channel.watched), None):
-                    await self._receive_pushed(state, channel, task)
+                    await self._receive_pushed(state, channel, task, may_wait=may_wait)
                     break
         result = self._results.pop(task, None)
         self._results_bytes -= len(result or b"")
         return result
 
-    async def _receive_pushed(self, state: _EndpointState, channel: "Channel", task: str) -> None:
+    async def _receive_pushed(self, state: _EndpointState, channel: "Channel", task: str, *, may_wait: bool) -> None:
         if not state.take(channel):
             return
         state.busy += 1
         try:
             channel.poll()
-            if not channel.is_silent:
+            if may_wait and not channel.is_silent:
                 try:
                     async with self._backend.timeout(PUSH_WAIT_S):
                         await channel.receive_pushed(task)

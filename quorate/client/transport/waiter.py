@@ -2,7 +2,7 @@
 
 Waits that begin at about the same time share one request. Once `MAX_STREAMS` requests are open, the one with
 the fewest tasks is merged into the next new request, unless that would exceed `MAX_IDS` tasks. If a peer fails, its
-requests are repeated on another peer.
+requests are repeated on another peer. A task whose result a peer has pushed needs no request.
 """
 
 from collections.abc import Iterable
@@ -35,6 +35,11 @@ class CompletionListener(Protocol):
     @property
     def is_active(self) -> bool:
         """Whether a caller is still waiting for the task to finish."""
+        ...
+
+    @property
+    def is_own(self) -> bool:
+        """Whether the caller has submitted the task, and therefore accepts a result that is not linearizable."""
         ...
 
     def __call__(self, outcome: WaitOutcome) -> None: ...
@@ -85,11 +90,29 @@ class TaskWaiter:
                 smallest.cancel()
         self._streams[stream] = ids
         try:
+            if self._guard is None:
+                await self._take_pushed(ids)
             await self._poll(ids)
         except QuorateError as error:
             self._notify(ids, error)
         finally:
             self._streams.pop(stream, None)
+
+    async def _take_pushed(self, ids: dict[str, None]) -> None:
+        """Report the tasks whose results a peer has pushed."""
+        may_wait = len(ids) == 1  # Waiting for one of several tasks would delay the others.
+        for task in list(ids):
+            if not self._is_own(task):
+                continue
+            pushed = await self._transport.channels.take_result(task, may_wait=may_wait)
+            info = None if pushed is None else tasks_api.GET.decode(pushed)
+            # A listener needs the arguments, which a peer omits if they are large. Another one may have just joined.
+            if info is not None and info.args is not None and self._is_own(task):
+                del ids[task]
+                self._notify([task], info)
+
+    def _is_own(self, task: str) -> bool:
+        return all(listener.is_own for listener in self._listeners.get(task, ()))
 
     async def _poll(self, ids: dict[str, None]) -> None:
         def on_lines(lines: list[bytes]) -> None:

@@ -5,8 +5,10 @@ import logging
 import signal
 import threading
 import time
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext, suppress
+from typing import Any
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -14,7 +16,9 @@ from aiohttp import web
 
 import quorate
 from quorate import AsyncClient, Client
+from quorate.client import base
 from quorate.client.core import ClientCore
+from quorate.client.default_handles import ThreadedHandle
 from quorate.client.transport import channels, websocket
 from quorate.client.transport.asyncio_backend import AsyncioBackend
 from quorate.client.transport.blocking_backend import BlockingBackend
@@ -22,6 +26,8 @@ from quorate.connections import IDLE_CONNECTION_S, UnreachableError
 from quorate.connections.blocking import SocketStream
 from tests.polling import eventually
 from tests.quorate.fake_cluster import FakeCluster, FakePeer
+
+Wait = Callable[[quorate.Handle[Any]], object]
 
 
 @pytest.fixture(autouse=True)
@@ -50,6 +56,46 @@ def test_results_are_pushed_on_one_channel(client: Client, peer: FakePeer) -> No
     handles = [client.submit("builtin.echo", n) for n in range(5)]
     assert [handle.result() for handle in reversed(handles)] == [[n] for n in reversed(range(5))]
     assert (peer.paths(), peer.transports(), peer.upgrades) == (["POST /v1/tasks"] * 6, ["channel"] * 6, 1)
+
+
+@pytest.mark.parametrize(
+    "wait",
+    [
+        pytest.param(lambda handle: handle.result(30.0), id="result"),
+        pytest.param(lambda handle: handle.future().result().result, id="future"),
+        pytest.param(lambda handle: quorate.gather([handle])[0], id="gather"),
+        pytest.param(lambda handle: next(quorate.as_completed([handle])).result(), id="as_completed"),
+        pytest.param(lambda handle: asyncio.run(ThreadedHandle(handle).result()), id="asubmit"),
+    ],
+)
+@pytest.mark.parametrize("is_short", [False, True])
+def test_every_wait_uses_the_pushed_result(
+    client: Client, peer: FakePeer, monkeypatch: pytest.MonkeyPatch, wait: Wait, is_short: bool
+) -> None:
+    monkeypatch.setattr(base, "MIN_DIRECT_WAIT_S", 60.0 if is_short else 1.0)
+    warm_up(client)
+    peer.requests.clear()
+    assert wait(client.submit("builtin.echo", 1)) == [1]
+    assert peer.paths() == ["POST /v1/tasks"]
+
+
+def test_shared_wait_takes_pushed_results_and_waits_for_no_single_task(
+    client: Client, cluster: FakeCluster, peer: FakePeer
+) -> None:
+    warm_up(client)
+    slow, pushed, other = (client.submit(handler, 1) for handler in ("builtin.sleep", "builtin.echo", "builtin.echo"))
+    other.result()  # The peer has pushed the earlier result before this one.
+    cluster.tasks[pushed.id]["result"] = "requested"
+    completions = quorate.as_completed([slow, pushed], timeout=30.0)
+    assert next(completions).result() == [1]
+    cluster.finish(slow.id, result="late")
+    assert (next(completions).result(), peer.paths()[-1]) == ("late", "POST /v1/tasks/wait")
+
+
+def test_future_of_a_task_that_another_handle_submitted_is_linearizable(client: Client, peer: FakePeer) -> None:
+    warm_up(client)
+    assert client.task(client.submit("builtin.echo", 1).id).future().result().result == [1]
+    assert peer.paths()[-1] == "POST /v1/tasks/wait"
 
 
 def test_result_that_was_discarded_or_not_pushed_is_requested(
