@@ -41,10 +41,20 @@ def normalize_request(request: Mapping[str, Any]) -> Mapping[str, Any]:
     Raises:
         ConversionError: An argument that no annotation has converted is unsupported, or `not_before` is a duration.
     """
+    return link_references(convert_fields(request))
+
+
+def link_references(request: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Make a converted request depend on the handles in its arguments, and escape the data that resembles them."""
+    if not may_have_references(args := request.get("args")):
+        return request
+    listed = set(list_dependencies(request)) - set(find_handles(args))
+    return add_dependencies(request) | {"args": escape_data(args, listed)}
+
+
+def convert_fields(request: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Do all of `normalize_request` except `link_references`, which has to search the encoded arguments."""
     request = _check_arguments(request, "args")
-    if may_have_references(args := request.get("args")):
-        listed = set(list_dependencies(request)) - set(find_handles(args))
-        request = add_dependencies(request) | {"args": escape_data(args, listed)}
     if _PLAIN_FIELDS.issuperset(request):
         return request
     if isinstance(request.get("not_before"), timedelta):

@@ -65,6 +65,9 @@ class Submission:
         """The field path of a task, with `{}` for its position."""
         return "tasks[{}]." if self.is_batch else ""
 
+    def count_tasks(self) -> int:
+        return count_tasks(self.body) if self.is_batch else 1
+
     def decode(self, service: HttpService) -> list[TaskRequest]:
         if not self.is_batch:
             return [decode(self.body, TaskRequest)]
@@ -92,7 +95,7 @@ async def post_tasks(service: HttpService, request: HttpRequest, query: SubmitQu
     request.wants_links()  # An invalid header must be rejected before the task is submitted.
     body = await read_large_body(service, request)
     submission = Submission(body, is_batch(body), key, context)
-    if submission.is_batch and count_tasks(body) == 1 and not submission.decode(service):
+    if submission.is_batch and submission.count_tasks() == 1 and not submission.decode(service):
         return service.responses.build(b'{"tasks":[]}', status=201)
     if is_local and service.peer.isolated_s > ISOLATED_S:
         return await _store_in_outbox(service, request, submission)
@@ -122,7 +125,7 @@ async def _commit(
 ) -> list[TaskId]:
     """Validate and replicate the tasks. Only their IDs outlive the call, so a long poll holds no decoded batch."""
     body, prefix = submission.body, submission.prefix
-    async with service.admission.admit_submission(count_tasks(body), len(body), timeout_s):
+    async with service.admission.admit_submission(submission.count_tasks(), len(body), timeout_s):
         requests = submission.decode(service)
         request.audited_starts = find_audited_starts(requests)
         await refresh_configs(service, requests, timeout_s)
@@ -205,7 +208,7 @@ async def _store_in_outbox(service: HttpService, request: HttpRequest, submissio
     checks that need the cluster's state, such as whether dependencies exist, happen when the outbox delivers the tasks.
     """
     body = submission.body
-    async with service.admission.admit_submission(count_tasks(body), len(body), request.timeout_s()):
+    async with service.admission.admit_submission(submission.count_tasks(), len(body), request.timeout_s()):
         requests = submission.decode(service)
         request.audited_starts = find_audited_starts(requests)
         tasks = await submission.build(requests, service.peer.new_id)

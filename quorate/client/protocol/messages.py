@@ -14,6 +14,7 @@ from quorate.api.endpoint import JSON, PROBLEM_TYPE_PREFIX, Endpoint, PathParame
 from quorate.api.selectors import check_selector
 from quorate.client.protocol.filters import DEFAULT_NAMESPACE
 from quorate.conversion.blobs import value_size
+from quorate.conversion.plain import has_marker
 from quorate.conversion.uploads import DOCUMENT_TAG
 from quorate.errors import RequestRejectedError, make_rejection_error
 from quorate.scheduling.model.addresses import parse_address
@@ -116,7 +117,7 @@ def build_request(
         fields["headers"] = {**options.get("headers", {}), "Idempotency-Key": fields.pop("key")}
     if "query" in fields:
         fields["query"] = _encode_query(endpoint, options["query"])
-    if "transfer_bytes" not in fields and (len(encoded) > MAX_BODY_BYTES or DOCUMENT_TAG in encoded):
+    if "transfer_bytes" not in fields and (len(encoded) > MAX_BODY_BYTES or has_marker(encoded, DOCUMENT_TAG)):
         fields["transfer_bytes"] = value_size(encoded)  # The peer must decode the large values before it can respond.
     if endpoint.name in channel.OPERATIONS and len(encoded) < channel.MAX_REQUEST_BYTES:
         fields["fits_channel"] = fields.get("content_type", JSON) == JSON and not fields.get("transfer_bytes")

@@ -15,8 +15,8 @@ from quorate.client.protocol.messages import namespace_of
 from quorate.conversion.blobs import INLINE_BYTES
 from quorate.conversion.converter import Converter, join_arguments
 from quorate.conversion.durations import Duration
-from quorate.conversion.plain import ConversionError, convert_named, decode_exact
-from quorate.conversion.requests import encode_untyped_arguments, normalize_request
+from quorate.conversion.plain import ConversionError, convert_named, decode_exact, has_marker
+from quorate.conversion.requests import convert_fields, encode_untyped_arguments, link_references
 from quorate.conversion.untyped import encode_untyped
 from quorate.conversion.uploads import PendingBlobs
 from quorate.scheduling.model.handler import HandlerDefinition, describe_wrapper
@@ -222,7 +222,9 @@ def encode_tasks(tasks: Iterable[Mapping[str, Any]], blobs: PendingBlobs) -> lis
     lines = []
     for n, task in enumerate(tasks):
         try:
-            line = _encode(request := normalize_request(task))
+            line = _encode(request := convert_fields(task))
+            if has_marker(line, b"$result"):
+                line = _encode(request := link_references(request))
             lines.append(
                 line if len(line) <= INLINE_BYTES else _encode(blobs.pack_request(request, namespace_of(task)))
             )
