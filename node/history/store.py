@@ -235,10 +235,14 @@ class SqliteHistory:
 
     def _look_up(self, query: Callable[..., T]) -> T:
         """Run a lookup, and repeat it without the index if that is damaged, because its caller cannot wait."""
-        with contextlib.suppress(CorruptHistoryError), self._report_errors():
+        try:  # Every submission has two lookups, for which context managers would cost as much as the queries.
             found = query()
             # A repair that ends between a search and its check hides the damage. It can do so only once.
             return found if found or self._damage is None else query()
+        except HistoryError as error:
+            self._report(error)
+            if not isinstance(error, CorruptHistoryError):
+                raise
         with self._report_errors():
             return query(scan=True)
 
