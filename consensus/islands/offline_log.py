@@ -7,6 +7,7 @@ Invariants:
 - A result is durable before it is reported. It is deleted once the cluster has committed its whole episode.
 - An episode is stored in files of checksummed records, and each restart of the peer begins a new file. Records after a
   corrupt one are ignored, and their tasks run again. Such a file is renamed and kept instead of deleted.
+- An unfinished write at the end of a file is not damage, because its result was never reported.
 - The log is bounded, together with the kept files. Callers check `capacity` before they start a task.
 """
 
@@ -18,11 +19,13 @@ from zlib import crc32
 
 import msgspec
 
+from quorate.consensus.protocol.codec import DECODE_ERRORS
 from quorate.consensus.protocol.commands.reconciliation import OfflineResult, PartitionEpisode
 from quorate.consensus.protocol.levels import pack
 from quorate.consensus.protocol.ports import Create, Disk, DiskOp, PeerId, Remove, Rename, Sync, Write
 from quorate.consensus.replica.proposer import ignore
 from quorate.consensus.storage.files import DAMAGED_PREFIX
+from quorate.consensus.storage.wal_format import SECTOR
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import TaskId
 
@@ -89,7 +92,7 @@ class OfflineLog:
         self.results: dict[TaskId, OfflineResult] = {}
         """The latest durable result of each task, across all network partitions."""
         self.damaged: dict[str, int] = {}
-        """The size of each file that could not be read to its end at startup, by its name at that time."""
+        """The size of each file that had a corrupt record at startup, by its name at that time."""
         for name in disk.names():
             if name.startswith(PREFIX):
                 self._read(name, disk.read(name))
@@ -106,7 +109,7 @@ class OfflineLog:
             self._apply_record(episode, record, size)
             if record.result is not None:
                 self._mark_durable(episode, record.result)
-        if read_bytes < len(data):
+        if read_bytes < len(data) and not is_unfinished_write(data, read_bytes):
             self.damaged[name] = len(data)
             episode.salvaged_bytes += read_bytes
 
@@ -230,3 +233,21 @@ def read_records(data: bytes) -> Iterable[tuple[OfflineRecord, int]]:
         if not size or offset > len(data) or crc32(data[start:offset]) != check:
             return
         yield msgspec.msgpack.decode(data[start:offset], type=OfflineRecord), HEADER.size + size
+
+
+def is_unfinished_write(data: bytes, offset: int) -> bool:
+    """Return whether the data from `offset` on is only the beginning of a record, and sectors that were not written."""
+    end = len(data.rstrip(b"\0"))
+    if end <= offset:
+        return True
+    written = data[offset : end + -end % SECTOR]
+    if len(written) < HEADER.size:
+        return True
+    if len(written) >= HEADER.size + HEADER.unpack_from(written)[0]:
+        return False
+    # The size has no checksum. If it is corrupt, the record is complete, and acknowledged results may follow it.
+    try:
+        msgspec.msgpack.decode(written[HEADER.size :], type=OfflineRecord)
+    except DECODE_ERRORS as error:
+        return str(error) == "Input data was truncated"  # msgspec has no separate exception for this.
+    return False

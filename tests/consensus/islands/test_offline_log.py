@@ -8,6 +8,7 @@ from quorate.consensus.islands import offline_log
 from quorate.consensus.islands.offline_log import OfflineLog
 from quorate.consensus.protocol.commands import OfflineResult, SetResult
 from quorate.consensus.protocol.ports import Create, DiskOp, Remove, Rename, Write
+from quorate.consensus.storage.wal_format import SECTOR
 from quorate.scheduling.model.task import TaskId
 
 
@@ -130,11 +131,11 @@ def test_file_with_unreadable_results_is_kept_and_counts_against_the_limit(monke
     assert log.capacity == open_log(disk).capacity == 0
 
 
-def test_torn_file_counts_once_and_only_until_it_is_removed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_damaged_file_counts_once_and_only_until_it_is_removed(monkeypatch: pytest.MonkeyPatch) -> None:
     disk = InstantDisk()
     append_results(open_log(disk), 1, 2, 3)
     (data,) = disk.files.values()
-    del data[-1]
+    data[-1] ^= 1
     log = open_log(disk)
     monkeypatch.setattr(offline_log, "MAX_BYTES", len(data) + 1)
     assert log.capacity
@@ -145,3 +146,36 @@ def test_torn_file_counts_once_and_only_until_it_is_removed(monkeypatch: pytest.
     disk.files.clear()
     log.begin(9_000)
     assert log.capacity
+
+
+def reopen_and_upload(name: str, data: bytes | bytearray) -> list[str]:
+    """Return the files that remain after a peer has started with this one, and has uploaded its results."""
+    disk = InstantDisk()
+    disk.files[name] = bytearray(data)
+    log = open_log(disk)
+    log.delete(*log.episodes.values())
+    return disk.names()
+
+
+def test_file_that_ends_with_an_unfinished_write_is_deleted_like_an_intact_one() -> None:
+    disk = InstantDisk()
+    log = open_log(disk)
+    append_results(log, *range(20))
+    ((name, data),) = disk.files.items()
+    assert len(data) > 2 * SECTOR
+    for end in range(len(data)):
+        assert reopen_and_upload(name, data[:end]) == [], end
+    # A file system can store the new size of a file before its sectors.
+    for end in range(0, len(data), SECTOR):
+        assert reopen_and_upload(name, data[:end].ljust(len(data), b"\0")) == [], end
+    assert reopen_and_upload(name, data + bytes(100)) == []
+
+
+def test_no_flipped_bit_is_mistaken_for_an_unfinished_write() -> None:
+    disk = InstantDisk()
+    append_results(open_log(disk), 1, 2)
+    ((name, data),) = disk.files.items()
+    for position in range(8 * len(data)):
+        damaged = data.copy()
+        damaged[position // 8] ^= 1 << position % 8
+        assert reopen_and_upload(name, damaged) == [f"damaged-{name}"], position
