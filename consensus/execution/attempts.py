@@ -400,6 +400,7 @@ class AttemptManager(Tickable):
             and not session.missed_claim
             and (not is_distant(loads.get(peer, NO_LOAD)) or peer == raft.leader)
             and raft.is_reachable(peer)
+            and not raft.eligibility.has_restarted_since(peer, session.incarnation)
         ]
 
     def _can_claim_immediately(self, task: NewTask) -> bool:

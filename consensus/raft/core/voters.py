@@ -70,6 +70,10 @@ class VoterEligibility:
     def disk_of(self, peer: PeerId) -> str | None:
         return self.identities[peer][0] if peer in self.identities else None
 
+    def has_restarted_since(self, peer: PeerId, incarnation: int) -> bool:
+        """Return whether the peer's last handshake came from a later process than the one with that incarnation."""
+        return peer in self.identities and self.identities[peer][1] > incarnation
+
     def on_hello(self, hello: Hello) -> str | None:
         """Record the identity in a peer's handshake.
 

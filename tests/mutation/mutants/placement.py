@@ -11,6 +11,7 @@ from quorate.consensus.fsm.records.resources import PauseRecord
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import claims, leases, transitions
 from quorate.consensus.protocol.commands import PeerDescriptor, WithdrawClaim
+from quorate.consensus.raft.core.voters import VoterEligibility
 from quorate.scheduling.model.task import Task
 from tests.mutation.mutants.replication import always
 from tests.mutation.patch import Patcher
@@ -35,6 +36,11 @@ def lower_attempt_on_withdrawal(patch: Patcher) -> None:
 def confirm_unacknowledged_claims(patch: Patcher) -> None:
     """Confirm a delegated claim although the chosen peer has not acknowledged its log entry."""
     patch.setattr(DelegatedClaims, "_is_acknowledged", always(True))
+
+
+def delegate_to_ended_process(patch: Patcher) -> None:
+    """Claim a task for the old session of a peer that has restarted."""
+    patch.setattr(VoterEligibility, "has_restarted_since", always(False))
 
 
 def wait_forever_for_confirmation(patch: Patcher) -> None:

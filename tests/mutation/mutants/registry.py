@@ -661,6 +661,7 @@ _ALL = (
         "",
         ("chosen_peer_is_frozen", "chosen_peer_is_partitioned", "chosen_leader_is_frozen"),
     ),
+    Mutant(placement.delegate_to_ended_process, "", ("chosen_peer_has_restarted",)),
     Mutant(placement.wait_forever_for_confirmation, "", ("confirmation_is_lost",)),
     Mutant(placement.start_without_free_worker, "", ("chosen_peer_has_no_free_worker",)),
     Mutant(placement.claim_successors_ahead_of_ready_tasks, "", ("chain_competes_for_a_slot",)),

@@ -80,6 +80,33 @@ def chosen_leader_is_frozen() -> None:
     cluster.finish()
 
 
+def chosen_peer_has_restarted() -> None:
+    """Submit tasks while a follower that has restarted is connected, but has not yet replaced its session."""
+    for accepts_on_leader in (True, False):
+        cluster, leader, other, restarted = _cluster(138)
+        _submit_during_restart(cluster, leader if accepts_on_leader else other, restarted)
+        cluster.finish()
+
+
+def _submit_during_restart(cluster: ScenarioCluster, via: PeerId, restarted: PeerId) -> None:
+    peer = cluster.peer(via)
+    old = peer.machine.sessions[restarted].incarnation
+    cluster.world.kill(restarted)
+    cluster.run(0.1)
+    cluster.world.start(restarted)
+    cluster.world.run_until(lambda: peer.raft.is_reachable(restarted), 3.0)
+    is_between = peer.raft.is_reachable(restarted) and peer.machine.sessions[restarted].incarnation == old
+    require(is_between, "setup", "the peer did not connect before it replaced its session")
+    tasks = [cluster.new_task(via) for _ in cluster.ids]
+    cluster.submit(via, tasks)
+    cluster.run(PROMPT_S)
+    for task in tasks:
+        found = cluster.find(via, task.id)
+        is_undisturbed = found is not None and (found.state, found.attempt) == (State.SUCCEEDED, 1)
+        is_withdrawn = found is not None and b"withdrawn" in found.timeline
+        require(is_undisturbed and not is_withdrawn, "prompt_start", "a task was claimed for a process that had ended")
+
+
 def confirmation_is_lost() -> None:
     """Drop the leader's confirmations. The chosen peers must withdraw the claims themselves."""
     cluster, leader, _, _ = _cluster(136)
