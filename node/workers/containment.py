@@ -173,7 +173,7 @@ class Containment:
         spinning = find_jobs(worker, watch.find_computing(ActivityKind.BODY, STALL_S if self.suspected else limit_s))
         if spinning and (overdue or self._are_suspected(spinning)):
             self._contain(worker, spinning, SPINS, renews_suspicion=bool(overdue))
-        for job, activity in overdue.items():
+        for job, activity in find_jobs(worker, watch.find_blocked(ActivityKind.BODY, limit_s)).items():
             if not job.is_culprit:
                 self._name(worker, job, activity, "blocked in its body")
         if worker.is_process:

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import PurePath
 from typing import TYPE_CHECKING
 
-from quorate.node.system.host import ThreadUsage, thread_usage
+from quorate.node.system.host import ThreadUsage, process_cpu_s, thread_usage
 from quorate.node.workers.interruption import FAULT_STACK_HEADER, join_stack
 from quorate.node.workers.ipc import Activity, ActivityKind, SharedState
 
@@ -32,6 +32,15 @@ FRAMES_IN_REASON = 2
 LIBRARY_DIRECTORIES = tuple(sysconfig.get_path(name) for name in ("stdlib", "purelib", "platlib"))
 
 
+@dataclass(frozen=True, slots=True)
+class Reading:
+    """What a thread and its whole process had used when an activity had a certain age."""
+
+    age_s: float
+    thread: ThreadUsage
+    process_cpu_s: float
+
+
 @dataclass(slots=True)
 class WatchedActivity:
     activity: Activity
@@ -39,6 +48,8 @@ class WatchedActivity:
     usage: ThreadUsage | None = None
     """What the thread had used at the age `usage_age_s`."""
     usage_age_s: float = 0.0
+    latest_reading: Reading | None = None
+    """What `find_blocked` saw when it last examined the activity."""
 
 
 class ActivityWatch:
@@ -98,6 +109,24 @@ class ActivityWatch:
             return []
         # Threads that compete for the GIL get similar shares, and one that sleeps or polls gets far less.
         return [activity for activity, share in shares.items() if share >= max(shares.values()) / 10]
+
+    def find_blocked(self, kind: ActivityKind, min_age_s: float) -> list[Activity]:
+        """Return the activities that have lasted for `min_age_s`, and have been blocked since the previous call.
+
+        A thread that waits for the GIL wakes every few milliseconds, like one that polls. A thread that has run
+        therefore counts as blocked only if its process was not computing, because it cannot have lacked the GIL then.
+        """
+        blocked = []
+        for watched in self.find(kind, min_age_s):
+            before = watched.latest_reading
+            now = Reading(watched.age_s, thread_usage(self._pid, watched.activity.native_id), process_cpu_s(self._pid))
+            watched.latest_reading = now
+            if before is None:
+                continue
+            was_idle = now.process_cpu_s - before.process_cpu_s < COMPUTING_CPU * (now.age_s - before.age_s)
+            if was_idle or now.thread == before.thread:
+                blocked.append(watched.activity)
+        return blocked
 
     def find_gil_holders(self) -> list[Activity]:
         """Return the activities that may hold the GIL.

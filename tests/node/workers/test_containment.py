@@ -7,7 +7,9 @@ import signal
 import pytest
 from structlog.testing import capture_logs
 
-from quorate.node.workers.culprits import describe_location
+from quorate.node.system.host import ThreadUsage
+from quorate.node.workers import culprits
+from quorate.node.workers.culprits import ActivityWatch, describe_location
 from quorate.node.workers.ipc import ABANDONED, NOTES, ActivityKind, SharedState
 from quorate.scheduling.model.task import AttemptOutcome, Returned
 from tests.node.workers import bad_handlers, handlers
@@ -40,6 +42,31 @@ def test_threads_beyond_the_limit_run_without_a_note() -> None:
     for note in notes:
         state.leave(note)
     assert state.activities() == []
+
+
+@pytest.mark.parametrize(
+    ("wakes_per_s", "worker_cpu", "is_blocked"),
+    [
+        pytest.param(0, 0.0, True, id="sleeps"),
+        pytest.param(0, 1.0, True, id="sleeps beside threads that compute"),
+        pytest.param(100, 0.01, True, id="polls"),
+        pytest.param(200, 1.0, False, id="waits for the GIL"),
+    ],
+)
+def test_body_that_waits_for_the_gil_does_not_count_as_blocked(
+    monkeypatch: pytest.MonkeyPatch, wakes_per_s: int, worker_cpu: float, is_blocked: bool
+) -> None:
+    now_s = 0
+    monkeypatch.setattr(culprits, "thread_usage", lambda _pid, _thread: ThreadUsage(0.0, wakes_per_s * now_s))
+    monkeypatch.setattr(culprits, "process_cpu_s", lambda _pid: worker_cpu * now_s)
+    state = SharedState()
+    state.enter(7, ActivityKind.BODY)
+    watch, found_at = ActivityWatch(state), []
+    for now_s in range(8):
+        watch.sample(os.getpid(), 1.0)
+        if watch.find_blocked(ActivityKind.BODY, 5.0):
+            found_at.append(now_s)
+    assert found_at == ([6, 7] if is_blocked else [])
 
 
 def test_location_names_the_innermost_frames_of_the_application_first() -> None:
