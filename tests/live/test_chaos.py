@@ -8,14 +8,18 @@ import secrets
 import signal
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from quorate.netsim.live.harness import LiveRunSettings
+from quorate.cli import main
+from quorate.netsim.live.evidence import DONE, SUBMIT
+from quorate.netsim.live.harness import LiveHarness, LiveRunSettings, poll
 from quorate.netsim.live.plan import FAMILIES
+from quorate.netsim.live.workload import TaskWorkload
 from tests.live.processes import ROOT, LiveCluster
 from tests.live.shards import ShardedCluster
 from tests.netsim.live.shards import run_shards
@@ -49,14 +53,45 @@ def peer_pids(directory: Path) -> list[int]:
     return found
 
 
+def prolong_load(monkeypatch: pytest.MonkeyPatch, is_enough: Callable[[LiveHarness, TaskWorkload], bool]) -> None:
+    """Keep the clients and the faults running after their time is up, until a slow machine has done enough too."""
+    run_load = LiveHarness.run_load
+
+    async def run_longer(harness: LiveHarness, seconds: float, clients: TaskWorkload, *faults: Any) -> None:
+        time_is_up = asyncio.Event()
+
+        async def has_done_enough() -> bool:
+            return is_enough(harness, clients)
+
+        async def stop_later() -> None:
+            await time_is_up.wait()
+            await poll(has_done_enough, 120.0)
+            clients.stop()
+
+        prolonged: Any = SimpleNamespace(run=clients.run, stop=time_is_up.set)
+        await run_load(harness, seconds, prolonged, stop_later(), *faults)
+
+    monkeypatch.setattr(LiveHarness, "run_load", run_longer)
+
+
+def count_submissions(clients: TaskWorkload) -> int:
+    return sum((request.action, request.outcome) == (SUBMIT, DONE) for request in clients.requests)
+
+
 @pytest.mark.slow  # 16 s of faults, plus startup and recovery.
 @pytest.mark.timeout(300)
-def test_cluster_keeps_its_guarantees_under_process_network_and_disk_faults(tmp_path: Path) -> None:
+def test_cluster_keeps_its_guarantees_under_process_network_and_disk_faults(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    prolong_load(
+        monkeypatch, lambda harness, clients: harness.injected.total() >= 6 and count_submissions(clients) > 50
+    )
     artifacts, html = tmp_path / "artifacts", tmp_path / "run.html"
     options = ["--seconds", "16", "--seed", SEED, "--rate", "30", "-o", "json"]
-    result = run_live(tmp_path, *options, "--keep", str(artifacts), "--html", str(html))
-    assert result.returncode == 0, f"{result.stdout}\n{result.stderr}"
-    report = json.loads(result.stdout)
+    exit_code = main(["netsim", "live", *options, "--keep", str(artifacts), "--html", str(html)])
+    output = capsys.readouterr()
+    assert exit_code == 0, f"{output.out}\n{output.err}"
+    report = json.loads(output.out)
     assert report["passed"]
     assert report["seed"] == int(SEED)
     assert sum(row["injected"] for row in report["faults"]) >= 6
