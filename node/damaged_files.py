@@ -15,10 +15,6 @@ from quorate.consensus.storage.files import DAMAGED_PREFIX
 log = structlog.get_logger("quorate.peer")
 
 
-def list_in_directory(data: Path) -> list[Path]:
-    return sorted(path for path in data.glob(f"{DAMAGED_PREFIX}*") if path.is_file())
-
-
 class DamagedFiles:
     def __init__(self, data: Path, disk: Disk) -> None:
         self._data = data
@@ -26,12 +22,16 @@ class DamagedFiles:
         self.names: tuple[str, ...] = ()
         """The kept files as of the last `refresh`."""
 
+    def find(self) -> tuple[str, ...]:
+        """Return the names of the kept files, or raise `OSError`."""
+        # A storage plugin has all files except for the history.
+        found = {*self._disk.names(), *[path.name for path in self._data.iterdir() if path.is_file()]}
+        return tuple(sorted(name for name in found if name.startswith(DAMAGED_PREFIX)))
+
     def refresh(self) -> None:
         """List the files again, and log the new ones."""
         with suppress(OSError):  # The process may have no file descriptor left.
-            # A storage plugin has all files except for the history.
-            found = {*self._disk.names(), *[path.name for path in list_in_directory(self._data)]}
-            names = tuple(sorted(name for name in found if name.startswith(DAMAGED_PREFIX)))
+            names = self.find()
             for name in names:
                 if name not in self.names:
                     log.error("damaged_file_kept", file=str(self._data / name), hint=_describe(name))

@@ -1,6 +1,9 @@
 """The part of an erasure that concerns the history, the task logs, the inbox of large values and the copies of files.
 
-Invariant: a failure, such as a lack of disk space, is logged and tried again. It never stops the peer.
+Invariants:
+- A failure, such as a lack of disk space, is logged and tried again. It never stops the peer.
+- A file that a repair has kept may hold both purged values and the only copy of other data. The erasure therefore
+  neither deletes it nor completes while it exists.
 """
 
 import asyncio
@@ -13,8 +16,8 @@ import structlog
 
 from quorate.consensus.fsm.resources.blobs import ERASURE_UPLOAD_MS
 from quorate.consensus.peer import Peer
-from quorate.node import damaged_files
 from quorate.node.admin import rollback_copy
+from quorate.node.damaged_files import DamagedFiles
 from quorate.node.disk.blobs import BlobDirectory
 from quorate.node.history import SqliteHistory
 from quorate.node.history.database import HistoryError
@@ -24,6 +27,7 @@ from quorate.platforms import flush_directory
 
 RETRY_S = 30.0
 POLL_S = 0.01
+DAMAGED_FILES_POLL_S = 1.0
 INBOX_GRACE_S = ERASURE_UPLOAD_MS / 1000
 """How long a request or a worker may take to refer to a large value that it has written."""
 
@@ -34,12 +38,19 @@ class FileEraser:
     """Implements `Eraser.erase_other_files`."""
 
     def __init__(
-        self, peer: Peer, history: SqliteHistory, task_logs: TaskLogStore, blobs: BlobDirectory, data: Path
+        self,
+        peer: Peer,
+        history: SqliteHistory,
+        task_logs: TaskLogStore,
+        blobs: BlobDirectory,
+        damaged_files: DamagedFiles,
+        data: Path,
     ) -> None:
         self._peer = peer
         self._history = history
         self._task_logs = task_logs
         self._blobs = blobs
+        self._damaged_files = damaged_files
         self._data = data
         self._task: asyncio.Task[None] | None = None
 
@@ -57,7 +68,7 @@ class FileEraser:
                 await self._task_logs.erase(self._is_obsolete)
                 await self._erase_inbox()
                 await self._erase_history()
-                await asyncio.to_thread(self._erase_damaged_files)
+                await self._wait_for_removal_of_damaged_files()
             except (OSError, sqlite3.Error, HistoryError) as error:
                 log.warning("erasure_failed", error=str(error), hint=f"this peer tries again in {RETRY_S:g} s")
                 await asyncio.sleep(RETRY_S)
@@ -66,11 +77,14 @@ class FileEraser:
                 on_done()
                 return
 
-    def _erase_damaged_files(self) -> None:
-        """Delete the copies of the history, which a storage plugin does not list."""
-        for path in damaged_files.list_in_directory(self._data):
-            path.unlink(missing_ok=True)
-            flush_directory(self._data)
+    async def _wait_for_removal_of_damaged_files(self) -> None:
+        if not (names := self._damaged_files.find()):
+            return
+        hint = "they may have purged values, but also the only copy of other data; delete them or move them away"
+        log.warning("erasure_awaits_damaged_files", files=[str(self._data / name) for name in names], hint=hint)
+        while self._damaged_files.find():  # noqa: ASYNC110 - an operator removes them
+            await asyncio.sleep(DAMAGED_FILES_POLL_S)
+        await asyncio.to_thread(flush_directory, self._data)
 
     async def _is_obsolete(self, task_log: LogId) -> bool:
         while not can_judge_logs(self._peer):  # noqa: ASYNC110 - the peer has no event for this

@@ -273,7 +273,9 @@ class Node:
         task_logs = TaskLogStore(self.pool.settings.task_log_directory, self.config.limits)
         self._services.callback(task_logs.close)
         task_logs.open(partial(is_obsolete, self.peer))
-        file_eraser = FileEraser(self.peer, self.history, task_logs, self.blobs.files, self.me.data)
+        file_eraser = FileEraser(
+            self.peer, self.history, task_logs, self.blobs.files, self._damaged_files, self.me.data
+        )
         self._services.callback(file_eraser.close)
         self.peer.eraser.erase_other_files = file_eraser.start
         self._telemetry = TelemetryExchange(self.peer, task_logs, self.pool.find_progress)

@@ -16,14 +16,12 @@ from math import inf
 
 from quorate.consensus.fsm.resources.blobs import ERASURE_UPLOAD_MS
 from quorate.consensus.protocol.commands import Outcome, ReportErasure
-from quorate.consensus.protocol.ports import Remove
 from quorate.consensus.replica.replica import Replica
-from quorate.consensus.storage.files import DAMAGED_PREFIX
 from quorate.conversion.blobs import BlobId
 
 POLL_S = 0.1
 TURN_WAIT_S = 300.0
-"""How long a peer waits for the connected peers before it, so that one which is stuck cannot stop the others."""
+"""How long a peer waits for each connected peer before it, so that one which is stuck cannot stop the others."""
 REPORT_TIMEOUT_S = 10.0
 
 
@@ -39,7 +37,7 @@ class Eraser:
         self._stages: list[Callable[[], bool]] = []
         self._is_waiting = False
         """Whether a stage has started work that will end with a callback."""
-        self._poll_at = self._turn_at = inf
+        self._poll_at = self._started_at = inf
         self._old_blobs: set[BlobId] | None = None
         """The blobs that this peer had when it first listed them, and that it may still have to delete."""
 
@@ -50,7 +48,7 @@ class Eraser:
             self._poll_at = inf
             return
         if self._job != (machine.erasure_index, disk) and not self._is_waiting:
-            self._job, self._old_blobs, self._turn_at = (machine.erasure_index, disk), None, now + TURN_WAIT_S
+            self._job, self._old_blobs, self._started_at = (machine.erasure_index, disk), None, now
             self._stages = [self._await_turn, self._erase_log, self._await_flush, self._await_blobs, self._erase_files]
             self._poll_at = now
         if now < self._poll_at < inf:
@@ -70,20 +68,17 @@ class Eraser:
     def _await_turn(self) -> bool:
         machine, me = self._replica.machine, self._replica.settings.me
         earlier = [peer for peer in self._raft.connected_peers() if peer < me and peer in machine.sessions]
-        return all(peer in machine.erased_disks for peer in earlier) or self._replica.now() >= self._turn_at
+        unfinished = [peer for peer in earlier if peer not in machine.erased_disks]
+        return self._replica.now() >= self._started_at + TURN_WAIT_S * len(unfinished)
 
     def _erase_log(self) -> bool:
         index = self._job[0]
         return self._raft.snapshot_receiver.discard_before(index) and self._raft.compaction.erase(index)
 
     def _await_flush(self) -> bool:
-        """Delete the files that repairs have kept, and wait until all deletions are durable."""
-        try:
-            kept = [name for name in self._replica.ports.disk.names() if name.startswith(DAMAGED_PREFIX)]
-        except OSError:  # The process may have no file descriptor left.
-            return False
+        """Wait until all deletions are durable."""
         self._is_waiting = True
-        self._raft.write_durably([Remove(name) for name in kept], self._resume)
+        self._raft.write_durably([], self._resume)
         return True
 
     def _await_blobs(self) -> bool:

@@ -12,7 +12,7 @@ from quorate.consensus.protocol.levels import pack
 from quorate.consensus.protocol.ports import Create, DiskOp, Rename, Sync, Write
 
 DAMAGED_PREFIX = "damaged-"
-"""Begins the name of a file that a repair has kept. Only an operator or an erasure deletes it."""
+"""Begins the name of a file that a repair has kept. Only an operator deletes it."""
 
 T = TypeVar("T")
 

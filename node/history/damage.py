@@ -3,7 +3,7 @@
 Invariants:
 - A new build reads every stored row before it changes a file, so it never mistakes its own fault for damage.
 - A database is copied before it loses a row that this peer cannot derive again. The copy is durable first.
-- Only an operator or an erasure deletes a copy. If there is no room for another one, the database stays as it is.
+- Only an operator deletes a copy. If there is no room for another one, the database stays as it is.
 """
 
 import os

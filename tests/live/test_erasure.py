@@ -91,6 +91,18 @@ def test_erasure_clears_the_log_of_a_single_peer(tmp_path: Path) -> None:
         assert search(cluster, "a", PURGED) == {}
 
 
+def test_erasure_waits_for_the_operator_to_remove_a_damaged_file(tmp_path: Path) -> None:
+    with LiveCluster(tmp_path, "a").running() as cluster, quorate.Client([cluster.url("a")]) as client:
+        kept = cluster.directory / "data/a/damaged-history-1.sqlite"
+        kept.write_text(KEPT)
+        client.operations.erase(wait=0)
+        eventually(lambda: "erasure_awaits_damaged_files" in cluster.log("a"), 60, "the peer says what it waits for")
+        assert client.operations.erasure().pending == ["a"]
+        assert kept.read_text() == KEPT
+        kept.unlink()
+        eventually(lambda: client.operations.erasure().erased == ["a"], 60, "the erasure completes")
+
+
 def test_erasure_covers_all_shards(tmp_path: Path) -> None:
     with ShardedCluster(tmp_path, {"office": "a", "north": "b"}).running() as cluster:
         with quorate.Client([cluster.url("a")]) as client:

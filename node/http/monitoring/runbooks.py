@@ -133,7 +133,7 @@ RUNBOOKS: Final = {
         "restarts",
         Step("Look for `damaged_file_kept` and `history_lost`, which say what was given up.", _READ_LOG.command),
         Step("Check that this peer's disk reports no errors.", "journalctl -k --since=-1d"),
-        Step("Move the files out of the data directory. Keep them if data was given up."),
+        Step("Move the files out of the data directory. Keep them if data was given up. An erasure waits for this."),
     ),
     "values_damaged": _warning(
         "Large values are damaged",

@@ -74,7 +74,8 @@ def erase(connection: CliConnection, status: bool, wait_timeout: float) -> None:
         click.echo("No erasure has been requested.")
     if info.pending:
         hint = (
-            "The erasure continues, also on a peer that is offline now. Check it with `quorate cluster erase --status`."
+            "The erasure continues, also on a peer that is offline now. A peer that keeps `damaged-*` files finishes "
+            "when you have removed them. Check it with `quorate cluster erase --status`."
         )
         raise CommandError(f"These peers have not finished: {', '.join(info.pending)}.", hint, ExitCode.FAILED)
 

@@ -1,4 +1,4 @@
-"""A peer keeps what it cannot read until an operator or an erasure deletes it."""
+"""A peer keeps what it cannot read until an operator deletes it."""
 
 from quorate.consensus.islands import outbox
 from quorate.consensus.protocol.commands import StartErasure
@@ -28,7 +28,7 @@ def test_large_values_of_a_corrupt_outbox_entry_are_needed_until_it_is_deleted()
     assert not peer.blobs.offline_blobs()
 
 
-def test_corrupt_offline_results_are_kept_until_an_erasure() -> None:
+def test_corrupt_offline_results_are_kept_even_by_an_erasure() -> None:
     name = "island-000000000000001-00000"
     cluster = restart_with_file(name, b"not a record")
     peer, disk = cluster.peer("a"), cluster.world.hosts["a"].disk
@@ -36,4 +36,4 @@ def test_corrupt_offline_results_are_kept_until_an_erasure() -> None:
     assert disk.read(f"damaged-{name}") == b"not a record"
     peer.propose(StartErasure(), peer.now() + 5, lambda _outcome, _index: None)
     cluster.run(5.0)
-    assert [each for each in disk.names() if name in each] == []
+    assert [each for each in disk.names() if name in each] == [f"damaged-{name}"]

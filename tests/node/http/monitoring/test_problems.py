@@ -176,7 +176,7 @@ async def test_kept_file_is_logged_once_and_reported_until_it_is_removed(site: S
     files = DamagedFiles(tmp_path, cast(Disk, DirectoryReader(tmp_path)))
     site.server._service.monitor.host_status = lambda: HostStatus(damaged_files=files.names)
     (kept := tmp_path / "damaged-history-1.sqlite").touch()
-    (tmp_path / "damaged-files").mkdir()  # An operator's directory, which an erasure could not unlink.
+    (tmp_path / "damaged-files").mkdir()  # An operator's directory.
     with capture_logs() as logs:
         files.refresh()
         files.refresh()
