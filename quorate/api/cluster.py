@@ -167,6 +167,7 @@ class ClusterInfo(msgspec.Struct, omit_defaults=True):
         missing_voters: A warning if the cluster tolerates no failure although its file lists further peers, or "".
         dropped_signals: Number of signals in the caller's namespaces that no run has read, and that wait in failed
             workflows for a retry.
+        build: The responding peer's version of Quorate with a digest of its code, as in `0.1.0+3f9a1c0b7d2e`.
     """
 
     cluster: str
@@ -200,6 +201,7 @@ class ClusterInfo(msgspec.Struct, omit_defaults=True):
     retention_problems: Sequence[str] = ()
     missing_voters: str = ""
     dropped_signals: int = 0
+    build: str = ""
 
 
 class ClusterEventInfo(msgspec.Struct):

@@ -13,6 +13,7 @@ from types import ModuleType
 from typing import Any, NamedTuple
 
 import pytest
+from msgspec.structs import replace
 
 from quorate import patterns
 from quorate.cli import main
@@ -617,6 +618,12 @@ def tally():
 """
 
 
+def report_build(app: Application, monkeypatch: pytest.MonkeyPatch, build: str) -> None:
+    """Make the simulated peer report a build, as a real one does."""
+    peer = app.cluster._world.hosts[app.cluster.leader].live_peer
+    monkeypatch.setattr(peer, "settings", replace(peer.settings, build=build))
+
+
 @pytest.mark.parametrize("elapsed_s", [3_600, 2 * DAY], ids=["waiting", "succeeded"])
 def test_published_value_that_a_changed_runtime_computes_differently_is_reported(
     app: Application, monkeypatch: pytest.MonkeyPatch, elapsed_s: int
@@ -625,10 +632,23 @@ def test_published_value_that_a_changed_runtime_computes_differently_is_reported
     for number in (1, 2, 3):
         handle.signal("number", number)
     app.cluster.run(elapsed_s)
-    assert "Warning" not in app.replay("--id", handle.id, "--save", app.journals)[1]
+    report_build(app, monkeypatch, "0.0.1+earlier")
+    code, output = app.replay("--id", handle.id, "--save", app.journals)
+    assert (code, "Warning" in output) == (0, False)
     plant(monkeypatch, Replay._deliver, "self.signals[event.name].append(", "self.signals[event.name].appendleft(")
     for options in (("--id", handle.id), ("--from", app.journals)):
-        assert "publishes another value for seen than the workflow did" in app.replay(*options)[1]
+        code, output = app.replay(*options)
+        assert code == 7
+        assert "publishes another value for seen than the workflow did, so Quorate" in output
+
+
+def test_published_value_that_the_application_changes_is_only_a_warning(app: Application) -> None:
+    handle = app.deploy(TALLY).tally.submit()
+    app.cluster.run(1)
+    app.edit(("seen.set([])", "seen.set([0])"))
+    code, output = app.replay("--id", handle.id)
+    assert code == 0
+    assert "publishes another value for seen" in output
 
 
 def test_task_without_a_journal_cannot_be_saved(app: Application) -> None:

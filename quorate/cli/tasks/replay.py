@@ -104,7 +104,8 @@ def replay(
 
     Run this before a deploy. It replays every unfinished workflow with the code in MODULE, but runs no task or step and
     changes nothing in the cluster. Exits with code 7 if the deploy would hold or fail a workflow or skip one of its
-    signals, or if MODULE does not have the workflow or the version that it runs on.
+    signals, or if MODULE does not have the workflow or the version that it runs on. Before an upgrade of Quorate, it
+    also does so if a workflow would publish another value than it has.
     """
     from quorate.node.workers.output import capture_log_records, copy_printed_lines
     from quorate.testing.journals.check import DeployChecker

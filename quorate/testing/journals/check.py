@@ -1,7 +1,8 @@
 """Decide what a deploy of the local code would do to a workflow.
 
-Invariant: a *problem* means that the deploy would hold the workflow, fail it or lose one of its signals. What may be
-intended, or cannot be decided from the journal, is a *warning*.
+Invariant: a *problem* means that the deploy would hold the workflow, fail it or lose one of its signals, or that
+another build of Quorate computes other values for it. What may be intended, or cannot be decided from the journal, is a
+*warning*.
 """
 
 import warnings
@@ -18,6 +19,7 @@ from quorate.conversion.plain import encode_json
 from quorate.errors import QuorateError
 from quorate.node.handlers.builtin import builtin_handlers
 from quorate.node.handlers.registry import Definition, HandlerRegistry
+from quorate.node.system.build import BUILD
 from quorate.node.workers.workflows.check import (
     DryRun,
     check_arguments,
@@ -55,6 +57,7 @@ def replay_journals(path: str | PathLike[str], *handlers: Definition | ModuleTyp
 
     Raises:
         ReplayError: A deploy of the code would hold or fail one of the workflows, or would skip one of its signals.
+            It is also raised if a published value differs, and the cluster ran another build of Quorate.
         JournalError: A file is not a saved journal, or the directory has none.
     """
     __tracebackhide__ = True
@@ -199,12 +202,20 @@ def _compare_outcomes(journal: SavedJournal, run: DryRun, findings: Findings) ->
 
 
 def _compare_published(journal: SavedJournal, run: DryRun, findings: Findings) -> None:
-    """Report a committed value that the code no longer computes. A name that it does not set may precede a restart."""
+    """Report a committed value that the code no longer computes. A name that it does not set may precede a restart.
+
+    An application may change what it publishes, but an upgrade of Quorate must not.
+    """
     if journal.status not in ("waiting", "succeeded"):
         return  # The workflow may not have published what follows from its last entries.
     for name, value in run.published.items():
-        if name in journal.published and not _is_same_json(value, encode_json(journal.published[name])):
-            findings.warnings.append(f"the local code publishes another value for {name} than the workflow did")
+        if name not in journal.published or _is_same_json(value, encode_json(journal.published[name])):
+            continue
+        change = f"the local code publishes another value for {name} than the workflow did"
+        if journal.build in ("", BUILD):
+            findings.warnings.append(change)
+        else:
+            findings.problems.append(f"{change}, so Quorate {BUILD} may replay it differently from {journal.build}")
 
 
 def _is_same_json(first: bytes, second: bytes) -> bool:

@@ -15,6 +15,7 @@ from typing import Any, TypeVar, cast
 
 import msgspec
 
+from quorate.api import cluster as cluster_api
 from quorate.api import tasks as tasks_api
 from quorate.api import workflows as workflows_api
 from quorate.api.endpoint import Endpoint
@@ -28,6 +29,7 @@ from quorate.conversion.blobs import BlobId, find_blobs, size_of
 from quorate.conversion.plain import encode_json, parse_exact_number
 from quorate.conversion.uploads import remove_links
 from quorate.errors import NotFoundError, RequestRejectedError
+from quorate.node.system.build import BUILD
 from quorate.scheduling.model.task import State
 from quorate.testing.journals.files import (
     FORMAT,
@@ -87,6 +89,8 @@ def download_journal(client: Client, task: str) -> SavedJournal:
     )
     if journal.has_ended and not journal.has_started:
         raise JournalError(f"workflow {task} has ended, and its journal is no longer retained or it never started")
+    if journal.published:
+        journal.build = _read_build(client)
     if not journal.has_ended:
         children = _read_unfinished_children(client, entries, gaps)
         journal.children = [_describe_task(client, child, None, gaps) for child in children]
@@ -106,6 +110,12 @@ def download_child(client: Client, task: str) -> tuple[SavedTask, dict[BlobId, b
         return None
     child = _describe_task(client, info, None, [])
     return child, _download_blobs(client, child, [])
+
+
+def _read_build(client: Client) -> str:
+    """Return the build of Quorate that the cluster runs. Simulated peers run the local one under another name."""
+    build = client._runner.run(lambda core: core.transport.call(cluster_api.STATUS, query={"local": "true"})).build
+    return BUILD if build.startswith("sim+") else build
 
 
 def _download_blobs(client: Client, saved: SavedJournal | SavedTask, gaps: list[str]) -> dict[BlobId, bytes]:

@@ -113,6 +113,8 @@ class SavedJournal(_Header, kw_only=True, omit_defaults=True):
     """The type of the error of a workflow that has failed."""
     published: dict[str, Any] = {}
     """The committed published values, by name."""
+    build: str = ""
+    """The build of Quorate that the cluster ran, if the workflow has published values."""
     entries: list[JournalEntryInfo]
     children: list[SavedTask] = []
     """The unfinished children that are plain tasks. A child workflow has a journal of its own."""
