@@ -35,7 +35,7 @@ GUARANTEE = re.compile(r"^\d+\. .*(?:\n   .*)*", re.MULTILINE)
 SECTION_LINK = re.compile(r"\]\((?!https?://)([^)#]*)#([^)]+)\)")
 LINK = re.compile(r"\]\((?!https?://|#)([^)#]+)")
 COMMAND = re.compile(r"(?:^ *|`|\$ |bin/)quorate ([a-z][^`\n#|;&\"]*)", re.MULTILINE)
-PAGE_COMMAND = re.compile(r"\bquorate docs ([a-z][\w/#-]*)(?![\w/#{-])")
+PAGE_COMMAND = re.compile(r"\bquorate docs ([a-z][\w/#@-]*(?:\.\w+)*)(?![\w/#{-])")
 # The files named DESIGN.md are in the wheel.
 FILE_OUTSIDE_THE_WHEEL = re.compile(r"(?<![\w/.])(docs|deploy|examples)/|\w(?<!DESIGN)\.md\b|cluster\.example\.yaml")
 WHEEL_DIRECTORIES = ("quorate", "node", "consensus", "scheduling", "netsim")
@@ -63,7 +63,8 @@ def invalid_commands(text: str) -> Iterator[str]:
     """Yield the `quorate` command lines in `text` that use an unknown subcommand, option or page."""
     for address in PAGE_COMMAND.findall(text):
         try:
-            docs.find_text(load_pages(), address)
+            if docs.read_file(address) is None:
+                docs.find_text(load_pages(), address)
         except CommandError:
             yield f"docs {address}"
     for line in COMMAND.findall(text):
@@ -114,13 +115,13 @@ def test_package_names_no_file_that_the_wheel_lacks() -> None:
     found = []
     for directory in WHEEL_DIRECTORIES:
         for path in (ROOT / directory).rglob("*"):
-            if path.suffix in (".py", ".html", ".js"):
+            if path.suffix in (".py", ".html", ".js") and not path.samefile(docs.__file__):
                 lines = enumerate(path.read_text("utf-8").splitlines(), start=1)
                 found += [f"{path}:{number}: {line}" for number, line in lines if FILE_OUTSIDE_THE_WHEEL.search(line)]
     assert not found, "\n".join(["refer to a page with a command such as `quorate docs operations/recovery`:", *found])
 
 
-@pytest.mark.parametrize("address", ["guide/missing", "guide/retries#missing", "reference/cli"])
+@pytest.mark.parametrize("address", ["guide/missing", "guide/retries#missing", "deploy/missing.yaml"])
 def test_command_that_names_no_installed_page_is_invalid(address: str) -> None:
     assert list(invalid_commands(f"see `quorate docs {address}`"))
 

@@ -103,7 +103,8 @@ def test_wheel_contains_only_product_files(wheel: Path) -> None:
     expected = {path.relative_to(ROOT).as_posix() for path in public} | {"quorate/py.typed"}
     for layer in LAYERS:
         expected |= {f"quorate/{path.relative_to(ROOT).as_posix()}" for path in (ROOT / layer).rglob("*.py")}
-    assert {name for name in packed if name.endswith((".py", "py.typed"))} == expected
+    code = {name for name in packed if name.endswith((".py", "py.typed")) and not name.startswith("quorate/share/")}
+    assert code == expected
     data = {path for path in (ROOT / "netsim").rglob("*.*") if path.suffix in (".yaml", ".txt", ".html", ".css", ".js")}
     assert data
     assert {f"quorate/{path.relative_to(ROOT).as_posix()}" for path in data} <= packed
@@ -139,10 +140,18 @@ def test_installed_cli_prints_help(installed: Path) -> None:
 
 @pytest.mark.slow
 def test_installed_cli_shows_the_pages_that_messages_name(wheel: Path, installed: Path) -> None:
-    packed = {name for name in zipfile.ZipFile(wheel).namelist() if name.startswith("quorate/docs/")}
-    assert packed == {f"quorate/{path.relative_to(ROOT).as_posix()}" for path in (ROOT / "docs").rglob("*.md")}
-    shown = run(installed / "bin" / "quorate", "docs", "operations/recovery", cwd=installed)
-    assert shown == docs.load_pages()["operations/recovery"]
+    packed = {name for name in zipfile.ZipFile(wheel).namelist() if name.startswith("quorate/share/docs/")}
+    assert packed == {f"quorate/share/{path.relative_to(ROOT).as_posix()}" for path in (ROOT / "docs").rglob("*.md")}
+    pages = docs.load_pages()
+    for page in ("operations/recovery", "concepts/security"):
+        assert run(installed / "bin" / "quorate", "docs", page, cwd=installed) == pages[page]
+
+
+@pytest.mark.slow
+def test_installed_cli_shows_the_files_that_pages_name(installed: Path) -> None:
+    named = {path for text in docs.load_pages().values() for path in docs.FILE_REFERENCE.findall(text)}
+    check = "import sys; from quorate.cli.docs import read_file; print([p for p in sys.argv[1:] if not read_file(p)])"
+    assert run(installed / "bin" / "python", "-c", check, *named, cwd=installed) == "[]\n"
 
 
 @pytest.mark.slow

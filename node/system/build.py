@@ -19,6 +19,8 @@ import msgspec
 from xxhash import xxh3_64
 
 DIGEST_LENGTH = 12
+DOCUMENTATION = "share"
+"""The directory of a wheel that has the pages and their examples, which are not modules of the package."""
 
 
 def digest_modules(package: Traversable) -> str:
@@ -34,7 +36,7 @@ def digest_modules(package: Traversable) -> str:
 def _find_modules(directory: Traversable, prefix: str) -> Iterator[tuple[str, Traversable]]:
     """Yield the modules in a fixed order. An installation without sources has `.pyc` files in their place."""
     for child in sorted(directory.iterdir(), key=lambda child: child.name):
-        if child.name.startswith(".") or child.name == "__pycache__":
+        if child.name.startswith(".") or child.name == "__pycache__" or prefix + child.name == DOCUMENTATION:
             continue
         if child.name.endswith((".py", ".pyc")):
             yield prefix + child.name, child

@@ -1,7 +1,9 @@
 """The `quorate docs` command, which shows the pages of the documentation that are installed with the package.
 
-A message never names a file of the source tree, which a user of the wheel does not have. It names this command and a
-page instead, as in `quorate docs operations/recovery`.
+Invariants:
+- A message never names a file of the source tree. It names this command and a page instead, as in
+  `quorate docs operations/recovery`.
+- The command accepts the target of every link in a page, and every deployment file and example that a page names.
 """
 
 import difflib
@@ -20,31 +22,57 @@ GENERATED = re.compile(r"^(<!-- generate: |::: )", re.MULTILINE)
 HEADING_OR_CODE = re.compile(r"^```.*?^```|^(?P<level>#+) (?P<title>[^\n]+)", re.MULTILINE | re.DOTALL)
 """Code blocks are matched too, so that their comments are not mistaken for headings."""
 PAGE_LINK = re.compile(r"(?<=\]\()(?P<path>[\w./-]+)\.md(?=[#)])")
+SITE_ONLY = re.compile(r"\A---\n.*?---\n\n|!\[[^\]]*\]\([^)]*\)\n*|`make docs` generates [^.]*\.\s*", re.DOTALL)
+"""Matches the front matter, the images and the notes about generated content."""
+FILE_DIRECTORIES = ("deploy", "examples")
+EXAMPLE_CONFIG = "cluster.example.yaml"
+FILE_REFERENCE = re.compile(rf"(?<![\w/.])(?:(?:{'|'.join(FILE_DIRECTORIES)})/[\w@./-]*\w|{re.escape(EXAMPLE_CONFIG)})")
+SECURITY_PAGE = "concepts/security"
 SUBSTITUTES = {
-    "concepts/security": "`quorate docs guide/access-control` covers authentication and permissions.",
     "reference/cli": "`quorate --help` lists the commands, and each of them accepts `--help`.",
-    "reference/configuration": (
-        "`quorate docs operations/deployment` has a cluster file, and `quorate doctor FILE` checks yours."
-    ),
-    "reference/http": "Every peer serves its OpenAPI document at /openapi.json.",
-    "reference/metrics": "Every peer describes its metrics at /metrics.",
-    "reference/python": "`python -m pydoc quorate` shows the same docstrings.",
-    "reference/types": "`python -m pydoc quorate.types` shows the same docstrings.",
+    "reference/configuration": f"`quorate docs {EXAMPLE_CONFIG}` shows every key with its default.",
+    "reference/http": "The OpenAPI document at `/openapi.json` describes each operation.",
+    "reference/metrics": "Every peer describes its metrics at `/metrics`.",
+    "reference/python": "`python -m pydoc quorate` shows the docstrings.",
+    "reference/types": "`python -m pydoc quorate.types` shows the docstrings.",
 }
-"""What to read instead of each generated page."""
+"""What to read instead of the generated part of a page."""
+
+
+def find_root() -> Path:
+    """Return the directory with the pages and the files. It is the root of a checkout, or its copy in a wheel."""
+    return PACKAGE / "share" if (PACKAGE / "share").is_dir() else PACKAGE.parent
 
 
 def load_pages() -> dict[str, str]:
     """Return the Markdown text of each page by its name, such as `guide/retries`."""
-    # A wheel has the pages inside the package, and a checkout has them next to it.
-    directory = PACKAGE / "docs" if (PACKAGE / "docs").is_dir() else PACKAGE.parent / "docs"
-    pages = {}
+    directory, pages = find_root() / "docs", {}
     for path in sorted(directory.rglob("*.md")):
-        text = path.read_text("utf-8")
-        if not GENERATED.search(text):
-            name = path.relative_to(directory).with_suffix("").as_posix()
-            pages[name] = rewrite_links(name, text)
+        name = path.relative_to(directory).with_suffix("").as_posix()
+        text = SITE_ONLY.sub("", path.read_text("utf-8"))
+        if name == SECURITY_PAGE:
+            text = (find_root() / "SECURITY.md").read_text("utf-8").replace("](docs/", "](../")
+        elif name in SUBSTITUTES:
+            introduction = GENERATED.split(text)[0].partition("\n## ")[0].rstrip()
+            text = f"{introduction}\n\n{SUBSTITUTES[name]}\n"
+        pages[name] = rewrite_links(name, text)
     return pages
+
+
+def list_files() -> list[str]:
+    """Return the paths of the deployment files and the examples, which the pages refer to."""
+    root = find_root()
+    paths = [path for name in FILE_DIRECTORIES for path in (root / name).rglob("*") if path.is_file()]
+    names = [path.relative_to(root).as_posix() for path in paths if "__pycache__" not in path.parts]
+    return sorted([EXAMPLE_CONFIG, *names])
+
+
+def read_file(path: str) -> str | None:
+    """Return the text of a file or the paths in a directory, or None if `list_files` has neither."""
+    files = list_files()
+    if path in files:
+        return (find_root() / path).read_text("utf-8")
+    return "\n".join(name for name in files if name.startswith(f"{path.rstrip('/')}/")) or None
 
 
 def rewrite_links(name: str, text: str) -> str:
@@ -71,9 +99,6 @@ def find_text(pages: dict[str, str], address: str) -> str:
         CommandError: There is no such page or section.
     """
     name, _, anchor = address.partition("#")
-    if name in SUBSTITUTES:
-        message = f"the page {name} is generated for the documentation site, and is not installed"
-        raise CommandError(message, SUBSTITUTES[name], code=ExitCode.NOT_FOUND)
     if (index := posixpath.join(name, "index")) in pages:
         name = index
     if name not in pages:
@@ -81,7 +106,7 @@ def find_text(pages: dict[str, str], address: str) -> str:
         suggestion = f"Did you mean {similar[0]}? " if similar else ""
         hint = f"{suggestion}Run `quorate docs` to list the pages."
         raise CommandError(f"the documentation has no page {name!r}", hint, code=ExitCode.NOT_FOUND)
-    if not anchor:
+    if not anchor or name in SUBSTITUTES:
         return pages[name]
     sections = split_sections(pages[name])
     if anchor not in sections:
@@ -90,18 +115,32 @@ def find_text(pages: dict[str, str], address: str) -> str:
     return sections[anchor]
 
 
-@click.command(epilog=examples("docs", "docs operations/recovery", "docs guide/retries#failure-handlers"))
+@click.command(
+    epilog=examples(
+        "docs",
+        "docs operations/recovery",
+        "docs guide/retries#failure-handlers",
+        "docs deploy/prometheus/alerts.rules.yaml",
+    )
+)
 @click.argument("page", required=False)
 def docs(page: str | None) -> None:
     """Show a page of the documentation, or list the pages.
 
     The pages are installed with Quorate, so the command needs no network. Add `#` and the anchor of a heading to show
-    only that section. To follow a link, pass its target. References that are generated from the code, such as the
-    Python API, are not included.
+    only that section. To follow a link, pass its target. PAGE can also be a deployment file or an example that a page
+    names, or a directory of them.
     """
+    if page is not None and (text := read_file(page)) is not None:
+        click.echo(text.rstrip())
+        return
     pages = load_pages()
     if page is not None:
-        click.echo(find_text(pages, page).rstrip())
+        click.echo((text := find_text(pages, page)).rstrip())
+        if named := FILE_REFERENCE.search(text):
+            click.echo(
+                f"\nTo see a file that this page names, run a command such as `quorate docs {named[0]}`.", err=True
+            )
         return
     width = max(map(len, pages))
     for name, text in pages.items():

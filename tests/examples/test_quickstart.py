@@ -55,6 +55,13 @@ def test_code_in_documentation_pages_matches_the_example_files() -> None:
     assert [peer.http and peer.http.port for peer in load(EXAMPLE / "cluster.yaml").peers] == [8101, 8102, 8103]
 
 
+def test_readme_shows_the_two_commands_and_the_whole_example_on_its_first_screen() -> None:
+    screen = "\n".join((EXAMPLE.parents[1] / "README.md").read_text("utf-8").splitlines()[:40])
+    assert "$ make demo" in screen
+    assert "$ make test" in screen
+    assert (EXAMPLE / "shop.py").read_text("utf-8") in screen
+
+
 @pytest.mark.slow
 def test_tutorial_works_before_and_after_a_peer_is_killed(peers: LiveCluster) -> None:
     *before, approve, test = code_blocks(TUTORIAL, "sh")

@@ -29,6 +29,8 @@ def test_digest_ignores_bytecode_documents_and_line_endings(package: Path) -> No
     original = digest_modules(package)
     (package / "__pycache__").mkdir()
     (package / "__pycache__/signals.cpython-311.pyc").write_bytes(b"bytecode")
+    (package / "share").mkdir()
+    (package / "share/example.py").write_text("import quorate\n")
     (package / "DESIGN.md").write_text("# Design\n")
     (package / "rules/signals.py").write_bytes(b"LIMIT = 5\r\n")
     assert digest_modules(package) == original
