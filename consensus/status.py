@@ -72,6 +72,7 @@ class PeerStatus(msgspec.Struct, frozen=True):
     """The feature level of the cluster."""
     next_level: int = 1
     """The highest feature level that all voters support, or 0 while a voter is disconnected."""
+    build: str = ""
 
     @property
     def ready(self) -> bool:
@@ -155,6 +156,7 @@ def status_of(
         island=island.members,
         level=machine.level,
         next_level=upgrades.highest_common_level(),
+        build=replica.settings.build,
     )
 
 

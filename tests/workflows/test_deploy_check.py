@@ -620,8 +620,8 @@ def tally():
 
 def report_build(app: Application, monkeypatch: pytest.MonkeyPatch, build: str) -> None:
     """Make the simulated peer report a build, as a real one does."""
-    peer = app.cluster._world.hosts[app.cluster.leader].live_peer
-    monkeypatch.setattr(peer, "settings", replace(peer.settings, build=build))
+    replica = app.cluster._world.hosts[app.cluster.leader].live_peer.replica
+    monkeypatch.setattr(replica, "settings", replace(replica.settings, build=build))
 
 
 @pytest.mark.parametrize("elapsed_s", [3_600, 2 * DAY], ids=["waiting", "succeeded"])

@@ -142,7 +142,6 @@ async def get_cluster(service: HttpService, request: HttpRequest, query: Cluster
         lost_values=sum(request.caller.allows("read", namespace_of(blob)) for blob in service.peer.blobs.list_lost()),
         retention_problems=describe_retention(service.peer.replica, request.caller.permissions.namespaces),
         dropped_signals=_count_dropped_signals(service, request),
-        build=service.peer.settings.build,
     )
 
 

@@ -1,5 +1,8 @@
 """A peer keeps what it cannot read until an operator deletes it."""
 
+import pytest
+
+from quorate.consensus.admin import erasure
 from quorate.consensus.islands import outbox
 from quorate.consensus.protocol.commands import StartErasure
 from quorate.consensus.storage.files import encode_checked, write_atomically
@@ -37,3 +40,17 @@ def test_corrupt_offline_results_are_kept_even_by_an_erasure() -> None:
     peer.propose(StartErasure(), peer.now() + 5, lambda _outcome, _index: None)
     cluster.run(5.0)
     assert [each for each in disk.names() if name in each] == [f"damaged-{name}"]
+
+
+def test_peers_take_turns_behind_one_whose_erasure_waits_for_the_operator(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(erasure, "TURN_WAIT_S", 3.0)
+    cluster, started = ScenarioCluster(1), list[str]()
+    for name in cluster.ids:
+        monkeypatch.setattr(
+            cluster.peer(name).eraser, "erase_other_files", lambda _done, name=name: started.append(name)
+        )
+    peer = cluster.peer("a")
+    peer.propose(StartErasure(), peer.now() + 5, lambda _outcome, _index: None)
+    for expected in ("a", "ab", "abc"):
+        cluster.run(2.5)
+        assert "".join(started) == expected
