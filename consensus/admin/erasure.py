@@ -49,7 +49,14 @@ class Eraser:
             return
         if self._job != (machine.erasure_index, disk) and not self._is_waiting:
             self._job, self._old_blobs, self._started_at = (machine.erasure_index, disk), None, now
-            self._stages = [self._await_turn, self._erase_log, self._await_flush, self._await_blobs, self._erase_files]
+            self._stages = [
+                self._await_handlers,
+                self._await_turn,
+                self._erase_log,
+                self._await_flush,
+                self._await_blobs,
+                self._erase_files,
+            ]
             self._poll_at = now
         if now < self._poll_at < inf:
             return
@@ -64,6 +71,10 @@ class Eraser:
 
     def wake_at(self) -> float:
         return self._poll_at
+
+    def _await_handlers(self) -> bool:
+        """Wait for the handlers of purged tasks on all peers, which can write values and logs until they stop."""
+        return all(self._replica.find(task) is not None for task in self._replica.machine.stopping)
 
     def _await_turn(self) -> bool:
         machine, me = self._replica.machine, self._replica.settings.me

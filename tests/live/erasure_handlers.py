@@ -1,6 +1,8 @@
 """Handlers that put a secret into every place where the cluster stores values, each with its own prefix."""
 
 import logging
+import time
+from pathlib import Path
 
 import quorate
 
@@ -44,3 +46,17 @@ def outer(secret: str, argument: str) -> str:
     except ValueError:
         return f"result-{secret}"
     return argument
+
+
+@quorate.task("erasure.linger")
+def linger(secret: str, marker: str) -> str:
+    """Keep running for a while after a cancellation, and then write a log line and a large result."""
+    try:
+        Path(marker).touch()
+        while True:
+            time.sleep(0.05)
+    except quorate.Interrupted:
+        time.sleep(3)
+        logging.getLogger(__name__).warning("logged-%s", secret)
+        Path(marker).unlink()
+    return f"large-result-{secret}{LARGE}"

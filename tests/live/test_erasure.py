@@ -103,6 +103,18 @@ def test_erasure_waits_for_the_operator_to_remove_a_damaged_file(tmp_path: Path)
         eventually(lambda: client.operations.erasure().erased == ["a"], 60, "the erasure completes")
 
 
+def test_erasure_waits_for_the_handler_of_a_purged_task(tmp_path: Path) -> None:
+    marker, modules = tmp_path / "running", f"modules: [{handlers.__name__}]\n"
+    with LiveCluster(tmp_path, "a", more=modules).running() as cluster, quorate.Client([cluster.url("a")]) as client:
+        handle = client.submit(handlers.linger, PURGED, str(marker))
+        eventually(marker.exists, 30)
+        handle.cancel()
+        assert client.bulk.purge(ids=[handle.id]).done == 1
+        assert client.operations.erase().erased == ["a"]
+        assert not marker.exists()
+        assert search(cluster, "a", PURGED) == {}
+
+
 def test_erasure_covers_all_shards(tmp_path: Path) -> None:
     with ShardedCluster(tmp_path, {"office": "a", "north": "b"}).running() as cluster:
         with quorate.Client([cluster.url("a")]) as client:
