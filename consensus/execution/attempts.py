@@ -4,6 +4,8 @@ Invariants:
 
 - A handler starts only after its claim is applied locally, and only while this peer is sure that its session has not
   expired. A claim that another peer made on this peer's behalf also needs a confirmation (see `delegation.py`).
+- A peer whose disk is nearly full claims no tasks. Their results would fill the rest and stop the peer, which could
+  then not even carry out a purge.
 - Each handler outcome is proposed with the attempt's fencing token, in a `Finish` command. The state machine decides
   whether the token is still current.
 - Each stopping attempt of this process in the replicated state is reported as stopped once no handler runs for it.
@@ -258,11 +260,14 @@ class AttemptManager(Tickable):
         This is limited both by the free local worker slots and by the free slots of the peer's replicated session.
         """
         session = self._replica.own_session()
-        if session is None or not self._may_start() or len(self._stopping) >= MAX_STOPPING:
+        if session is None or not self._may_claim() or len(self._stopping) >= MAX_STOPPING:
             return 0
         local = self.slots - len(self._held) - len(self.delegated.unconfirmed)
         granted = session.slots - max(0, session.running - len(self._finishing))
         return min(local, granted) - self.planner.claiming
+
+    def _may_claim(self) -> bool:
+        return self._may_start() and not self._replica.is_disk_full()
 
     def _may_start(self) -> bool:
         return self._replica.serving and self._proctor.trusted(self._replica.now())
@@ -510,7 +515,7 @@ class AttemptManager(Tickable):
 
     def _start_delegated(self, task: Task) -> None:
         """Start an attempt that another peer claimed for this one, or withdraw the claim if it cannot start now."""
-        if self._may_start() and len(self._held) < min(self.slots, self._ports.work.slots_for(task.current_handler)):
+        if self._may_claim() and len(self._held) < min(self.slots, self._ports.work.slots_for(task.current_handler)):
             self._start(task, task.fence)
         else:
             self.delegated.withdraw(task.id, task.fence, f"peer {self._settings.me} had no free worker")

@@ -230,6 +230,10 @@ class Replica:
 
     # --- writes
 
+    def is_disk_full(self) -> bool:
+        """Return whether the data disk has only the reserve left that lets the peer keep running."""
+        return self.ports.disk.free_bytes() < self.settings.free_space_floor_bytes
+
     def reject_if_unavailable(self, reply: Reply, *, needs_space: bool = False) -> bool:
         """Reply with a rejection and return True if this peer is superseded, diverged, stopping or stalled.
 
@@ -243,7 +247,7 @@ class Replica:
             reply(Refused("stopping", "this peer is shutting down; use another peer"), 0)
         elif self.is_stalled_follower:
             reply(DISK_HUNG, 0)
-        elif needs_space and self.ports.disk.free_bytes() < self.settings.free_space_floor_bytes:
+        elif needs_space and self.is_disk_full():
             reply(Refused("disk_full", "this peer's data disk is nearly full; free some space or use another peer"), 0)
         else:
             return False

@@ -107,7 +107,8 @@ def _lock_if_supported(directory_descriptor: int) -> None:
 
 MAX_LOOP_WRITE_BYTES = 512 * 1024
 """Largest write that the event loop copies into the page cache itself, which takes about 0.1 ms."""
-FREE_SPACE_CACHE_S = 1.0
+FREE_SPACE_CACHE_S = 0.1
+"""A busy peer must not be able to use up its reserve of disk space between two readings."""
 
 
 class LockedDirectory(DirectoryReader):

@@ -74,6 +74,7 @@ RUNBOOKS: Final = {
         "deployment",
         Step("Find out what uses the space.", "du -sh DATA_DIRECTORY/*"),
         Step("Enlarge the volume or delete unrelated files. Never delete the peer's log or snapshots."),
+        Step("Purge old tasks.", "quorate task bulk purge --state succeeded --ended-before 1d"),
         Step("To keep fewer finished tasks, lower `limits.history_bytes` in the cluster file."),
     ),
     "disk_hung": _critical(
