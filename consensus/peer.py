@@ -46,6 +46,7 @@ from quorate.consensus.leader.status_reports import StatusReporter
 from quorate.consensus.leader.transfer import ManualTransfers
 from quorate.consensus.protocol import codec, messages
 from quorate.consensus.protocol.commands import PeerDescriptor, Refused
+from quorate.consensus.protocol.commands.cluster import RetentionLimits
 from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.messages import Hello
 from quorate.consensus.protocol.ports import PeerId, Ports
@@ -341,7 +342,8 @@ class Peer:
             if shard_map is None or shard_map.shard_of(schedule.namespace) == self.settings.shard
         )
         declared = tuple([replace(handler, schedules=()) for handler in info.declared])
-        self.proctor.describe(replace(info, declared=declared, schedules=schedules))
+        retention = RetentionLimits.from_limits(self.settings.limits)
+        self.proctor.describe(replace(info, declared=declared, schedules=schedules, retention=retention))
 
     def set_slots(self, slots: int) -> None:
         """Set the number of attempts that this peer can hold, including prefetched ones."""

@@ -270,6 +270,7 @@ class Node:
         self.peer.blobs.on_lost = self._log_lost_blob
         self.peer.blobs.on_repaired = lambda blob: log.info("blob_repaired", blob=blob)
         self.peer.cron.on_missed = _log_missed_occurrences
+        self.peer.leader.on_limits_overruled = _log_overruled_limits
         task_logs = TaskLogStore(self.pool.settings.task_log_directory, self.config.limits)
         self._services.callback(task_logs.close)
         task_logs.open(partial(is_obsolete, self.peer))
@@ -581,7 +582,8 @@ class Node:
         self._fail(error)
 
     def _fail(self, error: BaseException) -> None:
-        self.driver.stop()
+        if hasattr(self, "driver"):  # The disk can fail during a start that has not created the driver.
+            self.driver.stop()
         self._durable.set()
         if not self._failure.done():
             self._failure.set_result(error)
@@ -689,6 +691,15 @@ def check_admitted(rejection_reason: str, *, is_leader: bool) -> ReadinessCheck:
     cluster may still be running and reject the new leader.
     """
     return ReadinessCheck(is_leader or not rejection_reason, rejection_reason or "not rejected by other peers")
+
+
+def _log_overruled_limits(overruled_by: Mapping[str, str]) -> None:
+    log.warning(
+        "limits_differ",
+        limits=sorted(f"limits.{name.replace('_ms', '_days')}" for name in overruled_by),
+        peers=sorted(set(overruled_by.values())),
+        hint="a higher value applies, because these voters have it or are offline; start them with the same file",
+    )
 
 
 def _log_missed_occurrences(schedule: str, listed_ms: list[int], count: int) -> None:

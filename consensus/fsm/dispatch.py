@@ -56,6 +56,7 @@ from quorate.conversion.plain import has_marker
 
 
 def set_limits(store: Store, command: SetLimits) -> None:
+    retention.record_floor(store)
     store.limits.put(command.limits)
     store.bounds = command.limits
     retention.enforce_limits(store)

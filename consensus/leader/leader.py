@@ -8,7 +8,7 @@ Invariants:
 - A leader whose wall clock is skewed transfers leadership instead of timestamping entries.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import chain, repeat
 from math import inf
 
@@ -18,10 +18,12 @@ from quorate.consensus.fsm import ApplyResult
 from quorate.consensus.fsm.codec import decode_envelope
 from quorate.consensus.leader.clock import LeaderClock, SkewTracker
 from quorate.consensus.leader.leases import LeaseTracker
+from quorate.consensus.leader.limits import choose_limits
 from quorate.consensus.leader.pacing import BulkPacer, CommitDelay
 from quorate.consensus.leader.transfer import TransferPolicy
 from quorate.consensus.protocol import codec
 from quorate.consensus.protocol.commands import Limits, SetLimits
+from quorate.consensus.protocol.commands.cluster import RetentionLimits
 from quorate.consensus.protocol.commands.entry import Expiry
 from quorate.consensus.protocol.messages import Forward, ForwardRejected, StatusReport, StatusReportReply
 from quorate.consensus.protocol.ports import PeerId
@@ -71,7 +73,11 @@ class Leader:
         self._skew = SkewTracker(replica.settings.max_silence_s)
         self.skew_ms = 0
         """This peer's wall clock minus the voters' median, as measured by the leader."""
-        self._limits_term = 0
+        self._proposed_limits: tuple[int, Limits] | None = None
+        """The term and the limits of the latest `SetLimits` that this peer has proposed."""
+        self._overruled_by: dict[str, PeerId] = {}
+        self.on_limits_overruled: Callable[[Mapping[str, PeerId]], None] = lambda _overruled_by: None
+        """Called with the limits that stay above those in this leader's file, each with the responsible voter."""
         self._limits: Limits | None = None
         """The cluster-wide limits as they were when this leader last compared them with its configuration file."""
         self._replication_lag: dict[PeerId, int] = {}
@@ -136,15 +142,34 @@ class Leader:
         if self._clock is not None:
             self.leases.on_sessions_changed(applied.changed_peers, applied.changed_clients)
             self._expiry_at = -inf
+            if applied.changed_peers:
+                self._limits = None
 
     def _sync_limits(self, now: float) -> None:
-        """Propose the limits in the leader's configuration file for the whole cluster, at most once per term."""
-        limits, term = self._replica.settings.limits, self._replica.raft.term
-        self._limits = self._replica.machine.limits
-        if self._limits_term == term or self._limits == limits:
-            return
-        self._limits_term = term
-        self._replica.propose_reserved(SetLimits(limits), now + SET_LIMITS_TIMEOUT_S, ignore)
+        """Propose the limits for the whole cluster. The same limits are proposed at most once per term."""
+        replica = self._replica
+        own, current = replica.settings.limits, replica.machine.limits
+        limits, overruled_by = choose_limits(own, current, self._collect_retention())
+        # Overruled limits are chosen again at every check, because the responsible voter may be removed.
+        self._limits = None if overruled_by else current
+        if overruled_by != self._overruled_by:
+            self._overruled_by = overruled_by
+            if overruled_by:
+                self.on_limits_overruled(overruled_by)
+        if limits != current and self._proposed_limits != (replica.raft.term, limits):
+            self._proposed_limits = (replica.raft.term, limits)
+            replica.propose_reserved(SetLimits(limits), now + SET_LIMITS_TIMEOUT_S, ignore)
+
+    def _collect_retention(self) -> dict[PeerId, RetentionLimits | None]:
+        """Return what the other voters have advertised, or None for one that has no session."""
+        machine = self._replica.machine
+        sessions = {peer: machine.sessions.get(peer) for peer in self._replica.raft.voters if peer != self._me}
+        # A new cluster has nothing to lose, so its limits do not wait for the voters that have yet to start.
+        return {
+            peer: None if session is None else session.info.retention
+            for peer, session in sessions.items()
+            if session is not None or machine.end_seq
+        }
 
     # --- accepting operations
 

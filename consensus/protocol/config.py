@@ -38,7 +38,10 @@ class LeaderConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class LimitsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Size and count limits. For limits on replicated state, the leader's values apply to the whole cluster."""
+    """Size and count limits. For limits on replicated state, the leader's values apply to the whole cluster.
+
+    For the limits on finished tasks, the highest value among the voters applies.
+    """
 
     args_bytes: Bytes = 64 * MIB
     """Maximum size of a task's arguments or of a signal, in bytes."""
@@ -121,7 +124,7 @@ class LimitsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     header_bytes: Annotated[int, Meta(ge=KIB, le=MIB, description="bytes from 1024 to 1,048,576")] = 32 * KIB
     """Maximum size of an HTTP request's headers, in bytes."""
     free_disk_bytes: Annotated[int, Meta(ge=0, le=1 << 50, description="a whole number of bytes")] = 64 * MIB
-    """Minimum free space on the data disk, in bytes. Below it, the peer rejects new tasks."""
+    """Minimum free space on the data disk, in bytes. Below it, the peer neither accepts nor starts tasks."""
 
 
 class TimeoutsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, dict=True):

@@ -69,6 +69,10 @@ class StateCounters(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fi
     """The log index of the latest `StartErasure`, or 0."""
     erased_disks: dict[str, str] = {}
     """The peers that have completed that erasure, each with the ID of its disk."""
+    history_kept_from: Instant = 0
+    """The lowest `ended_age` that had not expired when the limits last changed. Longer retention does not lower it."""
+    failures_kept_from: Instant = 0
+    """The same for failures."""
 
 
 class PeerSession(msgspec.Struct, array_like=True, forbid_unknown_fields=True):

@@ -5,6 +5,7 @@ other holds the rest. Each namespace has a share in each pool. A full pool expir
 
 Invariants:
 - Expiry is computed from the replicated state, so all peers expire the same rows at the same index.
+- A change of the limits never brings back a row that a peer may have deleted.
 - A row of one pool never expires a row of the other, and a namespace loses rows only while no other uses more.
 - Every row that expires before the end of its retention period is counted and reported.
 - Sizes do not depend on the encoded `Task`, which grows when a release appends a field.
@@ -118,12 +119,25 @@ def current_age(store: Store) -> int:
 
 def find_floor(store: Store, age: int) -> RetentionFloor:
     """Return the floor at an age of the cluster from which the revoked downtime has been subtracted."""
-    ages = [age - retention_ms(store, is_failure) for is_failure in (False, True)]
+    ages = [max(age - retention_ms(store, pool), _kept_from(store, pool) - 1) for pool in (False, True)]
     return RetentionFloor(ages[0], ages[1], store.history_index.floors)
+
+
+def _kept_from(store: Store, is_failure: bool) -> int:
+    return store.now.failures_kept_from if is_failure else store.now.history_kept_from
+
+
+def record_floor(store: Store) -> None:
+    """Make the expiry of rows final before the limits change, because some peers may have deleted them already."""
+    clocks = store.now.adjustments
+    floor = find_floor(store, store.age - clocks.revoked_ms - clocks.unconfirmed_ms)
+    store.now.history_kept_from, store.now.failures_kept_from = floor.history_age + 1, floor.failure_age + 1
 
 
 def deletion_time(store: Store, ended_age: int, is_failure: bool) -> int:
     """Return the cluster monotonic time from which no clock correction can bring an expired row back."""
+    if ended_age < _kept_from(store, is_failure):
+        return 0
     clocks = store.now.adjustments
     offset_ms = clocks.revoked_ms + clocks.unconfirmed_ms - clocks.downtime_ms
     return max(0, ended_age + retention_ms(store, is_failure) + offset_ms)

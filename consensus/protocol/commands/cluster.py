@@ -3,7 +3,7 @@
 Invariant: the log contains only hashes of a join token's secret and of the joining peer's secret.
 """
 
-from typing import Annotated, Literal
+from typing import Annotated, Literal, Self
 
 import msgspec
 
@@ -86,6 +86,21 @@ class Limits(LogStruct, frozen=True):
     failure_ms: Limit = 30 * 24 * 3600 * 1000
     failure_bytes: Limit = 4 << 30
     """The maximum disk space of the failed tasks, and of whatever their retries need, on each peer."""
+
+
+class RetentionLimits(LogStruct, frozen=True):
+    """The fields of `Limits` for which a lower value deletes finished tasks."""
+
+    history_ms: Limit
+    history_rows: Limit
+    history_bytes: Limit
+    failure_ms: Limit
+    failure_bytes: Limit
+    blob_bytes: Limit
+
+    @classmethod
+    def from_limits(cls, limits: Limits) -> Self:
+        return cls(*[getattr(limits, name) for name in cls.__struct_fields__])
 
 
 class SetLimits(LogStruct, frozen=True, tag="set_limits"):
@@ -207,6 +222,8 @@ class PeerDescriptor(LogStruct, frozen=True):
     """The number of sync attempts that the peer can execute at once, or 0 if it prefetches none."""
     async_slots: Slots = 0
     """How many of the peer's slots are for async handlers only, or 0 if all handlers share the slots."""
+    retention: RetentionLimits | None = None
+    """The retention limits in the peer's cluster file. `Peer.describe` sets them."""
 
 
 class OpenSession(SessionCommand, frozen=True, omit_defaults=True, tag="open"):

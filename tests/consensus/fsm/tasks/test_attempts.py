@@ -275,8 +275,9 @@ def test_history_pruning_cutoff_follows_row_and_age_limits() -> None:
     log.cancel(2)
     log.cancel(3)
     day_ms = 24 * 3_600_000
-    assert log.machine.history_floor() == RetentionFloor(log.elapsed - 7 * day_ms, log.elapsed - 30 * day_ms)
+    assert log.machine.history_floor() == RetentionFloor(-1, -1)
+    assert log.machine.history_floor(40 * day_ms) == RetentionFloor(33 * day_ms, 10 * day_ms)
     log.done(SetLimits(Limits(history_rows=2, history_ms=1_000)))
-    assert log.machine.history_floor() == RetentionFloor(
-        log.elapsed - 1_000, log.elapsed - 30 * day_ms, {(False, "default"): 1}
+    assert log.machine.history_floor(40 * day_ms) == RetentionFloor(
+        40 * day_ms - 1_000, 10 * day_ms, {(False, "default"): 1}
     )

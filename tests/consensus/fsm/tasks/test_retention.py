@@ -150,6 +150,20 @@ def test_failures_have_their_own_retention_period(log: LogHarness) -> None:
     assert (log.machine.history_shares, log.machine.failures_expired_early) == ({}, 0)
 
 
+def test_longer_retention_keeps_the_remaining_tasks_and_brings_back_no_expired_one(log: LogHarness) -> None:
+    for number in (1, 3):
+        log.open()
+        run_tasks(log, range(number, number + 1))
+        fail_tasks(log, range(number + 1, number + 2))
+        log.wait(2 * DAY_MS)
+    log.done(SetLimits(Limits(history_ms=3 * DAY_MS, failure_ms=3 * DAY_MS)))
+    assert retained(log, range(1, 5)) == [3, 4]
+    log.done(SetLimits(Limits(history_ms=90 * DAY_MS)))
+    assert retained(log, range(1, 5)) == [3, 4]
+    log.wait(80 * DAY_MS)
+    assert retained(log, range(1, 5)) == [3, 4]
+
+
 def test_failures_are_kept_at_least_as_long_as_successes(log: LogHarness) -> None:
     log.done(SetLimits(Limits(history_ms=90 * DAY_MS)))
     fail_tasks(log, range(1, 2))
