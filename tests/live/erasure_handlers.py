@@ -1,10 +1,10 @@
 """Handlers that put a secret into every place where the cluster stores values, each with its own prefix."""
 
 import logging
-import time
 from pathlib import Path
 
 import quorate
+from tests.polling import eventually
 
 LARGE = "x" * 100_000
 NOTE = quorate.Signal("note", str)
@@ -50,13 +50,11 @@ def outer(secret: str, argument: str) -> str:
 
 @quorate.task("erasure.linger")
 def linger(secret: str, marker: str) -> str:
-    """Keep running for a while after a cancellation, and then write a log line and a large result."""
+    """Keep running after a cancellation until `marker` is deleted, and then write a log line and a large result."""
     try:
         Path(marker).touch()
-        while True:
-            time.sleep(0.05)
+        eventually(lambda: not Path(marker).exists(), 60)
     except quorate.Interrupted:
-        time.sleep(3)
+        eventually(lambda: not Path(marker).exists(), 60)
         logging.getLogger(__name__).warning("logged-%s", secret)
-        Path(marker).unlink()
     return f"large-result-{secret}{LARGE}"

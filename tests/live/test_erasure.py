@@ -110,8 +110,9 @@ def test_erasure_waits_for_the_handler_of_a_purged_task(tmp_path: Path) -> None:
         eventually(marker.exists, 30)
         handle.cancel()
         assert client.bulk.purge(ids=[handle.id]).done == 1
-        assert client.operations.erase().erased == ["a"]
-        assert not marker.exists()
+        assert client.operations.erase(wait=2).pending == ["a"]
+        marker.unlink()
+        eventually(lambda: client.operations.erasure().erased == ["a"], 60, "the erasure completes")
         assert search(cluster, "a", PURGED) == {}
 
 
