@@ -3,6 +3,7 @@
 Invariants:
 - A request is sent at most once. Another peer is tried only if no connection could be established.
 - A request is sent only after the server's certificate has been checked, also on a connection that is reused.
+- After a peer has failed to respond, its idle connections are not used again, because a firewall may have dropped all.
 - A failure is reported as 503 if the request cannot have had an effect, and otherwise as 504.
 - The requests in progress are limited per shard and in total, so unreachable shards cannot use up this peer's
   connections or its memory for request bodies.
@@ -367,6 +368,8 @@ class ShardClient:
 
     def _no_response(self, shard: str, url: str, request: ShardRequest, hint: str = "") -> ProblemError:
         self._demote(shard, url)
+        if self._pool is not None:
+            self._pool.retire_connections(url)
         unreachable = self._unreachable(shard, f"no response from {url}{hint}")
         if request.method in ("GET", "HEAD"):
             return unreachable

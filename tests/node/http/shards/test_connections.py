@@ -151,3 +151,15 @@ async def test_stalled_shards_leave_capacity_for_other_requests(
             assert [await count_admitted(shard) for shard in "abcd"] == [4, 4, 1, 1]
         async with AsyncExitStack() as held:
             assert await count_admitted("a", replace(WRITE, body=bytes(20_000))) == 1
+
+
+async def test_idle_connections_are_not_used_after_one_has_failed(server: Server) -> None:
+    async with create_client(server) as shards:
+        await asyncio.gather(*(shards.send("a", WRITE) for _ in range(3)))
+        assert len(server.writers) == 3
+        server.reply = b"no response\r\n\r\n"
+        with pytest.raises(ProblemError):
+            await shards.send("a", WRITE)
+        server.reply = COMPLETE
+        await shards.send("a", WRITE)
+        assert len(server.writers) == 4
