@@ -15,6 +15,8 @@ from quorate.consensus.protocol.ports import MAX_FRAME_BYTES
 
 HEADER = struct.Struct("!IB")
 MAX_EXPANSION = 64
+RECEIPT = b"\x06"
+"""The only data that the receiver of frames sends after its handshake. It confirms that more bytes have arrived."""
 
 _PLAIN = 0
 _ZSTD = 1

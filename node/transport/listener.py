@@ -7,6 +7,7 @@ Invariants:
 - Addresses of configured peers have reserved slots that other addresses cannot use. A low open-file limit reduces the
   number of slots of both kinds.
 - A new connection from a peer replaces its previous one. A closed connection delivers no further frames.
+- Data that follows the handshake is confirmed with a receipt within `receipt_delay_s`, even if it is part of a frame.
 - Every rejection is counted. Each combination of address and reason is logged at most once per `LOG_INTERVAL_S`.
 """
 
@@ -24,7 +25,7 @@ from quorate.consensus.protocol.messages import Hello
 from quorate.consensus.protocol.ports import PeerId
 from quorate.node.system.open_files import MAX_HANDSHAKES, handshake_capacity, open_file_limit
 from quorate.node.system.sockets import AcceptedSocket, Acceptor
-from quorate.node.transport.frames import FrameReader, WireError
+from quorate.node.transport.frames import RECEIPT, FrameReader, WireError
 from quorate.node.transport.handshake import (
     MAX_REASON_LENGTH,
     HandshakeReader,
@@ -107,6 +108,7 @@ class InboundConnection(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._handshake, self._frames = HandshakeReader(), FrameReader()
         self._closed = False
+        self._receipt_timer: asyncio.TimerHandle | None = None
         self._peer: PeerId | None = None
         """The remote peer, once its handshake has been accepted."""
         loop, timeout_s, tls = asyncio.get_running_loop(), listener.settings.handshake_timeout_s, listener.settings.tls
@@ -139,14 +141,26 @@ class InboundConnection(asyncio.Protocol):
             if not self._closed and self._peer is None and (read := self._handshake.feed(data)):
                 hello, data = read
                 self._admit(hello)
-            if not self._closed and self._peer is not None and (frames := self._frames.feed(data)):
+            if self._closed or self._peer is None or not data:
+                return
+            if self._receipt_timer is None:
+                delay_s = self._listener.settings.receipt_delay_s
+                self._receipt_timer = asyncio.get_running_loop().call_later(delay_s, self._send_receipt)
+            if frames := self._frames.feed(data):
                 self._listener.callbacks.on_frames(self._peer, frames)
         except WireError as error:
             self.reject(error.code, str(error))
 
+    def _send_receipt(self) -> None:
+        self._receipt_timer = None
+        if self._transport is not None and not self._transport.is_closing():
+            self._transport.write(RECEIPT)
+
     def connection_lost(self, _exc: Exception | None) -> None:
         self._closed = True
         self._deadline.cancel()
+        if self._receipt_timer is not None:
+            self._receipt_timer.cancel()
         self._listener.pending.pop(self, None)
         if self._peer is not None and self._listener.established.get(self._peer) is self:
             del self._listener.established[self._peer]

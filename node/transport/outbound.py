@@ -3,6 +3,8 @@
 Invariants:
 - At most one connection is open at a time, so frames stay in order.
 - `send` never blocks, and the send queue is bounded.
+- A connection is replaced if the peer does not confirm that it receives data. TCP's acknowledgements do not show that,
+  because they may come from a proxy or a tunnel that has lost its own connection to the peer.
 """
 
 import asyncio
@@ -18,7 +20,7 @@ import structlog
 from quorate.connections.tls_errors import explain_validity_error_async
 from quorate.consensus.protocol.ports import PeerId
 from quorate.node.config import Address
-from quorate.node.transport.frames import WireError, encode_frame
+from quorate.node.transport.frames import RECEIPT, WireError, encode_frame
 from quorate.node.transport.handshake import HandshakeReader, HandshakeRejectedError, encode_hello, validate_hello
 from quorate.node.transport.settings import TransportCallbacks, TransportSettings
 
@@ -142,6 +144,8 @@ class OutboundConnection(asyncio.Protocol):
         self._reader = HandshakeReader()
         self._timer: asyncio.TimerHandle | None = None
         """The deadline of the handshake, or the next check for progress while writing is paused."""
+        self._receipt_deadline: asyncio.TimerHandle | None = None
+        """Set if a frame has been sent since the last receipt."""
         self._backlog = bytearray()
         """What was sent while writing was paused. asyncio becomes slow when its own buffer is large."""
         self._paused = False
@@ -164,6 +168,10 @@ class OutboundConnection(asyncio.Protocol):
             self._backlog += data
         elif not self._transport.is_closing():
             self._transport.write(data)
+        if self._receipt_deadline is None:
+            timeout_s = self._settings.receipt_timeout_s
+            reason = f"the remote peer confirmed no data for {timeout_s:g} s"
+            self._receipt_deadline = self._loop.call_later(timeout_s, self.abort, reason)
         return True
 
     def pause_writing(self) -> None:
@@ -189,6 +197,11 @@ class OutboundConnection(asyncio.Protocol):
         if self._timer is not None:
             self._timer.cancel()
 
+    def _cancel_receipt_deadline(self) -> None:
+        if self._receipt_deadline is not None:
+            self._receipt_deadline.cancel()
+            self._receipt_deadline = None
+
     # --- Connection lifecycle ---
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -207,9 +220,12 @@ class OutboundConnection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         try:
-            if self.handshake_done.done():
+            if not self.handshake_done.done():
+                self._read_handshake(data)
+            elif data.strip(RECEIPT):
                 raise WireError("rejected", _UNEXPECTED_DATA)
-            self._read_handshake(data)
+            else:
+                self._cancel_receipt_deadline()
         except WireError as error:
             self.abort(error)
 
@@ -249,6 +265,7 @@ class OutboundConnection(asyncio.Protocol):
     def _mark_closed(self, reason: str | WireError) -> None:
         self.close_reason = self.close_reason or str(reason)
         self._cancel_timer()
+        self._cancel_receipt_deadline()
         if not self.handshake_done.done():
             self.handshake_done.set_exception(WireError("unreachable", reason) if isinstance(reason, str) else reason)
             self.handshake_done.exception()  # Mark the exception as retrieved in case no task awaits it.

@@ -40,6 +40,16 @@ class TransportSettings(msgspec.Struct, frozen=True):
     compress_above_bytes: int = 4096
     """Frames larger than this many bytes are compressed, except on loopback connections."""
 
+    @property
+    def receipt_delay_s(self) -> float:
+        """How long the receiver of frames waits before it confirms them, so that one receipt covers many."""
+        return self.ack_timeout_s / 2
+
+    @property
+    def receipt_timeout_s(self) -> float:
+        """How long the sender of a frame waits for a receipt before it reconnects."""
+        return self.ack_timeout_s * 2
+
     def certificate_of(self, transport: asyncio.BaseTransport) -> Certificate | None:
         """Return the remote peer's certificate, or None without TLS. Raises WireError for other certificates."""
         if self.tls is None:

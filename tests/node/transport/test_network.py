@@ -3,13 +3,14 @@
 import asyncio
 import socket
 import struct
+from contextlib import closing, suppress
 
 import pytest
 from structlog.testing import capture_logs
 
 from quorate.consensus.protocol.messages import Hello
 from quorate.netsim.live.network.ports import free_ports
-from quorate.node.transport.frames import WireError, encode_frame
+from quorate.node.transport.frames import RECEIPT, WireError, encode_frame
 from quorate.node.transport.handshake import HandshakeReader, encode_hello
 from quorate.node.transport.listener import MAX_PER_PEER_ADDRESS
 from quorate.node.transport.outbound import OutboundConnection
@@ -111,6 +112,38 @@ async def test_frozen_peer_causes_dropped_frames_and_reconnect(ports: dict[str, 
         server.close()
 
 
+@pytest.mark.slow
+async def test_connection_is_replaced_only_once_its_proxy_discards_frames(ports: dict[str, int]) -> None:
+    dials: list[asyncio.StreamWriter] = []
+    broken: list[asyncio.StreamWriter] = []
+
+    async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, source: asyncio.StreamWriter) -> None:
+        with closing(writer), suppress(ConnectionError):
+            while data := await reader.read(4096):
+                if source not in broken:
+                    writer.write(data)
+
+    async def relay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        dials.append(writer)
+        peer_reader, peer_writer = await connect(ports["b"])
+        await asyncio.gather(copy(reader, peer_writer, writer), copy(peer_reader, writer, peer_writer))
+
+    def has_arrived(frame: bytes) -> bool:
+        a.transport.send("b", frame)
+        return ("a", frame) in b.frames
+
+    async with await asyncio.start_server(relay, "127.0.0.1", 0) as proxy:
+        a = TransportHarness("a", {**ports, "b": proxy.sockets[0].getsockname()[1]})
+        b = TransportHarness("b", ports)
+        async with running(b, a):
+            await wait_until(lambda: has_arrived(b"first"))
+            await asyncio.sleep(a.settings.receipt_timeout_s + 0.2)
+            assert a.events == ["+b"]
+            broken.extend(dials)
+            await wait_until(lambda: has_arrived(b"second"), 15)
+            assert a.events == ["+b", "-b", "+b"]
+
+
 async def test_new_connection_replaces_previous_one(ports: dict[str, int]) -> None:
     b = TransportHarness("b", ports)
 
@@ -132,7 +165,7 @@ async def test_new_connection_replaces_previous_one(ports: dict[str, int]) -> No
         _, newer = await dial()
         newer.write(framed(b"from the newer"))
         older.write(framed(b"too late"))
-        assert await read_until_closed(older_reader) == b""
+        assert (await read_until_closed(older_reader)).strip(RECEIPT) == b""
         await wait_until(lambda: len(b.frames) == 2)
         assert [frame for _, frame in b.frames] == [b"from the older", b"from the newer"]
         for writer in (older, newer):
