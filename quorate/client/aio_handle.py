@@ -41,9 +41,12 @@ class AsyncHandle(HandleBase[R]):
 
     async def result(self, timeout: Duration | None = None) -> R:  # noqa: ASYNC109  # as in concurrent.futures
         """Wait for the task to finish and return its result. See `Handle.result`."""
-        info = ended = await self._wait(to_seconds(timeout))
+        timeout_s, now = to_seconds(timeout), self._core.backend.now
+        started_at = now() if timeout_s else 0.0
+        info = ended = await self._wait(timeout_s)
         if has_blobs(ended.result):
-            info = await self._call(lambda core, _: load_result(core.transport, ended))
+            left_s = timeout_s and max(0.0, timeout_s - (now() - started_at))
+            info = await self._call(lambda core, _: load_result(core.transport, ended, left_s))
         return cast(R, task_result(info, self._converter))
 
     async def exception(self, timeout: Duration | None = None) -> TaskFailedError | TaskCancelledError | None:  # noqa: ASYNC109

@@ -1,17 +1,19 @@
 """Uploads the large parts of a request before it is sent, and downloads those of a result."""
 
 from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 from http import HTTPStatus
 from typing import Any, TypeVar
 
 import msgspec
 
 from quorate.api.endpoint import BINARY
-from quorate.api.tasks import DOWNLOAD_BLOB, UPLOAD_BLOB, TaskInfo
+from quorate.api.tasks import DOWNLOAD_BLOB, GET, UPLOAD_BLOB, TaskInfo
+from quorate.client.protocol.failover import is_outage
 from quorate.client.transport.http import HttpTransport
 from quorate.conversion.blobs import BlobId, find_blobs, is_intact, namespace_of, size_of, unpack
 from quorate.conversion.plain import SCALARS, encode_json
-from quorate.errors import RequestRejectedError
+from quorate.errors import QuorateError, RequestRejectedError
 
 T = TypeVar("T")
 
@@ -58,11 +60,26 @@ def has_blobs(data: Any) -> bool:
     return type(data) not in SCALARS and bool(find_blobs(encode_json(data)))
 
 
-async def load_result(transport: HttpTransport, info: TaskInfo) -> TaskInfo:
+async def load_result(transport: HttpTransport, info: TaskInfo, timeout_s: float | None = None) -> TaskInfo:
     """Return a task whose result has the content of its blobs."""
     if not has_blobs(info.result):
         return info
-    return msgspec.structs.replace(info, result=await load_value(transport, info.result))
+    return msgspec.structs.replace(info, result=await load_awaited(transport, info.id, info.result, timeout_s))
+
+
+async def load_awaited(transport: HttpTransport, task: str, data: Any, timeout_s: float | None) -> Any:
+    """Like `load_value`, for the outcome of a wait for `task`. During an outage, keep waiting for up to `timeout_s`.
+
+    The download is repeated only once, when the cluster responds again, because all copies of the value may be lost.
+    """
+    deadline = transport.backend.deadline_after(timeout_s)
+    try:
+        return await load_value(transport, data)
+    except QuorateError as error:
+        if not is_outage(error) or transport.backend.now() >= deadline:
+            raise
+    await transport.outlast_outage(partial(transport.call, GET, task), deadline - transport.backend.now())
+    return await load_value(transport, data)
 
 
 async def load_value(transport: HttpTransport, data: Any, decode: Callable[[bytes], Any] = msgspec.json.decode) -> Any:

@@ -97,9 +97,9 @@ class BlockingRunner:
 
         self.run(watch)
 
-    def load_result(self, info: TaskInfo) -> TaskInfo:
+    def load_result(self, info: TaskInfo, timeout_s: float | None = None) -> TaskInfo:
         """Return a task whose result has the content of its blobs."""
-        return self.run(lambda core: load_result(core.transport, info)) if has_blobs(info.result) else info
+        return self.run(lambda core: load_result(core.transport, info, timeout_s)) if has_blobs(info.result) else info
 
     def defer_inline_tasks(self) -> contextlib.AbstractContextManager[None]:
         """Return a block whose operations count as one call, at the end of which the inline test mode runs tasks."""

@@ -13,7 +13,7 @@ from typing import Any, TypeVar, Unpack
 from quorate.api import tasks as tasks_api
 from quorate.api.endpoint import Endpoint
 from quorate.api.workflows import REPLY, UPDATE, UpdateInfo
-from quorate.client.blobs import load_value, send_with_blobs
+from quorate.client.blobs import load_awaited, send_with_blobs
 from quorate.client.protocol.messages import RequestOptions
 from quorate.client.protocol.tasks import TypedUpdate, build_update
 from quorate.client.transport.backend import Backend
@@ -101,7 +101,7 @@ class UpdateCall:
                     if not self._remaining_s:
                         raise
                     await self._transport.tolerate_outage(error)
-            data = await load_value(self._transport, info.value)
+            data = await load_awaited(self._transport, self._task, info.value, self._remaining_s)
         except TimeoutError:
             raise TimeoutError(f"workflow {self._task} did not reply within {self._timeout_s} s; {advice}") from None
         except (ConnectError, RequestRejectedError) as error:

@@ -81,7 +81,7 @@ def print_results(
         raise click.UsageError("--binary needs exactly one task.")
     ended = _wait_for_tasks(handles, timeout_s)
     if len(ended) == 1:
-        ended = [handles[0]._runner.load_result(ended[0])]
+        ended = [handles[0]._runner.load_result(ended[0], timeout_s)]
     if len(ended) != 1:
         connection.output.rows(COLUMNS, ended, to_task_row)
     elif is_binary and ended[0].state is State.SUCCEEDED:

@@ -114,7 +114,9 @@ class AsyncBarrier(AsyncResource):
 
     async def _arrive(self, timeout_s: float | None) -> tuple[GenerationInfo, SessionResource]:
         party, ttl_s = self._party_name(), self._spec.ttl_s
-        session = await self._core.sessions.get(ttl_s, namespace=self._spec.namespace)
+        timeout_s = self._timeout_s if timeout_s is None else timeout_s
+        get_session = partial(self._core.sessions.get, ttl_s, namespace=self._spec.namespace)
+        session = await self._transport.outlast_outage(get_session, timeout_s)
         participation = SessionResource(session)
         session.attach(participation)
         body = {"party": party, "session": session.id, **self._spec.options}
@@ -137,7 +139,8 @@ class AsyncBarrier(AsyncResource):
         deadline = self._backend.deadline_after(timeout_s)
         while True:
             wait_s = min(LONG_POLL_S, max(MIN_POLL_S, deadline - self._backend.now()))
-            response = await self._post(endpoint, {**body, "timeout": timeout_s}, key, wait_s)
+            post = partial(self._post, endpoint, {**body, "timeout": timeout_s}, key, wait_s)
+            response = await self._transport.outlast_outage(post, deadline - self._backend.now())
             if response.status != HTTPStatus.ACCEPTED:
                 return endpoint.decode(response.body)
 

@@ -2,6 +2,7 @@
 
 import contextlib
 from collections.abc import AsyncGenerator, Callable, Sequence
+from functools import partial
 from typing import Any, TypeVar
 
 import msgspec
@@ -47,9 +48,10 @@ async def watch_holders(
     """
     endpoint, name = locks_api.GET, spec.names[0]
     filters = {"primitive": spec.kind, "name": name, "namespace": spec.namespace}
+    read_holders = partial(transport.send, build_request(endpoint, name, query=spec.query))
     holders: Holders | None = None
     while True:
-        response = await transport.send(build_request(endpoint, name, query=spec.query))
+        response = await transport.outlast_outage(read_holders)
         previous, holders = holders, tuple(endpoint.decode(response.body).holders)
         if previous is None or _summarize(holders) != _summarize(previous):
             yield select(holders)

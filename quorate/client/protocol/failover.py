@@ -14,13 +14,14 @@ Invariants:
 import random
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
+from http import HTTPStatus
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
-from quorate.api.endpoint import RetrySafety
+from quorate.api.endpoint import PROBLEM_TYPE_PREFIX, RetrySafety
 from quorate.client.protocol.messages import ClientRequest, ClientResponse
 from quorate.client.protocol.settings import CONFIGURATION_ADVICE, DEFAULT_ENDPOINTS
-from quorate.errors import ConnectError, InvalidResponseError, OutcomeUnknownError, QuorateError
+from quorate.errors import ConnectError, InvalidResponseError, OutcomeUnknownError, QuorateError, RequestRejectedError
 
 PEER_TIMEOUT_S = 5.0
 """Seconds to wait for a peer's response before trying the next peer. A long poll's duration is added to this."""
@@ -52,6 +53,24 @@ UNKNOWN_STATUSES = frozenset({500, 504})
 
 MAX_DISCOVERED = 16
 """The maximum number of discovered peer addresses that a client keeps for failover."""
+
+
+class _ProxyPageError(InvalidResponseError):
+    """A read was answered with a redirect or a web page, which no peer sends."""
+
+
+def is_outage(error: QuorateError) -> bool:
+    """Return whether a request failed because no peer with a quorum answered it.
+
+    A proxy that is restarting, or has lost its route to the peers, may answer with any status or with a web page. Only
+    its limit on the size of a request would also apply after the outage.
+    """
+    if not isinstance(error, RequestRejectedError):
+        is_undecodable = isinstance(error, InvalidResponseError) and not isinstance(error, _ProxyPageError)
+        return isinstance(error, ConnectError | OutcomeUnknownError) and not is_undecodable
+    if str(error.problem.get("type", "")).startswith(PROBLEM_TYPE_PREFIX):
+        return error.status in (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.SERVICE_UNAVAILABLE)
+    return error.status != HTTPStatus.REQUEST_ENTITY_TOO_LARGE
 
 
 class EndpointPool:
@@ -255,7 +274,7 @@ class Failover:
                 f"page (HTTP {response.status}); check that the endpoint leads to a Quorate peer"
             )
             is_read = self.request.retry is RetrySafety.READ_ONLY
-            return InvalidResponseError(message) if is_read else OutcomeUnknownError(message)
+            return _ProxyPageError(message) if is_read else OutcomeUnknownError(message)
         if self.in_doubt:  # unlike a peer, a proxy does not know whether the earlier attempt was applied
             return self._rejected_retry_error(response)
         return response.to_error()

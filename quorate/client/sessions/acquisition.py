@@ -80,6 +80,11 @@ class Acquisition(SessionResource):
     def is_trusted(self) -> bool:
         return not self.has_ended and self.session.is_trusted and self._backend.lease_time() < self.held_until
 
+    @property
+    def remaining_s(self) -> float:
+        """The time for which the caller is still willing to wait."""
+        return max(0.0, self._deadline - self._backend.lease_time())
+
     async def acquire(self, deadline: float) -> None:
         """Wait until the lock is acquired, or until `deadline` on the `Backend.lease_time` clock.
 
@@ -96,7 +101,7 @@ class Acquisition(SessionResource):
             if self._hold_s:
                 self.held_until = self._not_held_at + safe_lease_s(self._hold_s)
             # The lease may have run out if this process was frozen after it got the lock.
-            await self.session.ensure_trusted()
+            await self.session.transport.outlast_outage(self.session.ensure_trusted, self.remaining_s)
             if self.awaits_release:
                 raise self._revoked_error()
         except BaseException as error:
@@ -113,7 +118,7 @@ class Acquisition(SessionResource):
             self.session.run_in_background(self._withdraw)
 
     async def _wait_for_grant(self) -> dict[str, int]:
-        await self._backend.wait(self._has_outcome, max(0.0, self._deadline - self._backend.lease_time()) + GRACE_S)
+        await self._backend.wait(self._has_outcome, self.remaining_s + GRACE_S)
         # If no peer has responded yet, let the transport raise its own error instead.
         if self._outcome is None and self._is_queued:
             self.settle(_conflict("held", f"timed out waiting for {self.spec}"))
@@ -185,8 +190,9 @@ async def acquire(sessions: SessionPool, spec: LockSpec, owner: str, wait_s: flo
     """
     deadline = sessions.backend.lease_time() + (MAX_QUEUE_WAIT_S if wait_s is None else wait_s)
     has_changed_shard = False
+    get_session = partial(sessions.get, spec.ttl_s, spec.renew_interval_s, spec.slots(owner, ""), spec.namespace)
     while True:
-        session = await sessions.get(spec.ttl_s, spec.renew_interval_s, spec.slots(owner, ""), spec.namespace)
+        session = await sessions.transport.outlast_outage(get_session, deadline - sessions.backend.lease_time())
         acquisition = Acquisition(session, spec, owner)
         try:
             await acquisition.acquire(deadline)

@@ -4,19 +4,20 @@ Invariants:
 - A lock request is sent immediately, unless the server has not yet begun to respond to the previous batch. Lock
   requests that are made in the meantime are sent together in the next batch.
 - A lock request is resent with the same idempotency key until it succeeds or fails, so it keeps its position in the
-  lock's wait queue if a peer fails.
+  lock's wait queue if a peer fails. An outage fails only the requests whose callers have no time left.
 """
 
+from collections.abc import Callable
 from itertools import islice
 from typing import TYPE_CHECKING
 
 from quorate.api import sessions as sessions_api
 from quorate.api.sessions import MAX_BATCH_SIZE, BatchAcquireRequest
-from quorate.client.protocol.failover import PEER_TIMEOUT_S
+from quorate.client.protocol.failover import PEER_TIMEOUT_S, is_outage
 from quorate.client.protocol.messages import ClientRequest, build_request
 from quorate.client.transport.backend import BackgroundTask
 from quorate.client.transport.http import LONG_POLL_S
-from quorate.errors import ConnectError
+from quorate.errors import ConnectError, QuorateError
 
 if TYPE_CHECKING:
     from quorate.client.sessions.acquisition import Acquisition
@@ -76,13 +77,25 @@ class AcquireBatcher:
 
         try:
             if waiters:
-                await self._session.transport.long_poll(self._build_request(waiters), on_lines)
+                await self._poll(waiters, on_lines)
         except Exception as error:  # noqa: BLE001  # every error must reach the waiters
             _fail(waiters, error)
         finally:
             del self._requests[request]
             self._queued |= waiters
             self._on_response(request)
+
+    async def _poll(self, waiters: "dict[str, Acquisition]", on_lines: Callable[[list[bytes]], None]) -> None:
+        transport = self._session.transport
+        try:
+            await transport.long_poll(self._build_request(waiters), on_lines)
+        except QuorateError as error:
+            if not is_outage(error):
+                raise
+            for key in [key for key, waiter in waiters.items() if not waiter.remaining_s]:
+                waiters.pop(key).settle(error)
+            if waiters:
+                await transport.tolerate_outage(error)
 
     def _on_response(self, request: BackgroundTask) -> None:
         if self._unanswered is request:

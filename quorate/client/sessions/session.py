@@ -303,7 +303,7 @@ class SessionPool:
     """The sessions of one client: one for each combination of shard, TTL and renewal interval."""
 
     def __init__(self, transport: HttpTransport) -> None:
-        self._transport = transport
+        self.transport = transport
         self.backend = transport.backend
         self._sessions: list[KeepaliveSession] = []
 
@@ -323,7 +323,7 @@ class SessionPool:
         lock is reentrant only within one session.
         """
         timing = ttl_s, ttl_s * RENEWAL_TTL_FRACTION if renew_interval_s is None else renew_interval_s
-        if self._transport.router.is_sharded is None and self._sessions:
+        if self.transport.router.is_sharded is None and self._sessions:
             # The wait is limited, because the shard of the first session may be unreachable.
             with contextlib.suppress(TimeoutError):
                 async with self.backend.timeout(FIRST_RESPONSE_S), self._sessions[-1]._renew_lock:
@@ -333,7 +333,7 @@ class SessionPool:
             matching = (session for session in self._sessions if session.serves(namespace, timing))
             session = next(holders, None) or next(matching, None)
             if session is None:
-                session = KeepaliveSession(self._transport, *timing, namespace)
+                session = KeepaliveSession(self.transport, *timing, namespace)
                 self._sessions = [*(other for other in self._sessions if not other.has_ended), session]
             try:
                 await session.ensure_trusted()

@@ -10,7 +10,7 @@ load balancer or a DNS name may by then lead to another peer, and a firewall may
 import logging
 import math
 import warnings
-from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing, suppress
 from functools import partial
 from http import HTTPStatus
@@ -23,7 +23,7 @@ from quorate.api.cluster import LIVEZ
 from quorate.api.endpoint import Endpoint, PathParameter
 from quorate.api.shards import SHARD_HEADER
 from quorate.api.tasks import LINKS_HEADER, SHORT_STREAM_BYTES, SUBMIT
-from quorate.client.protocol.failover import PEER_TIMEOUT_S, TRANSIENT_STATUSES, EndpointPool, Failover
+from quorate.client.protocol.failover import PEER_TIMEOUT_S, TRANSIENT_STATUSES, EndpointPool, Failover, is_outage
 from quorate.client.protocol.messages import (
     ClientRequest,
     ClientResponse,
@@ -122,17 +122,25 @@ class HttpTransport:
         The client's timeouts limit one request, whereas only the caller limits a wait. A client that has never reached
         the cluster is probably misconfigured, so it does not wait.
         """
-        if isinstance(error, RequestRejectedError):
-            is_outage = error.status in TRANSIENT_STATUSES
-        else:
-            is_outage = isinstance(error, ConnectError) and not isinstance(error, InvalidResponseError)
-        if not is_outage or not self._has_succeeded or self.backend.is_closed:
+        is_busy = isinstance(error, RequestRejectedError) and error.status in TRANSIENT_STATUSES
+        if not (is_busy or is_outage(error)) or not self._has_succeeded or self.backend.is_closed:
             raise error
         if self.backend.now() >= self._next_warning_at:
             self._next_warning_at = self.backend.now() + OUTAGE_WARNING_INTERVAL_S
             message = "The cluster is unavailable, and the client keeps waiting: %s"
             self.backend.notify(partial(logging.getLogger("quorate").warning, message, str(error)))
         await self.backend.sleep(REOPEN_PAUSE_S)
+
+    async def outlast_outage(self, operation: Callable[[], Awaitable[T]], timeout_s: float | None = None) -> T:
+        """Repeat an idempotent step of a wait while the cluster is unavailable, for up to `timeout_s`."""
+        deadline = self.backend.now() + (math.inf if timeout_s is None else timeout_s)
+        while True:
+            try:
+                return await operation()
+            except QuorateError as error:
+                if not is_outage(error) or self.backend.now() >= deadline:
+                    raise
+                await self.tolerate_outage(error)
 
     async def paginate(
         self, endpoint: Endpoint[PageT], items: Callable[[PageT], Sequence[T]], query: Query, parameter: str = ""

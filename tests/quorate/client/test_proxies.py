@@ -144,3 +144,20 @@ def test_cli_exit_codes_behind_proxy(proxy: Proxy) -> None:
     proxy.script.extend([(503, HTML)] * 100)
     assert main(["--endpoints", proxy.url, "--timeout", "0.3", "submit", "builtin.noop"]) == 6
     assert main(["--endpoints", proxy.url, "--timeout", "0.3", "status"]) == 2
+
+
+@pytest.mark.parametrize("response", [(404, HTML), (403, b""), (302, b""), (200, HTML)])
+def test_wait_continues_while_proxy_has_no_route(proxy: Proxy, response: tuple[int, bytes]) -> None:
+    with Client(proxy.url) as client:
+        task = client.submit("builtin.echo", n=1).id
+        proxy.script.append(response)
+        assert client.task(task).result(timeout=30) == {"n": 1}
+        assert not proxy.script
+
+
+def test_wait_fails_if_its_request_is_too_large_for_proxy(proxy: Proxy) -> None:
+    with Client(proxy.url) as client:
+        task = client.submit("builtin.noop").id
+        proxy.script.append((413, HTML))
+        with pytest.raises(quorate.RequestRejectedError, match="HTTP 413"):
+            client.task(task).result(timeout=30)

@@ -85,3 +85,36 @@ def test_wait_for_vote_outlasts_outage(cluster: Cluster) -> None:
     vote.propose("1.0", ["ann"], timeout=20)
     cluster.kill(*cluster.peers, for_s=OUTAGE_S)
     assert vote.result().state != "open"
+
+
+@pytest.mark.parametrize("outage_starts_s", [0.0, 2.0])
+@pytest.mark.parametrize("killed", ["abc", "ab"])
+def test_candidate_outlasts_outage(cluster: Cluster, killed: str, outage_starts_s: float) -> None:
+    leadership = cluster.connect().election("primary").campaign()
+    candidate = cluster.connect()
+    candidate.cluster()
+    cluster._world.after(outage_starts_s, lambda: cluster.kill(*killed, for_s=OUTAGE_S))
+    cluster._world.after(OUTAGE_S + 10, lambda: leadership._acquisition.session.mark_ended())
+    assert candidate.election("primary").campaign(wait=300).fence > leadership.fence
+
+
+def test_lock_request_ends_with_its_wait_during_outage(cluster: Cluster) -> None:
+    cluster.lock("report").acquire().release()
+    cluster.kill(*cluster.peers)
+    with pytest.raises(quorate.ConnectError):
+        cluster.lock("report").acquire(wait=0)
+
+
+def test_only_the_cluster_ends_a_wait_at_a_barrier(cluster: Cluster) -> None:
+    cluster._world.after(2.0, lambda: cluster.kill(*cluster.peers, for_s=OUTAGE_S))
+    with pytest.raises(quorate.ConflictError) as raised:
+        cluster.barrier("start", parties=2).wait(timeout=2 * OUTAGE_S)
+    assert raised.value.kind == "timed_out"
+
+
+def test_download_of_large_result_outlasts_outage(cluster: Cluster) -> None:
+    value = "x" * 300_000
+    handle = cluster.submit("builtin.echo", value)
+    assert handle.exception() is None
+    cluster.kill(*cluster.peers, for_s=OUTAGE_S)
+    assert handle.result() == [value]
