@@ -20,6 +20,7 @@ from typing import Final
 
 from multidict import CIMultiDictProxy
 
+from quorate.api.cluster import CLUSTER_HEADER
 from quorate.api.shards import PRINCIPAL_HEADER
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.revocations import Certificate, is_certificate_revoked, revocation_id
@@ -75,6 +76,13 @@ class Authenticator:
         if len(self._verified_hosts) < _MAX_CACHED_HOSTS:
             self._verified_hosts.add(host)
         return host
+
+    def check_cluster(self, headers: CIMultiDictProxy[str]) -> None:
+        """Reject a request for another cluster, with a status that makes the client try its other endpoints."""
+        expected = headers.get(CLUSTER_HEADER)
+        if expected and expected != self.peer.cluster:
+            detail = f"this address does not belong to the cluster {expected[:64]!r}; use another peer"
+            raise ProblemError(503, "wrong_cluster", detail, field=CLUSTER_HEADER, retry_after_s=1)
 
     def authenticate(self, authorization: str | None, connection: HttpConnection) -> str:
         """Return the caller's principal, given its `Authorization` header. Raise `ProblemError` (401) on failure."""

@@ -26,6 +26,7 @@ from multidict import CIMultiDict, CIMultiDictProxy
 
 from quorate.api import channel as api
 from quorate.api.channel import ABSENT, ChannelRequest, ChannelResponse, ChannelResult
+from quorate.api.cluster import CLUSTER_HEADER
 from quorate.api.endpoint import JSON, Endpoint
 from quorate.api.shards import SHARD_HEADER
 from quorate.api.tasks import LINKS_HEADER, SUBMIT
@@ -54,7 +55,7 @@ CLOSE_WAIT_S: Final = 0.1
 """Seconds to wait for the client's close frame. An idle client reads nothing, so it must not delay a shutdown."""
 
 _TASK_PATH: Final = f"{SUBMIT.path}/"
-_GENERAL_HEADERS: Final = (SHARD_HEADER, "traceparent")
+_GENERAL_HEADERS: Final = (CLUSTER_HEADER, SHARD_HEADER, "traceparent")
 _decode_request: Final = msgspec.json.Decoder(ChannelRequest).decode
 
 log = structlog.get_logger(__name__)

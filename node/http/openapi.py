@@ -58,6 +58,7 @@ _HEADERS: Final = {
     "Quorate-Shard": _header(
         "Experimental. In a sharded cluster, the shard of an operation that names no namespace, task or session."
     ),
+    "Quorate-Cluster": _header("Name of the expected cluster. A peer of another cluster responds with status 503."),
     "traceparent": _header("W3C trace context."),
     "Last-Event-ID": _header("Resume after this event ID.", pattern=json_schema(EventId)["pattern"]),
 }
@@ -263,7 +264,7 @@ def _parameters(endpoint: Endpoint[Any]) -> Iterator[dict[str, Any]]:
         default = {} if field.required or field.default in (None, "") else {"default": field.default}
         schema = {**json_schema(field.type), **default, "description": descriptions[name]}
         yield _parameter(name, "query", schema, required=field.required)
-    for name in endpoint.headers if endpoint.public else (*endpoint.headers, "Quorate-Shard"):
+    for name in endpoint.headers if endpoint.public else (*endpoint.headers, "Quorate-Cluster", "Quorate-Shard"):
         yield _parameter(name, "header", _HEADERS[name])
     for name, kind, description in endpoint.path_parameters:
         yield _parameter(name, "path", {**json_schema(kind), "description": description}, required=True)

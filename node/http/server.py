@@ -343,6 +343,7 @@ class HttpServer:
 
     async def _dispatch(self, route: Route, request: HttpRequest) -> web.StreamResponse:
         self._authenticator.check_origin(request.headers)
+        self._authenticator.check_cluster(request.headers)
         caller = await self._authorize(route.endpoint, request)
         principal = caller.principal
         if refusal := self._service.peer.replica.retirement:

@@ -23,6 +23,9 @@ from quorate.api.shards import ShardStatusInfo
 from quorate.api.types import PATTERN_END, Reason, integer_range
 from quorate.scheduling.model.task import State
 
+CLUSTER_HEADER: Final = "Quorate-Cluster"
+"""The name of the cluster for which a request is meant. A peer of another cluster rejects the request."""
+
 PEER_ID_PATTERN = r"^[a-z0-9][a-z0-9-]{0,30}" + PATTERN_END
 PORT = "([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5])"
 ADDRESS = f"^((\\[[0-9a-fA-F:.]+\\]|[A-Za-z0-9._-]+):{PORT})?{PATTERN_END}"

@@ -79,6 +79,8 @@ class EndpointPool:
     def __init__(self, configured: tuple[str, ...]) -> None:
         self._configured = configured
         self._discovered: tuple[str, ...] = ()
+        self.cluster = ""
+        """The name of the cluster to which the discovered endpoints belong."""
         self.order = configured
         """All endpoints, in the order in which to try them."""
         self._preferred = ""

@@ -6,6 +6,7 @@ Invariants:
 - A client with a token contacts no new address without TLS, unless the caller opts in.
 - A new address is used only after the peer at that address has confirmed that it is the process named in the member
   list.
+- A request to a discovered address names the cluster, because another cluster may have taken over the address since.
 - The client ignores a member list that it received through a proxy, so it never bypasses the proxy.
 - In a sharded cluster, the peers of each shard are discovered separately, and each must confirm its shard.
 - Discovery runs in the background, at most once per `DEBOUNCE_S`, and never delays a request.
@@ -49,7 +50,6 @@ class EndpointDiscovery:
         self._backend = backend
         self.pool = pool
         self._send = send
-        self._cluster = ""
         self._members_version = ""
         self._refresh_requested = backend.signal()
         self._task: BackgroundTask | None = None
@@ -98,11 +98,11 @@ class EndpointDiscovery:
         """
         for endpoint in self.pool.order:
             view = await self._fetch_members(endpoint)
-            if view is None or not view.ready or self._cluster not in ("", view.cluster):
+            if view is None or not view.ready or self.pool.cluster not in ("", view.cluster):
                 continue
             if await self._is_proxy(endpoint, view):
                 continue
-            self._cluster = view.cluster
+            self.pool.cluster = view.cluster
             found = await self._verify_members(view, endpoint)
             self.pool.update_members(filter(None, found))
             return all(found)
@@ -140,7 +140,7 @@ class EndpointDiscovery:
             return ""
         view = await self._fetch_members(endpoint)
         identity = None if view is None else (view.cluster, view.peer, view.incarnation)
-        return endpoint if identity == (self._cluster, member.id, member.incarnation) else ""
+        return endpoint if identity == (self.pool.cluster, member.id, member.incarnation) else ""
 
     async def _fetch_members(self, endpoint: str) -> PeerListInfo | None:
         try:
@@ -175,7 +175,7 @@ class ShardDiscovery(EndpointDiscovery):
     def update(self, info: ShardMapInfo, *, is_proxied: bool) -> None:
         """Adopt a new map. If it came through a proxy, its addresses only identify configured endpoints."""
         configured = self._settings.endpoints
-        self._cluster, self._listed, self._foreign = info.cluster, {}, set()
+        self.pool.cluster, self._listed, self._foreign = info.cluster, {}, set()
         for entry in info.shards:
             for peer in entry.peers:
                 with contextlib.suppress(ValueError):
@@ -204,7 +204,7 @@ class ShardDiscovery(EndpointDiscovery):
     async def _probe(self, url: str) -> PeerListInfo | None:
         """Use a peer as soon as it has confirmed its identity, without waiting for the other peers."""
         view = await self._fetch_members(url)
-        if view is None or view.cluster != self._cluster:
+        if view is None or view.cluster != self.pool.cluster:
             return None
         if url not in self.pool.endpoints and view.peer != self._listed.get(url):
             return None

@@ -19,7 +19,7 @@ from typing import Protocol, TypeVar, Unpack, cast
 import msgspec
 
 from quorate.api import events as events_api
-from quorate.api.cluster import LIVEZ
+from quorate.api.cluster import CLUSTER_HEADER, LIVEZ
 from quorate.api.endpoint import Endpoint, PathParameter
 from quorate.api.shards import SHARD_HEADER
 from quorate.api.tasks import LINKS_HEADER, SHORT_STREAM_BYTES, SUBMIT
@@ -40,7 +40,7 @@ from quorate.client.transport.routing import ShardRouter
 from quorate.client.transport.transfers import watch_transfer
 from quorate.connections import UnreachableError
 from quorate.connections.tls_errors import explain_rejected_client
-from quorate.errors import ConnectError, IncompleteListWarning, InvalidResponseError, QuorateError, RequestRejectedError
+from quorate.errors import IncompleteListWarning, InvalidResponseError, QuorateError, RequestRejectedError
 
 
 class HasCursor(Protocol):
@@ -324,6 +324,8 @@ class HttpTransport:
         """Send a request once, to one peer. Raise `OSError` if no response arrives."""
         margin_s = min(RESPONSE_MARGIN_S, timeout_s * 0.3)
         headers = {**request.headers, "Quorate-Timeout": f"{max(0.01, timeout_s - margin_s):.3f}"}
+        if endpoint not in self._settings.endpoints:
+            headers[CLUSTER_HEADER] = self.router.cluster
         fits_channel = request.fits_channel and not is_streamed
         # A lock request has a timeout of its own, and a large request may keep a healthy peer busy.
         is_task_call = request.path.startswith(SUBMIT.path) if request.wait_s else request.path == SUBMIT.path

@@ -72,6 +72,11 @@ class ShardRouter:
         for discovery in [self._discovery, *self._shards.values()]:
             await discovery.close()
 
+    @property
+    def cluster(self) -> str:
+        """The name of the cluster whose peers the client discovers, or "" if it is not known yet."""
+        return self._info.cluster or self.pool.cluster
+
     def shard_of(self, namespace: str = "", identifier: str = "") -> str:
         """Return the shard of a task or session ID, or else of a namespace. Return "" if it is unknown."""
         if self._map is None:

@@ -90,6 +90,7 @@ class FakeNetwork:
         discovery.request_refresh()
         await eventually_async(self.has_refreshed, 10.0, "a discovery round")
         await discovery.close()
+        assert not pool.endpoints[2:] or pool.cluster == "shop"
         return pool.endpoints[2:]
 
 

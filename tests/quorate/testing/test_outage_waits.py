@@ -94,7 +94,7 @@ def test_candidate_outlasts_outage(cluster: Cluster, killed: str, outage_starts_
     candidate = cluster.connect()
     candidate.cluster()
     cluster._world.after(outage_starts_s, lambda: cluster.kill(*killed, for_s=OUTAGE_S))
-    cluster._world.after(OUTAGE_S + 10, lambda: leadership._acquisition.session.mark_ended())
+    cluster._world.after(OUTAGE_S + 10, leadership._acquisition.session.mark_ended)
     assert candidate.election("primary").campaign(wait=300).fence > leadership.fence
 
 

@@ -57,6 +57,7 @@ class FakeSession(KeepaliveSession):
 
 class FakeWaiter(Acquisition):
     poll_interval_s = float("inf")
+    remaining_s = 0.0
 
     def __init__(self, key: str) -> None:
         self.key = key
