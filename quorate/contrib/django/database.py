@@ -2,12 +2,14 @@
 
 Invariants:
 - An attempt never starts with a connection that the server has closed, even without `CONN_HEALTH_CHECKS`.
+- A transaction that an attempt leaves open is rolled back. On a thread that async attempts share, the last one does so.
 - A connection whose server has refused a write as read-only is not used for another attempt.
 - A worker's async handlers use at most `DATABASE_THREADS` connections per database, however many of them run.
 - A cached workflow has no connection.
 - In a test mode, the connections and their query logs belong to the test, and are left as they are.
 """
 
+import logging
 import sys
 import weakref
 from collections.abc import AsyncIterator, Callable, Iterator
@@ -19,11 +21,15 @@ from asgiref.sync import ThreadSensitiveContext, sync_to_async
 from django.db import DatabaseError, close_old_connections, connections, reset_queries
 from django.db.backends.signals import connection_created
 
+from quorate.connections.databases import is_read_only_error
 from quorate.context import Context
 from quorate.scheduling.model.hooks import attempt_middleware
 
 DATABASE_THREADS = 8
-READ_ONLY_SQLSTATE = "25006"
+OPEN_TRANSACTION_STATUSES = (2, 3)
+"""The values of libpq for a session that is idle in a transaction, or in one that has failed."""
+
+logger = logging.getLogger("quorate")
 
 
 @dataclass(slots=True)
@@ -56,10 +62,13 @@ def manage_connections(context: Context) -> Iterator[None]:
         yield
         return
     _prepare_connections(shared=False)
+    # A step must not replace the connection of a block that its workflow has opened.
+    is_in_block = any(connection.in_atomic_block for connection in connections.all(initialized_only=True))
     try:
         yield
     finally:
-        _release_connections()
+        if not is_in_block:
+            _release_connections()
 
 
 manage_connections.wraps_workflows = True
@@ -104,7 +113,7 @@ def _detect_read_only(execute: Callable[..., Any], statement: str, parameters: A
     try:
         return execute(statement, parameters, many, context)
     except DatabaseError as error:
-        if getattr(getattr(error.__cause__, "diag", None), "sqlstate", None) == READ_ONLY_SQLSTATE:
+        if is_read_only_error(error.__cause__):
             _read_only.add(context["connection"].connection)
         raise
 
@@ -119,8 +128,28 @@ def _close_read_only_connections() -> None:
             connection.close()
 
 
+def _has_open_transaction(connection: Any) -> bool:
+    """Ask the driver if possible, because Django does not notice a `BEGIN` statement."""
+    if connection.in_atomic_block or connection.connection is None:
+        return bool(connection.in_atomic_block)
+    if connection.vendor == "postgresql":
+        return connection.connection.info.transaction_status in OPEN_TRANSACTION_STATUSES
+    return bool(getattr(connection.connection, "in_transaction", not connection.autocommit))
+
+
+def _discard_open_transactions() -> None:
+    """Keep later attempts from committing what this one has left, and from writing in a transaction that never ends."""
+    for connection in filter(_has_open_transaction, connections.all(initialized_only=True)):
+        if connection.settings_dict["AUTOCOMMIT"]:  # Otherwise, even a read begins a transaction.
+            logger.warning("A handler left a transaction open on the database %r, so it is rolled back", connection.alias)
+        connection.close()
+        if connection.in_atomic_block:  # Django would not connect again until the block ends.
+            del connections[connection.alias]
+
+
 def _release_connections() -> None:
     _close_read_only_connections()
+    _discard_open_transactions()
     close_old_connections()
 
 

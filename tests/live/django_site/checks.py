@@ -410,6 +410,15 @@ def test_database_connection_that_has_refused_a_write_is_replaced(tasks):
     create_orders(tasks)
 
 
+@pytest.mark.parametrize("how", ["block", "statement", "manual"])
+def test_database_transaction_that_a_handler_leaves_open_is_rolled_back(tasks, postgres, how):
+    for task in (tasks.leave_transaction_open, tasks.leave_transaction_open_async):
+        value_of(task.enqueue(how))
+    eventually(lambda: count_connections(postgres, "state = 'idle in transaction'") == 0, 30, "no transaction is open")
+    create_orders(tasks)
+    assert not tasks.Order.objects.filter(name="left open").exists()
+
+
 def test_database_restart_between_the_steps_of_a_workflow_fails_none(tasks, postgres):
     counting, adding = (get_client().submit(workflow, "step") for workflow in (tasks.count_twice, tasks.add_twice))
     eventually(lambda: counting.state == adding.state == "blocked", 30, "both workflows wait")

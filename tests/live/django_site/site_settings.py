@@ -14,6 +14,7 @@ DATABASES = {
     }
     for alias in ("default", "other")
 }
+DATABASES["manual"] = DATABASES["default"] | {"AUTOCOMMIT": False}
 BACKEND = "quorate.contrib.django.QuorateBackend"
 ENDPOINTS = [os.environ["SITE_ENDPOINT"]]
 TASKS = {

@@ -108,6 +108,20 @@ async def write_to_demoted_server_async():
 
 
 @task
+def leave_transaction_open(how):
+    if how == "block":
+        transaction.atomic().__enter__()
+    elif how == "statement":
+        connection.cursor().execute("BEGIN")
+    Order.objects.using("manual" if how == "manual" else "default").create(name="left open")
+
+
+@task
+async def leave_transaction_open_async(how):
+    await leave_transaction_open.acall(how)
+
+
+@task
 async def read_together(number):
     """Keep a server-side cursor open until all of these tasks are running, and then read the rest of it."""
     rows = Order.objects.filter(name="row").aiterator(chunk_size=1)
