@@ -138,7 +138,8 @@ class ConfiguredTask(Generic[P, R_co]):
         Outside a handler, this uses the default client (see `quorate.configure`) and returns once the cluster has
         stored the task. Inside a handler, the task is created atomically with that handler's result. In the body of a
         workflow, it becomes a child. In a Django project, it is a transactional submission: a row in the caller's
-        transaction, which a relay delivers after the commit. That also applies in a handler's own `atomic` block.
+        transaction, which a relay delivers after the commit. That also applies in a handler's own `atomic` block
+        and in its `on_commit` callbacks.
 
         Args:
             *args: Positional arguments for the handler. A handle stands for the result of its task.
@@ -187,7 +188,7 @@ class ConfiguredTask(Generic[P, R_co]):
         return cast("AsyncHandle[Any]", context.submit(self, *args, **kwargs))
 
     def _write_row(self, context: "Context", args: Any, kwargs: Any) -> "Handle[Any] | None":
-        """Write a handler's task in the open transaction of this thread, or return None if there is none.
+        """Write a handler's task as a row if it belongs to a transaction of this thread. Otherwise, return None.
 
         A staged task would survive the rollback of that transaction, and be lost if the attempt failed later.
         """
@@ -195,7 +196,7 @@ class ConfiguredTask(Generic[P, R_co]):
             from quorate.client import default
             from quorate.client.transactional.handles import TransactionalHandle
 
-        if (implicit := default.find_implicit_transactions()) is None or not implicit.is_in_transaction():
+        if (implicit := default.find_implicit_transactions()) is None or not implicit.takes_handler_submission():
             return None
         request = context._inherit_fields(self.request(*args, **kwargs))
         return TransactionalHandle.submit(*implicit.locate(), request, implicit, context.hooks.submit_middleware)

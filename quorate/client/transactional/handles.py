@@ -47,8 +47,8 @@ class ImplicitTransactions(Protocol):
     def locate(self) -> tuple[Relay, Transaction]:
         """Return where the calling thread writes its submissions."""
 
-    def is_in_transaction(self) -> bool:
-        """Return whether the calling thread has an open transaction."""
+    def takes_handler_submission(self) -> bool:
+        """Return whether a task that the calling handler submits now belongs to a transaction, and is not staged."""
 
     def call_async(self, function: Callable[[], T], /) -> Awaitable[T]:
         """Call a function in the thread that has the transaction of the calling coroutine."""

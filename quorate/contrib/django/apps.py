@@ -7,7 +7,7 @@ from django.core.signals import request_started
 from django.db.backends.signals import connection_created
 
 from quorate.contrib.django.backend import APP_NAME, list_relays
-from quorate.contrib.django.transactions import DjangoDatabase
+from quorate.contrib.django.transactions import DjangoDatabase, watch_commit_callbacks
 
 
 class QuorateConfig(AppConfig):
@@ -18,6 +18,7 @@ class QuorateConfig(AppConfig):
         # No thread starts here, because a server may still fork, and most management commands need none.
         request_started.connect(_start_relays)
         connection_created.connect(_lock_sqlite_early)
+        watch_commit_callbacks()
 
 
 def _start_relays(**_: object) -> None:

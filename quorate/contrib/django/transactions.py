@@ -2,29 +2,36 @@
 
 Invariants:
 - A row is written in an open transaction of the caller if there is one, or the call raises an error.
+- A handler writes a row only in an `atomic` block or in an `on_commit` callback that it has registered.
 - The transaction that `TestCase` puts around a test does not count, so a test sees what production would do.
 """
 
 import functools
 import re
 from collections.abc import Callable, Hashable, Mapping, Sequence
+from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from asgiref.sync import AsyncToSync, sync_to_async
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
-from django.db import connections
+from django.db import DatabaseError, connections
+from django.db.backends.base.base import BaseDatabaseWrapper
 
 from quorate.client.runner import BlockingRunner
 from quorate.client.transactional.relay import IN_RELAY, Commit, Relay, Transaction
 from quorate.client.transactional.table import TABLE_NAME, Result
+from quorate.connections.databases import is_read_only_error
 from quorate.platforms import delay_forks
+from quorate.tasks import _find_context
 
 T = TypeVar("T")
 
 _relays: dict[tuple[str, str], Relay] = {}
 """By database and backend."""
+_callback_owner = ContextVar[object]("quorate.callback_owner", default=None)
+"""The context of the handler whose `on_commit` callback is running. A test mode may run other handlers inside it."""
 
 
 @dataclass(frozen=True)
@@ -46,8 +53,8 @@ class DjangoTransactions:
             )
         return self._find_relay(alias), _Transaction(connections[alias])
 
-    def is_in_transaction(self) -> bool:
-        return bool(list_open_transactions())
+    def takes_handler_submission(self) -> bool:
+        return _takes_handler_submission()
 
     async def call_async(self, function: Callable[[], T], /) -> T:
         if self.find_runner().is_simulated and not _has_outer_thread():
@@ -82,6 +89,14 @@ class DjangoDatabase:
 
     def execute(self, statement: str, parameters: Mapping[str, Any], /) -> Result:
         connection = connections[self.alias]
+        try:
+            return self._execute(connection, statement, parameters)
+        except DatabaseError as error:
+            if IN_RELAY.get() and is_read_only_error(error.__cause__) and connection.connection is not None:
+                connection.connection.close()  # After a failover, Django alone would return it to a pool.
+            raise
+
+    def _execute(self, connection: Any, statement: str, parameters: Mapping[str, Any]) -> Result:
         if connection.connection is not None or connection.in_atomic_block:
             return _execute(connection, statement, parameters)
         if IN_RELAY.get() and connection.vendor != "sqlite":
@@ -133,8 +148,43 @@ def list_open_transactions() -> list[str]:
 
 
 def may_be_in_transaction() -> bool:
-    """Return whether this thread is in a transaction, or the caller has come through `async_to_sync`."""
-    return settings.configured and (_has_outer_thread() or bool(list_open_transactions()))
+    """Return whether a handler's task must be a row, or may have to be because it comes through `async_to_sync`."""
+    return settings.configured and (_has_outer_thread() or _takes_handler_submission())
+
+
+def _takes_handler_submission() -> bool:
+    if (owner := _callback_owner.get()) is not None and owner is _find_context():
+        return True
+    # With autocommit off, even a read begins a transaction, which the handler has no reason to commit.
+    return any(each.in_atomic_block and _is_in_transaction(each) for each in connections.all(initialized_only=True))
+
+
+@functools.cache
+def watch_commit_callbacks() -> None:
+    """Make the `on_commit` callbacks of handlers recognizable. Django has no signal for them."""
+    register = BaseDatabaseWrapper.on_commit
+
+    @functools.wraps(register)
+    def on_commit(connection: Any, func: Any, robust: bool = False) -> None:
+        if callable(func) and not isinstance(func, Commit) and (context := _find_context()) is not None:
+            func = _mark_callback(func, context)
+        register(connection, func, robust)
+
+    BaseDatabaseWrapper.on_commit = on_commit  # type: ignore[method-assign,assignment]
+
+
+def _mark_callback(callback: Callable[[], object], context: object) -> Callable[[], None]:
+    """The data has committed when the callback runs, so its tasks must not depend on the attempt's success."""
+
+    @functools.wraps(callback)
+    def call() -> None:
+        token = _callback_owner.set(context)
+        try:
+            callback()
+        finally:
+            _callback_owner.reset(token)
+
+    return call
 
 
 def _has_outer_thread() -> bool:

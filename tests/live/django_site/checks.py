@@ -1,6 +1,7 @@
 """Tests that need Django to be set up in the test process. `tests/live/test_django.py` runs them."""
 
 import contextlib
+import contextvars
 import io
 import os
 import uuid
@@ -19,9 +20,11 @@ from django.test import override_settings
 from django.utils import timezone
 
 import quorate
+from quorate.client.transactional.relay import IN_RELAY
 from quorate.contrib.django import backlog, get_client
 from quorate.contrib.django.api import InvalidTask, TaskResultDoesNotExist, signals, task_backends
 from quorate.contrib.django.database import DATABASE_THREADS
+from quorate.contrib.django.transactions import DjangoDatabase
 from tests.live.postgres import PostgresServer
 from tests.live.processes import ROOT, LiveCluster
 from tests.polling import eventually
@@ -326,9 +329,13 @@ def test_submit_in_a_handler_commits_with_its_transaction_or_else_with_its_resul
         "async attempt=2",
         "async is_rolled_back=False",
         "attempt=2",
+        "callback is_rolled_back=False",
+        "context attempt=2",
+        "immediate callback",
         "is_rolled_back=False",
+        "key",
     ]
-    assert [task.labels for task in receipts] == [{"marked": "yes"}] * 4
+    assert [task.labels for task in receipts] == [{"marked": "yes"}] * 8
 
 
 def test_signal_follows_its_workflow_in_one_transaction(tasks):
@@ -417,6 +424,15 @@ def test_database_transaction_that_a_handler_leaves_open_is_rolled_back(tasks, p
     eventually(lambda: count_connections(postgres, "state = 'idle in transaction'") == 0, 30, "no transaction is open")
     create_orders(tasks)
     assert not tasks.Order.objects.filter(name="left open").exists()
+
+
+def test_database_connection_of_a_relay_cannot_return_to_a_pool_after_a_refused_write(tasks):
+    context, database = contextvars.Context(), DjangoDatabase("default")
+    context.run(IN_RELAY.set, True)
+    context.run(database.execute, "SET default_transaction_read_only = on", {})
+    with pytest.raises(django.db.InternalError, match="read-only"):
+        context.run(database.execute, "DELETE FROM quorate_submission", {})
+    assert connection.connection.closed
 
 
 def test_database_restart_between_the_steps_of_a_workflow_fails_none(tasks, postgres):

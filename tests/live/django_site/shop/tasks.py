@@ -207,8 +207,15 @@ def place_orders(name):
                 Order.objects.create(name=name)
                 receipt.submit(f"{name} {is_rolled_back=}")
                 async_to_sync(receipt.asubmit)(f"{name} async {is_rolled_back=}")
+                transaction.on_commit(functools.partial(receipt.submit, f"{name} callback {is_rolled_back=}"))
                 transaction.set_rollback(is_rolled_back)
-    attempt = quorate.current().attempt
+        transaction.on_commit(lambda: async_to_sync(receipt.asubmit)(f"{name} immediate callback"))
+    context = quorate.current()
+    attempt = context.attempt
+    with transaction.atomic():
+        receipt.options(key=name).submit(f"{name} key")
+        context.submit(receipt, f"{name} context {attempt=}")
+    Order.objects.using("manual").exists()  # This begins a transaction that never commits.
     receipt.submit(f"{name} {attempt=}")
     async_to_sync(receipt.asubmit)(f"{name} async {attempt=}")
     if attempt == 1:
