@@ -232,16 +232,48 @@ for tenant in "aba":
     with engine.begin() as caller:
         caller.exec_driver_sql(f"SET LOCAL search_path = {{tenant}}, public")
         attempt(lambda: submissions.submit(caller, echo, 1))
+
+connection.cursor().execute("ALTER TABLE public.quorate_submission RENAME TO earlier")
+with transaction.atomic():
+    connection.cursor().execute("SET LOCAL search_path = b")
+    attempt(lambda: echo.submit(1))
+with engine.begin() as caller:
+    caller.exec_driver_sql("SET LOCAL search_path = b")
+    attempt(lambda: submissions.submit(caller, echo, 1))
 os._exit(0)
 """
 
 
-def test_submission_is_refused_if_the_search_path_selects_a_copy_of_the_table(tmp_path: Path) -> None:
+def test_submission_is_refused_if_the_search_path_selects_a_table_that_no_relay_reads(tmp_path: Path) -> None:
     with PostgresServer() as server:
         ran = run_program(LiveCluster(tmp_path, "a"), TENANTS.format(port=server.port))
-        assert ran.stdout.split() == ["written"] * 2 + ["refused"] * 2 + ["written"] * 2
-        assert server.query("SELECT count(*) FROM public.quorate_submission") == [4]
+        assert ran.stdout.split() == ["written"] * 2 + ["refused"] * 2 + ["written"] * 2 + ["refused"] * 2
+        assert server.query("SELECT count(*) FROM public.earlier") == [4]
         assert server.query("SELECT count(*) FROM b.quorate_submission") == [0]
+
+
+FAILOVER = """
+import sqlalchemy
+from quorate.node.workers.libraries.sqlalchemy_sessions import SessionScope
+engine = sqlalchemy.create_engine("postgresql+psycopg://postgres@127.0.0.1:{port}/postgres", pool_pre_ping=True)
+with engine.connect() as first, engine.connect() as second:
+    for demoted in (first, second):
+        demoted.exec_driver_sql("SET default_transaction_read_only = on")
+        demoted.commit()
+for is_in_test_mode in (True, False, False):
+    try:
+        with SessionScope(is_in_test_mode=is_in_test_mode), engine.begin() as connection:
+            connection.exec_driver_sql("CREATE TABLE written ()")
+        print("written")
+    except sqlalchemy.exc.InternalError:
+        print("refused")
+"""
+
+
+def test_engine_replaces_its_connections_when_an_attempt_finds_the_server_read_only(tmp_path: Path) -> None:
+    with PostgresServer() as server:
+        ran = run_program(LiveCluster(tmp_path, "a"), FAILOVER.format(port=server.port))
+    assert ran.stdout.split() == ["refused", "refused", "written"]
 
 
 def test_backlog_reports_the_rows_of_a_renamed_backend(tmp_path: Path) -> None:

@@ -4,6 +4,7 @@ Invariants:
 - A `scoped_session` or `async_scoped_session` gives each attempt new sessions, which are closed when it ends.
 - A transaction that an attempt has begun on any other session is rolled back if the attempt leaves it open.
 - An attempt fails rather than join the transaction of another, or commit after another has rolled it back.
+- An engine replaces its connections when a server has refused an attempt's write as read-only.
 - The session of a thread or asyncio task that outlives its attempt is left alone.
 - Code that runs outside of attempts is not affected.
 - In a test mode, an attempt instead joins the open transaction of the caller's session, and never ends it.
@@ -16,10 +17,12 @@ import weakref
 from contextvars import ContextVar, Token
 from typing import Any
 
-from sqlalchemy import Connection, event
+from sqlalchemy import Connection, Engine, event
+from sqlalchemy.engine import ExceptionContext
 from sqlalchemy.orm import Session, SessionTransaction, scoped_session
 from sqlalchemy.util import ScopedRegistry, ThreadLocalRegistry, greenlet_spawn
 
+from quorate.connections.databases import is_read_only_error
 from quorate.platforms import LAZY_IMPORT_LOCK
 
 SHARED_SESSION = (
@@ -185,6 +188,12 @@ def _check_statement(state: Any) -> None:
     _check_owner(state.session)
 
 
+def _replace_read_only_connections(error: ExceptionContext) -> None:
+    """After a failover, the connections to the demoted server pass `pool_pre_ping`, and would stay in the pool."""
+    if is_read_only_error(error.original_exception) and (scope := _find_scope()) and not scope.is_in_test_mode:
+        error.is_disconnect = True
+
+
 def _watch_sessions() -> None:
     """Add the listeners once. A test mode must not, because it runs attempts while SQLAlchemy iterates over them."""
     if _is_watching.is_set():
@@ -196,4 +205,5 @@ def _watch_sessions() -> None:
             event.listen(Session, "before_attach", _check_owner)
             event.listen(Session, "before_commit", _check_owner)
             event.listen(Session, "do_orm_execute", _check_statement)
+            event.listen(Engine, "handle_error", _replace_read_only_connections)
             _is_watching.set()

@@ -4,7 +4,7 @@ Invariants:
 - Each statement of a relay commits by itself, so no lock outlasts it.
 - No statement assumes that rows become visible in the order of `ordinal`, because transactions commit in any order.
 - Rows that keep failing never hold back a new row, except in their own stream.
-- On PostgreSQL, a row is never left in a table of the same name that the relay does not read.
+- On PostgreSQL, a row is never left in a table that the relay does not read.
 - A relay writes only after a read has found work, so an idle one never takes SQLite's write lock.
 """
 
@@ -150,10 +150,14 @@ class SubmissionTable:
         self._checked_oid = oid
 
     def _is_other_table(self, oid: int, execute: Execute) -> bool:
-        """Return whether several schemas have the table, and the relay does not read the caller's."""
-        # A second connection may have to wait for a pool, so it is opened only if the name is ambiguous.
-        namesakes = "SELECT COUNT(*) FROM pg_class WHERE relname = :name"
-        if execute(namesakes, {"name": TABLE_NAME}).rows[0][0] == 1:
+        """Return whether the relay reads another table than the caller's, or finds none."""
+        # A second connection may have to wait for a pool, so it is not opened if a new session must find this table.
+        is_found_by_default = (
+            "SELECT setting = reset_val OR nspname = ANY(string_to_array(replace(reset_val, ' ', ''), ',')) "
+            "FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace, pg_settings "
+            "WHERE relname = :name AND name = 'search_path'"
+        )
+        if [found for (found,) in execute(is_found_by_default, {"name": TABLE_NAME}).rows] == [True]:
             return False
         with ThreadPoolExecutor(1) as thread:  # Django would run the statement on the caller's connection.
             seen = thread.submit(self._run, f"SELECT {_TABLE_OID}", table=self._name).result()
