@@ -1,4 +1,4 @@
-"""Outgoing HTTP requests: `blocking` uses urllib3 and `aio` uses aiohttp. Both send a request at most once."""
+"""Outgoing connections. For HTTP, `blocking` uses urllib3 and `aio` uses aiohttp. Both send a request at most once."""
 
 CONNECT_S = 2.0
 """Timeout for one connection attempt, including the TLS handshake."""

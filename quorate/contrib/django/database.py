@@ -141,7 +141,9 @@ def _discard_open_transactions() -> None:
     """Keep later attempts from committing what this one has left, and from writing in a transaction that never ends."""
     for connection in filter(_has_open_transaction, connections.all(initialized_only=True)):
         if connection.settings_dict["AUTOCOMMIT"]:  # Otherwise, even a read begins a transaction.
-            logger.warning("A handler left a transaction open on the database %r, so it is rolled back", connection.alias)
+            logger.warning(
+                "A handler left a transaction open on the database %r, so it is rolled back", connection.alias
+            )
         connection.close()
         if connection.in_atomic_block:  # Django would not connect again until the block ends.
             del connections[connection.alias]

@@ -2,7 +2,7 @@
 
 Invariants:
 - A row is written in an open transaction of the caller if there is one, or the call raises an error.
-- A handler writes a row only in an `atomic` block or in an `on_commit` callback that it has registered.
+- A handler writes a row only in a transaction that it has opened, or in an `on_commit` callback of its own.
 - The transaction that `TestCase` puts around a test does not count, so a test sees what production would do.
 """
 
@@ -155,8 +155,9 @@ def may_be_in_transaction() -> bool:
 def _takes_handler_submission() -> bool:
     if (owner := _callback_owner.get()) is not None and owner is _find_context():
         return True
-    # With autocommit off, even a read begins a transaction, which the handler has no reason to commit.
-    return any(each.in_atomic_block and _is_in_transaction(each) for each in connections.all(initialized_only=True))
+    # With the setting `AUTOCOMMIT` off, even a read begins a transaction, which the handler has no reason to commit.
+    opened = (connections[alias] for alias in list_open_transactions())
+    return any(each.in_atomic_block or each.settings_dict["AUTOCOMMIT"] for each in opened)
 
 
 @functools.cache
@@ -170,7 +171,7 @@ def watch_commit_callbacks() -> None:
             func = _mark_callback(func, context)
         register(connection, func, robust)
 
-    BaseDatabaseWrapper.on_commit = on_commit  # type: ignore[method-assign,assignment]
+    BaseDatabaseWrapper.on_commit = on_commit
 
 
 def _mark_callback(callback: Callable[[], object], context: object) -> Callable[[], None]:
