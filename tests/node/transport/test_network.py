@@ -137,7 +137,9 @@ async def test_connection_is_replaced_only_once_its_proxy_discards_frames(ports:
         b = TransportHarness("b", ports)
         async with running(b, a):
             await wait_until(lambda: has_arrived(b"first"))
-            await asyncio.sleep(a.settings.receipt_timeout_s + 0.2)
+            connection = a.transport._links["b"].connection
+            assert connection is not None
+            await wait_until(lambda: connection._receipt_deadline is None, 15)
             assert a.events == ["+b"]
             broken.extend(dials)
             await wait_until(lambda: has_arrived(b"second"), 15)
