@@ -1,7 +1,9 @@
 """Listen on a port or a Unix socket, and hand the accepted sockets over to the event loop.
 
-Invariant: once a transport owns the socket, only that transport closes it. Closing the socket directly would free its
-descriptor while the event loop still tracks it, and the next connection to get the same number would never work.
+Invariants:
+- Once a transport owns the socket, only that transport closes it. Closing the socket directly would free its descriptor
+  while the event loop still tracks it, and the next connection to get the same number would never work.
+- A process that the application forks retains neither the listening sockets nor the accepted ones.
 """
 
 import asyncio
@@ -9,11 +11,13 @@ import errno
 import os
 import socket
 import ssl
+import weakref
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from quorate.connections import unix
+from quorate.platforms import register_at_fork
 
 UNIX_CLIENT = "unix"
 """The remote address of every connection to a Unix socket."""
@@ -21,6 +25,19 @@ SOCKET_MODE = 0o660
 BACKLOG = 1024
 PAUSE_S = 0.2
 """Seconds to stop accepting after the system runs out of file descriptors or memory."""
+
+_open_sockets = weakref.WeakSet[socket.socket]()
+
+
+def _close_in_child() -> None:
+    """Close inherited sockets, which would keep the next peer from its ports and leave clients without a response."""
+    for inherited in list(_open_sockets):
+        if (descriptor := inherited.detach()) >= 0:  # `close` would do nothing while uvloop refers to the socket.
+            with suppress(OSError):
+                os.close(descriptor)
+
+
+register_at_fork(after_in_child=_close_in_child)
 
 
 class Acceptor:
@@ -57,9 +74,7 @@ class Acceptor:
                 failures.append(error)
                 continue
             port = listening.getsockname()[1]
-            listening.setblocking(False)
-            self._sockets.append(listening)
-            self._resume(listening)
+            self._add(listening)
         in_use = [failure for failure in failures if failure.errno == errno.EADDRINUSE]
         if in_use or not self._sockets:
             self.close()
@@ -89,6 +104,10 @@ class Acceptor:
                 reason = error.strerror or error
                 raise OSError(error.errno, f"cannot listen on {path}: {reason}; choose another `socket`") from error
             on_failure.pop_all()
+        self._add(listening)
+
+    def _add(self, listening: socket.socket) -> None:
+        _open_sockets.add(listening)
         listening.setblocking(False)
         self._sockets.append(listening)
         self._resume(listening)
@@ -117,6 +136,7 @@ class Acceptor:
                     self._loop.remove_reader(listening)
                     self._loop.call_later(PAUSE_S, self._resume, listening)
                 return
+            _open_sockets.add(connected)
             connected.setblocking(False)
             self._on_accept(connected, str(address[0]) if isinstance(address, tuple) else UNIX_CLIENT)
 

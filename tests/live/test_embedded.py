@@ -4,6 +4,7 @@ import ast
 import asyncio
 import errno
 import gc
+import multiprocessing
 import os
 import queue
 import signal
@@ -310,3 +311,29 @@ async def test_handler_in_a_thread_learns_that_its_peer_has_failed(
     is_lost = context.lost.is_set()
     may_finish.set()
     assert is_lost
+
+
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+async def test_forked_child_keeps_neither_the_ports_nor_the_connections_of_the_peer(tmp_path: Path) -> None:
+    cluster = LiveCluster(tmp_path, "a")
+    forking = multiprocessing.get_context("fork")
+    is_running = forking.Event()
+
+    def idle() -> None:
+        is_running.set()
+        signal.pause()
+
+    child = forking.Process(target=idle)
+    async with AsyncExitStack() as stack:
+        async with quorate.Peer(cluster.file, "a"):
+            reader, writer = await asyncio.open_connection("127.0.0.1", cluster.http_port["a"])
+            stack.callback(writer.close)
+            writer.write(b"GET /healthz HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n")
+            await reader.readline()
+            child.start()
+            stack.callback(child.join)
+            stack.callback(child.kill)
+            assert await asyncio.to_thread(is_running.wait, 30)
+        async with quorate.Peer(cluster.file, "a") as successor:
+            assert successor.is_host
+        await asyncio.wait_for(reader.read(), 30)  # The connection has ended.
