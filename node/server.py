@@ -73,6 +73,7 @@ from quorate.node.system import plugins
 from quorate.node.system.clock import BootClock, SecureEntropy
 from quorate.node.system.host import detect_resources, measure_usage
 from quorate.node.system.housekeeping import LAG_WINDOW_S, Housekeeper
+from quorate.node.system.import_path import pin_import_entry
 from quorate.node.system.logs import DEFAULT_LOGGING, LogSettings
 from quorate.node.system.zones import load_zone
 from quorate.node.task_logs.store import TaskLogStore, TelemetryExchange, is_obsolete
@@ -652,7 +653,7 @@ def _create_pool(
     in_process: bool,
 ) -> WorkerPool:
     """Create a pool for the cluster file's modules and the handlers and hooks that an application passed."""
-    directory = str(Path(config.source.file).absolute().parent)
+    directory = pin_import_entry(str(Path(config.source.file).absolute().parent))
     if config.modules and directory not in sys.path:
         sys.path.insert(0, directory)  # Modules next to the cluster file take precedence.
     sources = HandlerSources(config.modules, (), config.http_allow, config.builtin_shell)

@@ -26,6 +26,7 @@ import structlog
 
 from quorate.node.handlers.registry import HandlerModuleError
 from quorate.node.system.host import host_idle_s, is_process_stopped, process_memory_bytes
+from quorate.node.system.import_path import pin_import_entry
 from quorate.node.workers.culprits import read_stack
 from quorate.node.workers.ipc import (
     NAMESPACE_WORKERS,
@@ -309,7 +310,7 @@ class WorkerSupervisor:
         if self._pool.load_local is not None and not isolated:
             worker = LocalWorker(self._pool.load_local, self._settings, self)
         else:
-            import_path = [str(entry) for entry in sys.path]
+            import_path = [pin_import_entry(str(entry)) for entry in sys.path]
             try:
                 worker = ProcessWorker(InitWorker(import_path, self._pool.sources, self._settings, isolated), self)
             except OSError as error:

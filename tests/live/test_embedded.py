@@ -337,3 +337,34 @@ async def test_forked_child_keeps_neither_the_ports_nor_the_connections_of_the_p
         async with quorate.Peer(cluster.file, "a") as successor:
             assert successor.is_host
         await asyncio.wait_for(reader.read(), 30)  # The connection has ended.
+
+
+RELEASE_MODULE = """
+import quorate
+
+@quorate.task("release.numbers")
+def numbers() -> list[int]:
+    import release_helper, release_library
+
+    return [{number}, release_helper.NUMBER, release_library.NUMBER]
+"""
+
+
+async def test_workers_stay_on_their_release_when_its_link_is_switched(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for number in (1, 2):
+        release = tmp_path / f"release-{number}"
+        (release / "lib").mkdir(parents=True)
+        (release / "release_tasks.py").write_text(RELEASE_MODULE.format(number=number))
+        for module in ("release_helper.py", "lib/release_library.py"):
+            (release / module).write_text(f"NUMBER = {number}\n")
+        settings = f"cluster: web\npeers: [{{id: a, data: {tmp_path / 'data'}}}]\nmodules: [release_tasks]\n"
+        (release / "cluster.yaml").write_text(settings)
+    (current := tmp_path / "current").symlink_to("release-1")
+    monkeypatch.setattr(sys, "path", [*sys.path, str(current / "lib")])
+    async with quorate.Peer(current / "cluster.yaml", "a", processes=True), quorate.AsyncClient() as client:
+        current.unlink()
+        current.symlink_to("release-2")
+        assert await (await client.submit("release.numbers")).result(60) == [1, 1, 1]
+        assert str(current) not in sys.path  # The application's own imports must not follow the link either.
