@@ -82,6 +82,8 @@ from quorate.node.transport.network import Transport
 from quorate.node.usage_metrics import UsageMetrics, WorkflowCacheMetrics
 from quorate.node.workers.ipc import LogFailure, WorkerSettings
 from quorate.node.workers.pool import OnDone, WorkerPool
+from quorate.node.workers.surviving_handlers import SurvivingHandlers
+from quorate.node.workers.worker import LocalWorker
 from quorate.scheduling.model import ulid
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.handler import Handler, HandlerDefinition
@@ -285,6 +287,8 @@ class Node:
         self.pool.log_size_listener = task_logs.record_size
         self.peer.outbox.on_delivery = self.pool.report_outbox_delivery
         self.pool.request_listener = self._on_handler_request
+        self._surviving_handlers = SurvivingHandlers(self.me.data)
+        self.pool.is_still_running = self._surviving_handlers.is_running
         self.pool.manifest_listener = self._advertise_handlers
         self.pool.find_next_schedule_s = self._find_next_schedule_s
         self._advertise_handlers()
@@ -598,6 +602,7 @@ class Node:
         self._housekeeper.stop()
         shutdown_s = self.config.timeouts.shutdown_s
         ends_at = self._loop.time() + shutdown_s
+        local_workers = [worker for worker in self.pool.supervisor.workers if isinstance(worker, LocalWorker)]
         if self._failure.done():
             self.pool.notify_lease_lost()  # Handlers in threads of this process outlive the peer.
             await self.pool.close(0.0)
@@ -607,6 +612,8 @@ class Node:
             await self.pool.drain(shutdown_s)
             hooks_s = max(STOP_HOOKS_S, ends_at - self._loop.time())
             await asyncio.gather(self.pool.close(hooks_s), self._close_session(min(CLOSE_SESSION_S, shutdown_s)))
+        for worker in local_workers:
+            self._surviving_handlers.lock_until_stopped(worker.list_tasks_in_threads)
         await self._services.aclose()
         if not self.peer.raft.is_disk_hung:  # Closing would wait for the writes. The directory stays locked until exit.
             await self._save_progress()

@@ -49,7 +49,41 @@ class DirectoryInUseError(QuorateError):
     """Another process has locked the data directory."""
 
 
-class DirectoryLock:
+class _Lock:
+    """The descriptors of a lock, which forked children do not retain."""
+
+    def __init__(self) -> None:
+        self._descriptors: list[int] = []
+
+    def _hold(self, descriptor: int) -> int:
+        self._descriptors.append(descriptor)
+        _held.add(descriptor)
+        return descriptor
+
+    def release(self) -> None:
+        """Release the lock. The lock file is kept because deleting it would race with other starting processes."""
+        while self._descriptors:
+            if (descriptor := self._descriptors.pop()) in _held:
+                _held.discard(descriptor)
+                os.close(descriptor)
+
+
+class FileLock(_Lock):
+    """An exclusive lock on an empty file, held from construction until `release()`."""
+
+    def __init__(self, path: Path) -> None:
+        """Create and lock the file. Raises BlockingIOError if the lock is held, or another OSError."""
+        import fcntl
+
+        super().__init__()
+        try:
+            fcntl.flock(self._hold(open_private(path, os.O_RDWR)), fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except OSError:
+            self.release()
+            raise
+
+
+class DirectoryLock(_Lock):
     """An exclusive lock on a directory, held from construction until `release()`.
 
     It locks the directory itself, so that deleting the lock file admits no second process. It also locks that file,
@@ -60,7 +94,7 @@ class DirectoryLock:
         """Acquire the lock. Raises DirectoryInUseError if it is held, or OSError if the directory is not writable."""
         import fcntl
 
-        self._descriptors: list[int] = []
+        super().__init__()
         with contextlib.ExitStack() as on_failure:
             on_failure.callback(self.release)
             self._descriptor = self._hold(open_private(directory / LOCK_NAME, os.O_RDWR))
@@ -75,23 +109,11 @@ class DirectoryLock:
                 raise DirectoryInUseError(f"data directory {directory} is in use by {owner}; {fix}") from None
             on_failure.pop_all()
 
-    def _hold(self, descriptor: int) -> int:
-        self._descriptors.append(descriptor)
-        _held.add(descriptor)
-        return descriptor
-
     def record_holder(self) -> None:
         """Write this process's ID to the lock file, for the error that another process reports."""
         with contextlib.suppress(OSError):  # A full disk is reported by the writes that matter.
             os.ftruncate(self._descriptor, 0)
             os.pwrite(self._descriptor, f"{os.getpid()}\n".encode(), 0)
-
-    def release(self) -> None:
-        """Release the lock. The lock file is kept because deleting it would race with other starting processes."""
-        while self._descriptors:
-            if (descriptor := self._descriptors.pop()) in _held:
-                _held.discard(descriptor)
-                os.close(descriptor)
 
 
 def _lock_if_supported(directory_descriptor: int) -> None:

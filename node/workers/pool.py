@@ -180,6 +180,8 @@ class WorkerPool:
         """Called when the pool stops being idle."""
         self.find_next_schedule_s: Callable[[], float] = lambda: math.inf
         """Returns the seconds until a schedule of the cluster is next due."""
+        self.is_still_running: Callable[[TaskId], bool] = lambda _task: False
+        """Returns whether a task's handler has outlived an earlier peer, so that its next attempt must wait."""
         self.clock = RunningClock()
         """Measures the time that handlers and workers have to stop."""
         self.supervisor = WorkerSupervisor(self)
@@ -369,7 +371,7 @@ class WorkerPool:
             worker.flush()
 
     def _assign_queue(self, free_threads: int) -> None:
-        queue, self._queue = sorted(self._queue, key=self._rank), []
+        queue = self._take_queue()
         free_async = self.settings.max_async - self._async_jobs + sum([not job.needs_thread for job in queue])
         may_prefetch, waiting_for_isolated = True, 0
         serving = self.supervisor.serving(isolated=False)
@@ -412,6 +414,15 @@ class WorkerPool:
         suspects.request_workers(waiting_suspects)
         if waiting_namespaces:
             self.supervisor.request_shared(len(waiting_namespaces))
+
+    def _take_queue(self) -> list[WorkerJob]:
+        """Remove and return the queued attempts in order, except those that wait for an earlier handler to return."""
+        queue, self._queue = sorted(self._queue, key=self._rank), []
+        taken: list[WorkerJob] = []
+        for job in queue:
+            must_wait = self.is_still_running(job.attempt.task) and not job.stop_reason
+            (self._queue if must_wait else taken).append(job)
+        return taken
 
     def _rank(self, job: WorkerJob) -> tuple[int, bool]:
         """Order the queue. Bystanders go first, because each culprit ahead of them would use up a worker."""

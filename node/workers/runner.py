@@ -429,6 +429,11 @@ class AttemptRunner:
         # A greenlet, or a thread that outlived its attempt, may work for any running task. Each identifies the cluster.
         return next((active.context.task for active in list(self._active.values())), "")
 
+    def list_tasks_in_threads(self) -> set[TaskId]:
+        """Return the tasks for which a thread runs a synchronous handler, a step or a call of `asyncio.to_thread`."""
+        slots = {activity.slot for activity in self.state.activities() if not activity.kind.must_yield}
+        return {active.context.task for slot in slots if (active := self._active.get(slot))}
+
     # --- Messages from the peer ---
 
     def receive(self, message: ToWorker) -> None:

@@ -487,6 +487,10 @@ class LocalWorker(Worker):
     def sample(self, now: float, elapsed_s: float) -> None:
         """Do nothing, because the peer can neither replace this worker nor add another."""
 
+    def list_tasks_in_threads(self) -> set[TaskId]:
+        """Return the tasks whose code a thread is running. Any thread may ask, even after the worker has stopped."""
+        return set() if self._runner is None else self._runner.list_tasks_in_threads()
+
     def _serve(self, load: RegistryLoader, settings: WorkerSettings) -> None:
         try:
             importlib.invalidate_caches()  # A module that an earlier worker did not find may exist by now.

@@ -18,15 +18,17 @@ from pathlib import Path
 
 import pytest
 import structlog
+from msgspec.structs import replace
 
 import quorate
 from quorate.consensus.execution.proctor import Proctor
 from quorate.node import embedded, server
-from quorate.node.config import ConfigError
+from quorate.node.config import ConfigError, load
 from quorate.node.disk.directory import DirectoryLock
 from quorate.node.disk.writer import DirectoryWriter
 from quorate.node.http.service import HttpService
 from quorate.node.http.tasks import validation
+from quorate.node.workers import pool
 from tests.live.processes import ROOT, LiveCluster
 from tests.polling import eventually, eventually_async
 
@@ -368,3 +370,43 @@ async def test_workers_stay_on_their_release_when_its_link_is_switched(
         current.symlink_to("release-2")
         assert await (await client.submit("release.numbers")).result(60) == [1, 1, 1]
         assert str(current) not in sys.path  # The application's own imports must not follow the link either.
+
+
+@pytest.mark.parametrize("cause", ["failure", "stop"])
+async def test_task_waits_for_its_handler_that_has_outlived_the_peer(
+    lone_file: Path, monkeypatch: pytest.MonkeyPatch, cause: str
+) -> None:
+    monkeypatch.setattr(pool, "CANCEL_GRACE_S", 0.1)
+    config = load(lone_file)
+    config = replace(config, timeouts=replace(config.timeouts, shutdown_s=1))
+    events: list[str] = []
+    has_started, may_finish = threading.Event(), threading.Event()
+
+    @quorate.task("embedded.stubborn")
+    def stubborn() -> None:
+        events.append("start")
+        has_started.set()
+        may_finish.wait(60)
+        events.append("end")
+
+    first, second = (quorate.Peer(config, "a", [stubborn], shared=True) for _ in range(2))
+    async with first, second, quorate.AsyncClient([first.url], connect_timeout=30) as client:
+        handle = await client.submit("embedded.stubborn")
+        assert await asyncio.to_thread(has_started.wait, 30)
+        first_attempt = (await handle.info()).fence
+        if cause == "stop":
+            await first.stop()
+        else:
+            assert first._node is not None
+            first._node._on_disk_error(OSError(errno.EIO, "the disk has failed"))
+
+        async def is_claimed_again() -> bool:
+            info = await handle.info()
+            return info.state == "running" and info.fence != first_attempt
+
+        await eventually_async(is_claimed_again, 30)
+        assert await (await client.submit("builtin.echo", x=1)).result(60) == {"x": 1}
+        may_finish.set()
+        await handle.result(60)
+    assert events == ["start", "end", "start", "end"]
+    assert not list(lone_file.parent.glob("data/lock-*"))
