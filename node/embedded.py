@@ -5,10 +5,12 @@ Invariants:
   handlers, event loop policy and garbage collector unchanged.
 - After a fatal error, it releases everything and starts again from its data directory. No process manager would restart
   it, because the application keeps running.
+- A peer that has no other members never restarts or takes over by itself once its data has disappeared.
 """
 
 import asyncio
 import contextvars
+import errno
 import threading
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future
@@ -23,7 +25,7 @@ from quorate.connections.callers import EMBEDDED_PEERS, EmbeddedPeer
 from quorate.node.config import ClusterConfig, load, validate
 from quorate.node.disk.directory import DirectoryInUseError, DirectoryLock
 from quorate.node.handlers.registry import Definition
-from quorate.node.server import Node
+from quorate.node.server import Node, contains_data
 from quorate.node.settings import local_endpoints
 from quorate.node.system.logs import configure_embedded_logging, embedded_log_queue
 from quorate.node.system.private_files import create_private_directory
@@ -101,6 +103,7 @@ class Peer:
             bootstrap=bootstrap,
         )
         self._shared = shared
+        self._has_seen_data = False
         self._host_lock = ExitStack()
         self._supervisor: asyncio.Task[None] | None = None
         self._stopping: asyncio.Task[None] | None = None
@@ -136,6 +139,7 @@ class Peer:
             PluginError: An installed plugin is invalid.
         """
         configure_embedded_logging()
+        self._has_seen_data = False
         await self._try_to_host()
         self._next_failure = asyncio.get_running_loop().create_future()
         self._supervisor = asyncio.create_task(self._supervise())
@@ -145,6 +149,7 @@ class Peer:
 
     async def _try_to_host(self) -> None:
         """Start the peer unless another process hosts it."""
+        self._check_data()
         with ExitStack() as host_lock:
             if self._shared:
                 directory = self.config.peer(self.id).data / HOST_LOCK_DIRECTORY
@@ -156,6 +161,16 @@ class Peer:
             node = self._create_node()
             await node.start()
             self._node, self._host_lock = node, host_lock.pop_all()
+            self._has_seen_data = True
+
+    def _check_data(self) -> None:
+        """Raise FileNotFoundError if the only copy of the data is gone, for example because a volume is unmounted."""
+        data = self.config.peer(self.id).data
+        if contains_data(data):
+            self._has_seen_data = True
+        elif self._has_seen_data and len(self.config.group_of(self.id)) == 1:
+            reason = "the peer's data has disappeared; put it back, or restart the application to begin without it"
+            raise FileNotFoundError(errno.ENOENT, reason, str(data))
 
     async def _supervise(self) -> None:
         """Start the peer whenever no process hosts it, and stop it when it fails."""

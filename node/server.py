@@ -188,7 +188,7 @@ class Node:
         self._tls = _load_tls(self.config, self.me.id)
         try:
             rollback_copy.check_finished(self.me.data)
-            has_data = _has_data(self.me.data)
+            has_data = contains_data(self.me.data)
             contents = self._open_disk() if has_data else None  # An incompatible build must not run any hook.
             await self._installation.verify(has_data=has_data)
             if has_data:
@@ -646,7 +646,7 @@ def _load_tls(config: ClusterConfig, peer_id: str) -> "ReloadableTls | None":
     return ReloadableTls(config, peer_id)
 
 
-def _has_data(directory: Path) -> bool:
+def contains_data(directory: Path) -> bool:
     """Return whether a quorum may depend on this peer. With a storage plugin, the directory has only the history."""
     return any(os.path.exists(directory / name) for name in (IDENTITY_FILE, HISTORY_FILE))
 

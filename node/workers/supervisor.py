@@ -169,7 +169,10 @@ class WorkerSupervisor:
                 worker.stop(self._clock.now() + timeout_s)
         await wait_until(self._changed, lambda: not self.workers, timeout_s)
         for worker in self.workers:
-            self.kill(worker, "its stop hooks or other threads did not finish in time")
+            if timeout_s:
+                self.kill(worker, "its stop hooks or other threads did not finish in time")
+            else:
+                worker.kill("the peer is stopping")  # The worker had no time, so it is not at fault.
         await wait_until(self._changed, lambda: not self.workers, EXIT_WAIT_S)
 
     def set_lease(self, valid_until: float) -> None:

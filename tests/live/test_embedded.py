@@ -410,3 +410,26 @@ async def test_task_waits_for_its_handler_that_has_outlived_the_peer(
         await handle.result(60)
     assert events == ["start", "end", "start", "end"]
     assert not list(lone_file.parent.glob("data/lock-*"))
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+async def test_peer_waits_for_its_data_instead_of_restarting_empty(lone_file: Path, is_shared: bool) -> None:
+    data, away = lone_file.parent / "data", lone_file.parent / "away"
+
+    async def has_given_up_twice() -> bool:
+        events = [entry["event"] for entry in logs]
+        return "stopped" in events and events[events.index("stopped") :].count("restart_failed") >= 2
+
+    async with AsyncExitStack() as stack:
+        peer = await stack.enter_async_context(quorate.Peer(lone_file, "a", shared=is_shared))
+        if is_shared:
+            await stack.enter_async_context(quorate.Peer(lone_file, "a", shared=True))
+        client = await stack.enter_async_context(quorate.AsyncClient([peer.url], connect_timeout=30))
+        handle = await client.submit("builtin.echo", x=1)
+        with structlog.testing.capture_logs() as logs:
+            data.rename(away)
+            await eventually_async(has_given_up_twice, 30)
+        assert not data.exists()
+        assert "worker_killed" not in [entry["event"] for entry in logs]
+        away.rename(data)
+        assert await client.task(handle.id).result(60) == {"x": 1}
