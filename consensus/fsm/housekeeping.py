@@ -162,6 +162,7 @@ JOBS: tuple[Job, ...] = (
     Job("abandoning.head", _now, _for_key("abandoned", workflows.cancel_one_abandoned)),
     Job("notify_queue.head", _now, _for_timer("tombstones", dependencies.notify_next)),
     Job("schedule_index.releasable.head", _now, _for_key("schedules", schedules.release_queued)),
+    Job("schedule_index.retryable.head", _now, schedules.release_retry),
     Job("conflict_index.due.head", _now, _for_key("conflicts", conflict_policies.advance)),
     Job("lock_index.orphans.head", _now, sessions.remove_orphan),
     Job("lock_index.timeouts.head", _timer, _for_timer("tickets", locks.time_out)),

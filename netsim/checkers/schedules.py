@@ -165,6 +165,7 @@ class RunsDoNotOverlap(LedgerChecker):
     """Checks that a schedule creates a run only after the earlier ones have ended, unless it allows overlaps.
 
     A run has ended when its task and the descendants of its workflow have finished, and their handlers have stopped.
+    A manual retry waits for its turn, and is a run again once it has been claimed.
     """
 
     name = "runs_do_not_overlap"
@@ -175,6 +176,8 @@ class RunsDoNotOverlap(LedgerChecker):
     """The schedule of each run, and of each descendant of a run that is a workflow."""
     _workflows: set[TaskId] = set()
     _unfinished: set[TaskId] = set()
+    _retries: set[TaskId] = set()
+    """The runs that were retried or run again by hand, and have not been claimed since."""
     _claims: dict[int, TaskEvent] = {}
     """The claims of those tasks whose peer still has its session, by fencing token."""
     _started: set[int] = set()
@@ -196,14 +199,19 @@ class RunsDoNotOverlap(LedgerChecker):
             if isinstance(event, SessionEvent) and event.kind in ("closed", "expired", "replaced"):
                 self._claims = {fence: claim for fence, claim in self._claims.items() if claim.peer != event.peer}
             elif isinstance(event, TaskEvent):
-                if event.kind == "submitted" and event.record.schedule in checked:
+                is_rerun = event.record.runtime is not None and bool(event.record.runtime.rerun_of)
+                if event.record.schedule and (event.kind == "retried" or (event.kind == "submitted" and is_rerun)):
+                    self._retries.add(event.task)
+                elif event.kind == "running":
+                    self._retries.discard(event.task)
+                elif event.kind == "submitted" and event.record.schedule in checked:
                     self._check_run(event)
                 self._follow(event)
 
     def _check_run(self, event: TaskEvent) -> None:
         name = event.record.schedule
         running = {self._claims[fence].task for fence in self._started if fence in self._claims}
-        for task in sorted(self._unfinished | running):
+        for task in sorted((self._unfinished - self._retries) | running):
             if self._schedule_of[task] == name:
                 condition = "is unfinished" if task in self._unfinished else "still has a running handler"
                 raise self.bad_entry(f"creates run {event.task} of schedule {name}, although task {task} {condition}")

@@ -128,7 +128,7 @@ class BlockerInfo(msgspec.Struct, omit_defaults=True):
     """The reason why no peer can start a task at the moment. Only the fields relevant to `reason` are present.
 
     Attributes:
-        reason: `paused`, `quota`, `throttled`, `circuit_open`, `attempt_stopping`, `unique_key`,
+        reason: `paused`, `quota`, `throttled`, `circuit_open`, `attempt_stopping`, `unique_key`, `overlap`,
             `no_suitable_peer` or `no_free_peer`.
         pauses: Pauses that apply to the task.
         running: Number of running attempts in the namespace.

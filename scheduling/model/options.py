@@ -284,7 +284,7 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False, forbid_unknown_f
     reruns: Count = 0
     """How often the child workflow was run again from the start."""
     key_turn: Count = 0
-    """The task's position among those that wait for its unique key, or 0 if it does not wait."""
+    """The task's position among those that wait for its unique key or its schedule, or 0 if it does not wait."""
     successor_seq: Count = 0
     """The `seq` of a later task that was submitted with the unique key of this debounced one, and supersedes it."""
     is_ignored: bool = False

@@ -6,10 +6,10 @@ computed from the task table, so the list cannot become outdated.
 
 import msgspec
 
-from quorate.consensus.fsm.records.sorted_index import Groups, Lookup, SortedIndex, SortedSet
+from quorate.consensus.fsm.records.sorted_index import Groups, LargeGroups, Lookup, SortedIndex, SortedSet
 from quorate.scheduling.cron.schedule import FiredSpan, QueuedOccurrence, ScheduleSpec
 from quorate.scheduling.messages import Detail
-from quorate.scheduling.model.task import Count, HlcTimestamp, Ms, TaskId
+from quorate.scheduling.model.task import Count, HlcTimestamp, Ms, Task, TaskId
 
 Address = tuple[str, str]
 """The (namespace, name) of a schedule."""
@@ -96,7 +96,12 @@ class ScheduleIndex:
         """The runs that have not ended completely, by the full name of their schedule.
 
         A run is listed once for each of these: its unfinished task, its stopping handler and its abandoned children.
+        A task in `retries` is not listed for itself.
         """
+        self.retries: LargeGroups[str, tuple[int, int]] = LargeGroups()
+        """The `key_turn` and `seq` of the manual retries that wait until their schedule has no other run."""
+        self.retryable: SortedSet[str] = SortedSet()
+        """The full names of the schedules that have `retries` and no `runs`."""
         self.stalled: Lookup[Address, ScheduleRecord] = Lookup()
         """The active schedules whose next occurrence could not be computed."""
         self.uncomputed: Lookup[Address, ScheduleRecord] = Lookup()
@@ -115,7 +120,20 @@ class ScheduleIndex:
     def adjust_run(self, full_name: str, run: TaskId, schedules: dict[Address, ScheduleRecord], change: int) -> None:
         """Add or remove one entry of `runs`. The schedule may have been deleted."""
         self.runs.adjust(full_name, run, change)
+        self._update_retryable(full_name)
         namespace, _, name = full_name.partition("/")
         schedule = schedules.get((namespace, name))
         if schedule is not None and schedule.has_releasable_run:
             self.releasable.include(schedule.address, full_name not in self.runs)
+
+    def adjust_task(self, task: Task, schedules: dict[Address, ScheduleRecord], change: int) -> None:
+        """Add or remove an unfinished task that a schedule has created."""
+        self.live.adjust(task.schedule, task.seq, change)
+        if task.key_turn:
+            self.retries.adjust(task.schedule, (task.key_turn, task.seq), change)
+            self._update_retryable(task.schedule)
+        else:
+            self.adjust_run(task.schedule, task.id, schedules, change)
+
+    def _update_retryable(self, full_name: str) -> None:
+        self.retryable.include(full_name, full_name in self.retries and full_name not in self.runs)

@@ -449,6 +449,12 @@ class Store(Tables):
             task.runtime.key_turn = 0
             self._index_unique_key(task, 1)
 
+    def forbids_overlap(self, task: Task) -> bool:
+        """Return whether a task is the run of a schedule that still exists and does not allow overlapping runs."""
+        namespace, _, name = task.schedule.partition("/")
+        schedule = self.schedules.records.get((namespace, name))
+        return schedule is not None and schedule.spec.overlap != "allow"
+
     def close_staging(self, task: TaskId, state: StagingState) -> None:
         """Decide about the tasks that the running attempt has staged in batches, unless that is already decided."""
         record = self.stagings.records.get(task)
@@ -535,8 +541,7 @@ class Store(Tables):
             self.timers.adjust_limits(task, change)
             self._index_unique_key(task, change)
             if task.options.schedule:
-                self.schedule_index.live.adjust(task.options.schedule, task.seq, change)
-                self.schedule_index.adjust_run(task.options.schedule, task.id, self.schedules.records, change)
+                self.schedule_index.adjust_task(task, self.schedules.records, change)
         if task.lineage is not None:
             self.children.adjust(task.lineage.parent, task.seq, change)
             self.descendants.adjust(task.lineage.root, task.seq, change)

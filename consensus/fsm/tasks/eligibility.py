@@ -53,7 +53,7 @@ def class_blocking_reason(store: Store, task: Task, session: PeerSession | None)
     if store.shard.records and is_replaced(store):
         return "wrong_shard"
     if task.runtime is not None and task.runtime.key_turn:
-        return "unique_key"
+        return "overlap" if task.schedule else "unique_key"
     if store.stopping_counts and store.awaits_stop(task):
         return "attempt_stopping"
     is_restricted = task.options or store.pauses.records or store.namespaces.records or store.breaker_index.tripped

@@ -9,6 +9,7 @@ Invariants:
   version and next run time. If the scheduling time goes back, the occurrences that have already fired create no task.
 - Unless the overlap policy is `allow` or a trigger is forced, a run is created only after the earlier runs have ended
   completely: their tasks have finished, their handlers have stopped, and so have the children that they abandoned.
+  A manual retry waits for the same condition, and for the queued occurrences. It does not count as a run until then.
 - Advertising an unchanged definition changes nothing, so a peer that restarts with old code cannot undo a deploy.
 - A declared schedule is deleted when no peer declares it. The end of a session does not remove a declaration.
 - No declaration resumes a paused schedule, resets its counters or, unless the timing changes, moves its next run.
@@ -23,6 +24,7 @@ from msgspec.structs import replace
 from quorate.consensus.fsm.codec import decode_retry
 from quorate.consensus.fsm.records.conflicts import NO_TASK
 from quorate.consensus.fsm.records.schedules import ScheduleRecord, ScheduleSource
+from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.ownership import check_owned, is_replaced
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import encode
@@ -219,7 +221,8 @@ def _replace_runs(store: Store, schedule: ScheduleRecord, occurrence: QueuedOccu
     """Cancel the earlier runs, and let an occurrence follow them in place of those that are queued."""
     _plan_task(store, schedule, occurrence)  # An occurrence whose task would be rejected must cancel nothing.
     for task in live_tasks(store, schedule):
-        workflows.cancel(store, store.tasks.records[task], REPLACED)
+        if not (run := store.tasks.records[task]).key_turn:
+            workflows.cancel(store, run, REPLACED)
     for superseded in schedule.waiting:
         schedule.skipped += 1
         _emit(store, schedule, "skipped", superseded.occurrence_ms)
@@ -288,6 +291,16 @@ def release_queued(store: Store, schedule: ScheduleRecord) -> None:
             schedule.skipped += 1
             schedule.problem = rejection.message
         _emit(store, schedule, "skipped", occurrence.occurrence_ms)
+
+
+def release_retry(store: Store, full_name: str) -> None:
+    """Let the oldest manual retry of a schedule start, now that the schedule has no other run."""
+    index = store.schedule_index
+    task = store.by_seq[index.retries[full_name][0][1]]
+    with store.reorder(task):
+        index.adjust_task(task, store.schedules.records, -1)
+        runtime_of(task).key_turn = 0
+        index.adjust_task(task, store.schedules.records, 1)
 
 
 def _emit(store: Store, schedule: ScheduleRecord, kind: str, occurrence_ms: int, count: int = 1) -> None:

@@ -370,6 +370,9 @@ def _link_to_earlier_tasks(store: Store, task: Task, rerun_of: Task | None) -> N
     if rerun_of is not None:
         runtime = runtime_of(task)
         runtime.rerun_of, runtime.is_needed_for_retry = rerun_of.id, runtime_of(rerun_of).is_needed_for_retry
+        runtime.expires_at_ms = runtime.expires_at_age = 0  # The handler's declaration has added the expiry again.
+        if store.forbids_overlap(task):
+            runtime.key_turn = rerun_of.seq
     if (key := unique_key_of(task)) is None or (latest := _holder_of(store, key)) is None:
         return
     holder = store.tasks.records[latest]
@@ -521,7 +524,7 @@ def resume_task(store: Store, plan: SubmissionPlan, task: Task) -> None:
     revive_task(store, task, may_rerun=plan.may_rerun)
     runtime_of(task).was_resumed = True
     task.args, task.after = _redirect_results(plan, plan.new[task.id]), plan.after.get(task.id, ())
-    if unique_key_of(task) in store.unique_keys:
+    if unique_key_of(task) in store.unique_keys or store.forbids_overlap(task):
         runtime_of(task).key_turn = task.seq
     if (failed_dependency := _begin(store, task, False, "retried")) is not None:
         _fail_immediately(store, task, failed_dependency)
