@@ -87,6 +87,7 @@ VIRTUAL_SLEEPS: dict[str, str] = {
     "tests/workflows/test_operator_actions.py": "handlers of a simulated cluster",
     "tests/workflows/test_reruns.py": "handlers of a simulated cluster",
     "tests/workflows/test_retries.py": "handlers of a simulated cluster",
+    "tests/workflows/test_retry_limits.py": "handlers of a simulated cluster",
     "tests/workflows/test_scenarios.py": "handlers of a simulated cluster",
     "tests/workflows/test_signal_with_start.py": "handlers of a simulated cluster",
     "tests/workflows/test_updates.py": "handlers of a simulated cluster",

@@ -185,8 +185,8 @@ def build_task(
     declared = defaults.declaration(request.handler) or _NO_DECLARATION
     queue = (declared.queue or context.default_queue) if request.queue is UNSET else request.queue
     own_priority = declared.priority if request.priority is UNSET else request.priority
-    timeout_ms = defaults.cluster.timeout_ms if declared.timeout_ms is None else declared.timeout_ms
-    timeout_ms = timeout_ms if request.timeout is None else round(request.timeout * 1000)
+    default_timeout_ms = defaults.cluster.timeout_ms if declared.timeout_ms is None else declared.timeout_ms
+    timeout_ms = default_timeout_ms if request.timeout is None else round(request.timeout * 1000)
     if request.timeout and not timeout_ms:
         expected = f"0 for no timeout, or 0.001 to {MAX_TIMEOUT_S} seconds"
         raise invalid_field("timeout", f"invalid timeout: got {request.timeout:g}; expected {expected}")
@@ -224,6 +224,8 @@ def build_task(
     )
     if config is not None:
         new_task = apply_config(new_task, config, list_overrides(request))
+    if new_task.timeout_ms != default_timeout_ms:
+        new_task = msgspec.structs.replace(new_task, has_own_timeout=True)
     return new_task if context.is_template else apply_declaration(new_task, declared)
 
 

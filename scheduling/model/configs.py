@@ -90,7 +90,7 @@ def apply_config(task: NewTask, record: TaskConfigRecord, overrides: Collection[
     if config.max_parallel and options.throttle is None and not is_ready_made:
         options = replace(options, throttle=Throttle(f"config:{record.name}", config.max_parallel))
     if config.timeout_ms and "timeout" not in overrides:
-        task = replace(task, timeout_ms=config.timeout_ms)
+        task = replace(task, timeout_ms=config.timeout_ms, has_own_timeout=True)
     if config.retries is not None and "retry" not in overrides and not is_ready_made:
         task = replace(task, retry=Retry(config.retries) if config.retries else None)
     return replace(task, args=_add_settings(task.args, config) if is_ready_made else task.args, options=options)

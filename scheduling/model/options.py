@@ -295,6 +295,10 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False, forbid_unknown_f
     """The `reruns` of the workflow when it called the task."""
     consumed_signals: Count = 0
     """How many signals and updates the failed workflow had finished with. A rerun does not receive them."""
+    has_own_timeout: bool = False
+    """Whether the task was submitted with another timeout than its handler's. A manual retry then keeps it."""
+    has_own_total_timeout: bool = False
+    """The same for the total timeout."""
 
     @property
     def published_bytes(self) -> int:

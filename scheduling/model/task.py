@@ -191,6 +191,8 @@ class NewTask(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
     """Whether the task is a workflow's call, and neither the call nor its handler sets a priority."""
     supersedes: TaskId | None = None
     """For a debounced task, the last task with its unique key if that has failed. The proposer looks this up."""
+    has_own_timeout: bool = False
+    """See `TaskRuntime.has_own_timeout`."""
 
 
 class Lineage(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):

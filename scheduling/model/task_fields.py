@@ -138,6 +138,8 @@ RUNTIME_FIELDS: Final[FieldDeclarations] = {
     "is_compensation": (Size.FIXED, Visibility.READER),
     "caller_reruns": (Size.FIXED, Visibility.READER),
     "consumed_signals": (Size.FIXED, Visibility.READER),
+    "has_own_timeout": (Size.FIXED, Visibility.READER),
+    "has_own_total_timeout": (Size.FIXED, Visibility.READER),
     "key_turn": (Size.FIXED, Visibility.READER),
     "successor_seq": (Size.FIXED, Visibility.READER),
     "failed_calls": (Size.SMALL, Visibility.READER),

@@ -9,8 +9,6 @@ import pytest
 import quorate
 from quorate.testing import Cluster
 
-HOUR = timedelta(hours=1)
-
 
 class Service:
     """A service that is down at first, and then counts its concurrent calls."""
@@ -50,7 +48,9 @@ def fail_three_runs(cluster: Cluster, overlap: Any, *, is_saga: bool) -> Service
     cluster.register(sync, undo, saga)
     cluster.schedules.set("yearly", "0 0 1 7 *", (saga if is_saga else sync).request(), overlap=overlap)
     for _ in range(3):
-        assert cluster.schedules.trigger("yearly").exception() is not None
+        run = cluster.schedules.trigger("yearly")
+        assert run is not None
+        assert run.exception() is not None
     service.is_up = True
     return service
 
@@ -84,3 +84,101 @@ def test_retried_runs_take_turns_after_a_restart_and_the_deletion_of_their_sched
     cluster.kill(*cluster.peers, for_s=1)
     cluster.run(200)
     assert (service.peak, service.completed) == (1, 3)
+
+
+def deploy_report(cluster: Cluster, caller: str, **limits: Any) -> Any:
+    """Deploy a report that takes 20 seconds, and return the handler through which `caller` runs it."""
+
+    @quorate.task("report", **limits)
+    async def report() -> None:
+        await asyncio.sleep(20)
+
+    @quorate.task("undo")
+    def undo() -> None: ...
+
+    @quorate.workflow("call")
+    def call() -> None:
+        report.submit().result()
+
+    @quorate.step
+    async def write() -> None:
+        await asyncio.sleep(20)
+
+    @quorate.workflow("saga", **limits)
+    async def saga() -> None:
+        async with quorate.saga() as compensate:
+            compensate(undo)
+            await write()
+
+    cluster.deploy(report, undo, call, saga)
+    return {"client": report, "workflow": call, "saga": saga}[caller]
+
+
+@pytest.mark.parametrize("limit", ["timeout", "total_timeout"])
+@pytest.mark.parametrize("caller", ["client", "workflow", "saga"])
+def test_retry_has_the_timeout_that_a_deploy_has_raised(cluster: Cluster, caller: str, limit: str) -> None:
+    assert deploy_report(cluster, caller, **{limit: 5}).submit().exception() is not None
+    deploy_report(cluster, caller, **{limit: 60})
+    assert cluster.bulk.retry(open_failures=True, rerun=True).done == 1
+    cluster.run(100)
+    assert not cluster.diagnostics.open_failures().groups
+
+
+@pytest.mark.parametrize("limit", ["timeout", "total_timeout"])
+def test_retry_keeps_the_timeout_that_the_caller_has_chosen(cluster: Cluster, limit: str) -> None:
+    handle = deploy_report(cluster, "client", **{limit: 60}).options(**{limit: 5}).submit()
+    assert handle.exception() is not None
+    deploy_report(cluster, "client", **{limit: 90})
+    handle.retry()
+    assert handle.exception() is not None
+
+
+@pytest.mark.parametrize("is_declared", [True, False])
+def test_retry_does_not_restore_the_earlier_limit_of_a_throttle(cluster: Cluster, is_declared: bool) -> None:
+    service = Service()
+
+    def deploy(running: int) -> Any:
+        limit: dict[str, Any] = {"throttle": {"key": "service", "running": running}}
+
+        @quorate.task("sync", **(limit if is_declared else {}))
+        async def sync() -> None:
+            await service.call(20)
+
+        cluster.deploy(sync)
+        return sync if is_declared else sync.options(**limit)
+
+    assert deploy(50).submit().exception() is not None
+    service.is_up = True
+    limited = deploy(1)
+    limited.submit()
+    limited.submit()
+    cluster.bulk.retry(open_failures=True)
+    cluster.run(100)
+    assert (service.peak, service.completed) == (1, 3)
+
+
+@pytest.mark.parametrize("is_purged", [False, True])
+@pytest.mark.parametrize("limit", ["deadline", "expires"])
+def test_repeated_call_loses_a_time_limit_that_has_passed(cluster: Cluster, limit: str, is_purged: bool) -> None:
+    service = Service()
+
+    @quorate.task("sync")
+    async def sync() -> None:
+        await service.call(1)
+
+    @quorate.workflow("flow")
+    def flow() -> None:
+        options: dict[str, Any] = {limit: quorate.current().now() + timedelta(seconds=30)}
+        if limit == "deadline":
+            options["at_deadline"] = "cancel"
+        sync.options(**options).submit().result()
+
+    cluster.register(sync, flow)
+    handle = flow.submit()
+    cluster.run(60)
+    if is_purged:
+        assert cluster.bulk.purge(handler="sync").done == 1
+    service.is_up = True
+    handle.retry()
+    assert handle.exception() is None
+    assert service.completed == 1

@@ -4,6 +4,8 @@ Invariant: housekeeping handles one task per step and continues in the next log 
 retry keeps only a deadline that has not passed.
 """
 
+from msgspec.structs import replace
+
 from quorate.consensus.fsm.resources.priority import pass_priority_to_children
 from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import Store
@@ -12,7 +14,7 @@ from quorate.consensus.fsm.tasks.failures import decision_for, fail_task, is_in_
 from quorate.consensus.fsm.tasks.peer_failures import add_plan
 from quorate.consensus.protocol.commands import PlannedRecovery
 from quorate.scheduling.messages import coded
-from quorate.scheduling.model.task import Task, TaskError
+from quorate.scheduling.model.task import NewTask, Task, TaskError
 from quorate.scheduling.model.types import MAX_MS
 from quorate.scheduling.policy.recovery import BUILT_IN
 
@@ -51,9 +53,17 @@ def expire(store: Store, task: Task) -> None:
     transitions.cancel(store, task, EXPIRED)
 
 
-def deadline_for_retry(store: Store, task: Task) -> int:
+def deadline_for_retry(store: Store, task: Task | NewTask) -> int:
     """Return the deadline of a manual retry, or 0. One that has passed could cancel the retry before it starts."""
     return task.deadline_ms if task.deadline_ms > store.scheduling_ms else 0
+
+
+def remove_past_limits(store: Store, call: NewTask) -> NewTask:
+    """Return a call that a workflow repeats, without a deadline or an expiry time that has passed."""
+    options = call.options
+    if options is not None and 0 < options.expires_at_ms <= store.scheduling_ms:
+        options = replace(options, expires_at_ms=0)
+    return replace(call, deadline_ms=deadline_for_retry(store, call), options=options)
 
 
 def start_total_timeout(store: Store, task: Task) -> None:

@@ -17,6 +17,7 @@ from quorate.consensus.fsm.store import archive, backlogs, journals
 from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import effects, submit, transitions, workflows
+from quorate.consensus.fsm.tasks.deadlines import remove_past_limits
 from quorate.consensus.fsm.tasks.failures import is_in_failure_handler
 from quorate.consensus.fsm.tasks.transitions import check_fence
 from quorate.consensus.protocol.commands import (
@@ -85,9 +86,11 @@ def _append_with_side_effects(
     if children:
         _check_children(store, record, children)
     _check_stopped(store, task, calls)
-    repeated = _find_repeated(
-        store, record, command, [new.id for new in stage.tasks if new.id in calls and calls[new.id].round]
-    )
+    repeated_ids = [new.id for new in stage.tasks if new.id in calls and calls[new.id].round]
+    repeated = _find_repeated(store, record, command, repeated_ids)
+    if repeated_ids:
+        tasks = [remove_past_limits(store, new) if new.id in repeated_ids else new for new in stage.tasks]
+        stage = replace(stage, tasks=tuple(tasks))
     _check_forgotten(store, record, [new for new in children if calls[new.id].round and new.id not in repeated])
     ignored = _find_ignored(store, command)
     staged = effects.StagedEffects(store, attempt_lease(task), task.id, command.number)

@@ -21,6 +21,7 @@ from quorate.consensus.fsm.store.store import FAILED, Store
 from quorate.consensus.fsm.store.unread_signals import begin_rerun
 from quorate.consensus.fsm.tasks import submit, transitions, workflows
 from quorate.consensus.fsm.tasks.deadlines import deadline_for_retry
+from quorate.consensus.fsm.tasks.retry_limits import options_for_retry, timeout_for_retry
 from quorate.consensus.protocol.commands import Done, FinishRenewal, Rejection, RenewRow, RetryTask
 from quorate.consensus.protocol.commands.tasks import RERUN
 from quorate.scheduling.model.task import NewTask, Task, TaskId, unique_key_of
@@ -162,6 +163,7 @@ def _resolve_dependencies(store: Store, submission: submit.SubmissionPlan, task:
 
 def _describe_rerun(store: Store, task: Task) -> NewTask:
     """Return the request for a new run. The idempotency key, start time and past time limits stay with the original."""
+    options = options_for_retry(store, task)
     return NewTask(
         store.derive_unused_id(task.id, f"rerun/{task.seq}"),
         task.handler,
@@ -170,15 +172,16 @@ def _describe_rerun(store: Store, task: Task) -> NewTask:
         task.queue,
         task.priority,
         deadline_ms=deadline_for_retry(store, task),
-        timeout_ms=task.timeout_ms,
+        timeout_ms=timeout_for_retry(store, task),
         after=task.after,
         run_after_failure=task.run_after_failure,
         retry=task.retry,
         labels=task.labels,
         principal=task.principal,
         trace=task.trace,
-        options=task.options and replace(task.options, expires_in_ms=0, expires_at_ms=0),
+        options=options and replace(options, expires_in_ms=0, expires_at_ms=0),
         has_recorded_arguments=task.has_recorded_arguments,
+        has_own_timeout=(task.runtime or EMPTY_RUNTIME).has_own_timeout,
     )
 
 

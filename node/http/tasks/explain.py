@@ -342,10 +342,9 @@ class _Explainer:
         match blocker.reason:
             case "attempt_stopping":
                 yield "an earlier attempt of this task, or of one with the same unique key, has not stopped yet"
-            case "unique_key":
-                yield "the task waits until the tasks ahead of it with the same unique key have ended"
-            case "overlap":
-                yield f"the task waits until the runs of schedule {task.schedule} that are ahead of it have ended"
+            case "unique_key" | "overlap":
+                shared = "schedule" if task.schedule else "unique key"
+                yield f"the task waits until the tasks ahead of it with the same {shared} have ended"
             case "paused":
                 blocker.pauses = [render_pause(pause) for pause in found.pauses]
                 yield from [_describe_pause(pause) for pause in blocker.pauses] or ["the task is blocked by a pause"]

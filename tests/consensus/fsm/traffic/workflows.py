@@ -96,7 +96,12 @@ def _append(
     rng: Random, machine: StateMachine, task: Task, status: WorkflowStatus, new_task: Callable[[], NewTask]
 ) -> AppendJournal:
     tasks = [
-        replace(new_task(), has_recorded_arguments=(is_typed := rng.random() < 0.5), inherits_priority=is_typed)
+        replace(
+            new_task(),
+            has_recorded_arguments=(is_typed := rng.random() < 0.5),
+            inherits_priority=is_typed,
+            has_own_timeout=is_typed,
+        )
         for _ in range(rng.choice((0, 1, 2)))
     ]
     records: list[Record] = [Called(new.id, rng.choice(("task", "task", "detached")), new.handler) for new in tasks]
