@@ -8,12 +8,15 @@ Invariants:
 
 - Fencing tokens and key-value versions continue above those of every cluster that was created earlier and issued fewer
   than `TOKENS_PER_MS` of them per millisecond. They stay below 2**53.
+- The published values of unfinished workflows get a higher version than a reader can have seen in such a cluster, if it
+  issued less than one version per millisecond for the workflow.
 - No client session of the old cluster is renewed, because its owner may hold locks that the surviving data lacks.
 """
 
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.commands.entry import RecoveryEntry
 from quorate.scheduling.model.hlc import EARLIEST_PLAUSIBLE_MS, wall_ms_of
+from quorate.scheduling.model.published import VersionedValue
 
 FIRST_TOKEN = 1 << 48
 """The lowest token after a recovery. A cluster that was never recovered counts from 1 and does not get this far."""
@@ -31,9 +34,20 @@ def token_floor(wall_ms: int) -> int:
 
 def start_recovered_cluster(store: Store, entry: RecoveryEntry) -> None:
     now = store.now
-    floor = token_floor(max(entry.wall_ms, wall_ms_of(now.stamp)))
+    wall_ms = max(entry.wall_ms, wall_ms_of(now.stamp))
+    floor = token_floor(wall_ms)
     now.fence, now.version = _jump(now.fence, floor), _jump(now.version, floor)
     now.recovered_index = now.index
+    _raise_published_versions(store, min(wall_ms, LATEST_MS))
+
+
+def _raise_published_versions(store: Store, floor: int) -> None:
+    for task in store.tasks.records.values():
+        if task.runtime is None or not (values := task.runtime.published):
+            continue
+        store.tasks.touch(task.id)
+        version = max(floor, 1 + max([each.version for each in values.values()]))
+        task.runtime.published = {name: VersionedValue(each.value, version) for name, each in values.items()}
 
 
 def _jump(last: int, floor: int) -> int:

@@ -100,6 +100,11 @@ def _convert_fields(event: Event) -> dict[str, object]:
     return {}
 
 
+def format_event_id(index: int, number: int, recovery_ms: int) -> bytes:
+    """Return an event's ID. `recovery_ms` is the time of the restore or recovery that created the cluster, or 0."""
+    return b"%d.%d.%d" % (index, number, recovery_ms) if recovery_ms else b"%d.%d" % (index, number)
+
+
 class EventFrames:
     """Caches the encoding of the latest batch of events until the next iteration of the event loop."""
 
@@ -110,7 +115,12 @@ class EventFrames:
         self._chunks: dict[tuple[Hashable, Framer], list[bytes]] = {}
 
     def encode(
-        self, events: Sequence[IndexedEvent], selection: Hashable, matches: Callable[[Event], bool], framer: Framer
+        self,
+        events: Sequence[IndexedEvent],
+        selection: Hashable,
+        matches: Callable[[Event], bool],
+        framer: Framer,
+        recovery_ms: int,
     ) -> list[bytes]:
         """Return the matching events as chunks of frames. Streams with equal `selection` must match equal events."""
         if events is not self._events:
@@ -124,7 +134,7 @@ class EventFrames:
             for position in positions:
                 if position not in known:
                     index, n, event = events[position]
-                    known[position] = framer(b"%d.%d" % (index, n), *encode_event(event))
+                    known[position] = framer(format_event_id(index, n, recovery_ms), *encode_event(event))
             chunks = self._chunks[selection, framer] = [
                 b"".join([known[position] for position in positions[start : start + FRAMES_PER_CHUNK]])
                 for start in range(0, len(positions), FRAMES_PER_CHUNK)

@@ -78,6 +78,7 @@ _RESPONSE_HEADERS: Final = {
     "Quorate-Peer-Key": _header("Hash of the key that identifies a peer without TLS."),
     "Quorate-Shard-Group": _header("Experimental. The Raft group of the shard that a peer asked about."),
     "Quorate-Index": _header("Log index of the state that the response reflects.", type="integer"),
+    "Quorate-Event-ID": _header("The ID after which to resume a stream that has delivered no event yet."),
     "Quorate-Stale-Seconds": _header(
         "Age of the state in a stale read, in seconds. `inf` if the peer cannot tell.",
         pattern=r"^([0-9]+\.[0-9]+|inf)$",

@@ -259,7 +259,10 @@ _OTHER_EVENTS: Final = (
     KeyValueEventInfo,
     GapInfo,
 )
-EventId = Annotated[str, matching(r"[0-9]{1,19}\.[0-9]{1,9}", "an event ID such as 1042.3")]
+EventId = Annotated[str, matching(r"[0-9]{1,19}\.[0-9]{1,9}(\.[0-9]{1,19})?", "an event ID such as 1042.3")]
+LAST_EVENT_OF_ENTRY: Final = 999_999_999
+"""An event number that is higher than any real one. Resuming a stream after it skips all events of that log entry."""
+START_HEADER: Final = "Quorate-Event-ID"
 
 
 class EventQuery(NamespaceFilterQuery, kw_only=True):
@@ -300,4 +303,5 @@ STREAM: Final = read(
         ),
     ),
     headers=("Last-Event-ID", *TIMEOUT_HEADERS),
+    response_headers=(START_HEADER,),
 )

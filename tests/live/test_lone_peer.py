@@ -17,6 +17,7 @@ from typing import Any
 import pytest
 
 import quorate
+from quorate.api.events import LAST_EVENT_OF_ENTRY
 from quorate.connections.unix import locate_peer
 from quorate.netsim.live.network.ports import free_ports
 from quorate.platforms.launcher import ProcessLauncher
@@ -27,6 +28,11 @@ pytestmark = pytest.mark.slow
 
 HANDLERS = """
 import quorate
+
+@quorate.workflow("shop.track")
+def track():
+    while True:
+        quorate.Published("stage", str).set(quorate.Signal("go", str).get())
 
 @quorate.task("shop.double")
 def double(value):
@@ -166,6 +172,33 @@ def test_peer_restarts_after_sigkill_under_another_host_name_and_is_restored_fro
         machine.cli("snapshot", "restore", "monday.backup", str(machine.data))
         machine.start("--data", str(machine.data), "--module", "shop")
         assert client.task(waiting).info().state == "scheduled"
+
+
+def test_watchers_learn_that_a_backup_was_restored(machine: Machine) -> None:
+    machine.start("--module", "shop")
+    with machine.client() as client:
+        handle = client.submit({"handler": "shop.track"})
+        handle.signal("go", "packed")
+        packed = handle.read("stage", after=0, timeout=30)
+        machine.cli("snapshot", "save", "monday.backup")
+        stream = client.events(f"{client.cluster().commit_index}.{LAST_EVENT_OF_ENTRY}")
+        handle.signal("go", "shipped")
+        shipped = handle.read("stage", after=packed.version, timeout=30)
+        old_id = next(stream).id
+        machine.stop()
+        shutil.rmtree(machine.data)
+        machine.data.mkdir()
+        machine.cli("snapshot", "restore", "monday.backup", str(machine.data))
+        machine.start("--module", "shop")
+        assert handle.read("stage", after=shipped.version, timeout=30).value == "packed"
+
+        start = f"{client.cluster().commit_index}.{LAST_EVENT_OF_ENTRY}"
+        for value in range(20):  # The new log passes the position of the old event.
+            client.submit({"handler": "shop.double", "args": {"value": value}}).result()
+        assert client.cluster().commit_index > int(old_id.partition(".")[0])
+        assert next(client.events(old_id)).kind == "gap"
+        first = next(client.events(start))
+        assert "gap" not in (first.kind, next(client.events(first.id)).kind)
 
 
 def test_port_requires_a_token_while_the_socket_needs_none(machine: Machine) -> None:

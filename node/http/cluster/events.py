@@ -3,6 +3,8 @@
 Invariants:
 - An event's ID is its log position, `index.n`. It is the same on all peers and in both formats, so a client can resume
   on any peer.
+- A restored or recovered cluster reuses the log positions of the old one, so its IDs end with the time of its creation.
+  A stream that resumes after an ID of another cluster begins with a `gap` event.
 - A `gap` event reports missing events, whether they are no longer retained or were skipped by a snapshot install.
 - A client that falls behind by more than the buffer size, or that stalls with more than its share of the limit for all
   streams, is disconnected and can resume.
@@ -20,7 +22,7 @@ from aiohttp import web
 
 from quorate.api import events as api
 from quorate.api.endpoint import NDJSON
-from quorate.api.events import EventId, EventQuery, GapInfo
+from quorate.api.events import LAST_EVENT_OF_ENTRY, START_HEADER, EventId, EventQuery, GapInfo
 from quorate.consensus.fsm import TaskFilter
 from quorate.consensus.protocol.events import BarrierEvent, Event, LockEvent, TaskEvent, ValueEvent
 from quorate.consensus.replica.reactor import IndexedEvent
@@ -40,6 +42,13 @@ STALLED_S: Final = 1.0
 """A stream counts as stalled if it has sent none of its buffered events for this long."""
 WRITE_BYTES: Final = 256 * 1024
 _MISSING: Final = "some events after this ID are missing because this peer"
+
+
+class Cursor(NamedTuple):
+    """A parsed event ID."""
+
+    position: tuple[int, int]
+    recovery_ms: int
 
 
 class StreamFormat(NamedTuple):
@@ -72,7 +81,7 @@ NDJSON_FORMAT: Final = StreamFormat(NDJSON, b"", b"\n", _ndjson_frame)
 async def get_events(service: HttpService, request: HttpRequest, query: EventQuery) -> web.StreamResponse:
     task_filter = build_filter(query, request.caller)
     _check_watch(query)
-    after = _parse_event_id(request.headers.get("Last-Event-ID") or query.after)
+    after = _parse_event_id(request.headers.get("Last-Event-ID") or query.after, _find_recovery_ms(service))
     limit = service.settings.limits.event_streams
     if service.event_streams >= limit:
         detail = f"this peer has reached its limit of {limit} event streams; use another peer"
@@ -85,16 +94,23 @@ async def get_events(service: HttpService, request: HttpRequest, query: EventQue
         service.event_streams -= 1
 
 
-async def _is_beyond_log(service: HttpService, request: HttpRequest, after: tuple[int, int]) -> bool:
-    """Return whether the event ID is past the end of the log, which happens after restoring an older backup."""
-    machine = service.peer.machine
-    if after[0] <= machine.index:
+def _find_recovery_ms(service: HttpService) -> int:
+    recoveries = service.peer.raft.lineage.recoveries
+    return recoveries[-1].at_ms if recoveries else 0
+
+
+async def _is_from_another_log(service: HttpService, request: HttpRequest, after: Cursor) -> bool:
+    """Return whether an event ID was issued before a restore or a recovery, or is past the end of the log."""
+    if after.recovery_ms != _find_recovery_ms(service):
+        return True
+    machine, index = service.peer.machine, after.position[0]
+    if index <= machine.index:
         return False
     try:
         await service.gateway.read_index(request.timeout_s())
     except ProblemError:  # Without quorum, this peer cannot rule out that it is lagging.
         return False
-    return after[0] > machine.index
+    return index > machine.index
 
 
 def _check_watch(query: EventQuery) -> None:
@@ -108,11 +124,15 @@ def _check_watch(query: EventQuery) -> None:
             raise invalid_field(name, f"{detail} instead of tasks; remove one of them")
 
 
-def _parse_event_id(text: str | None) -> tuple[int, int] | None:
+def _parse_event_id(text: str | None, recovery_ms: int) -> Cursor | None:
     if not text:
         return None
-    index, _, position = parse_parameter("Last-Event-ID", text, EventId).partition(".")
-    return int(index), int(position)
+    index, number, *recovery = map(int, parse_parameter("Last-Event-ID", text, EventId).split("."))
+    if recovery:
+        return Cursor((index, number), recovery[0])
+    # No event has such an ID. The client means the start of the current log, or an index that it has just read.
+    is_log_position = index == 0 or number == LAST_EVENT_OF_ENTRY
+    return Cursor((index, number), recovery_ms if is_log_position else 0)
 
 
 @dataclass
@@ -139,15 +159,17 @@ class _EventStream:
         self._selection = repr((self.filter, self.primitive, self.name))
         self._now = asyncio.get_running_loop().time
 
-    async def run(self, after: tuple[int, int] | None) -> web.StreamResponse:
+    async def run(self, cursor: Cursor | None) -> web.StreamResponse:
         service, preamble = self.service, self.format.preamble
-        if after is not None and await _is_beyond_log(service, self.request, after):
-            cause = "because the cluster was restored from a backup that predates it"
-            preamble += self._encode_gap(after, f"the stream cannot resume at the requested event, {cause}")
+        after = None if cursor is None else cursor.position
+        if cursor is not None and await _is_from_another_log(service, self.request, cursor):
+            cause = "because the cluster has been restored from a backup or recovered since"
+            preamble += self._encode_gap(cursor.position, f"the stream cannot resume at the requested event, {cause}")
             after = None
-        # A client that has received no event yet resumes after this index.
         index = service.peer.machine.index
-        response = service.responses.stream(self.format.content_type, index, {"Cache-Control": "no-store"})
+        start = cursor or Cursor((index, LAST_EVENT_OF_ENTRY), _find_recovery_ms(service))
+        headers = {"Cache-Control": "no-store", START_HEADER: ".".join(map(str, (*start.position, start.recovery_ms)))}
+        response = service.responses.stream(self.format.content_type, index, headers)
         self._last_id = after or self._last_id
         subscription = service.peer.subscribe(after, self._on_events)
         subscription.expedite()
@@ -193,7 +215,8 @@ class _EventStream:
             self._last_id = events[-1][:2]
         else:
             self._add(self._encode_gap(self._last_id, f"{_MISSING} caught up from a snapshot"))
-        for chunk in self.service.event_frames.encode(events, self._selection, self._matches, self.format.frame):
+        frames, recovery_ms = self.service.event_frames, _find_recovery_ms(self.service)
+        for chunk in frames.encode(events, self._selection, self._matches, self.format.frame, recovery_ms):
             self._add(chunk)
         if self._is_too_far_behind():
             self._is_aborted = True

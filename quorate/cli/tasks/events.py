@@ -6,11 +6,11 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from quorate.api.events import LAST_EVENT_OF_ENTRY
 from quorate.cli.common.connection import CliConnection, ClientCommand
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import CONSISTENCY, STREAM_FILTERS, with_options
 from quorate.cli.common.output import format_value, to_dict, warn
-from quorate.client.protocol.sse import LAST_EVENT_OF_ENTRY
 from quorate.conversion.text import strip_control_characters
 from quorate.scheduling.model.task import TERMINAL_STATES
 

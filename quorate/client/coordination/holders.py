@@ -9,10 +9,9 @@ import msgspec
 
 from quorate.api import events as events_api
 from quorate.api import locks as locks_api
-from quorate.api.events import LockEventInfo
+from quorate.api.events import LAST_EVENT_OF_ENTRY, LockEventInfo
 from quorate.api.locks import HolderInfo
 from quorate.client.protocol.messages import build_request
-from quorate.client.protocol.sse import LAST_EVENT_OF_ENTRY
 from quorate.client.sessions.specs import LockSpec
 from quorate.client.transport.http import HttpTransport
 from quorate.scheduling.model.task import TaskId

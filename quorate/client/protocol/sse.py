@@ -8,12 +8,6 @@ from typing import Any
 import msgspec
 
 MAX_EVENT_BYTES = 16 * 1024 * 1024
-LAST_EVENT_OF_ENTRY = 999_999_999
-"""An event number that is higher than any real one.
-
-Event IDs have the form `<Raft log index>.<event number>`. Resuming a stream after this number skips all events of that
-log entry.
-"""
 START_OF_LOG = "0.0"
 
 
@@ -22,6 +16,7 @@ class Event(msgspec.Struct, frozen=True):
 
     Attributes:
         id: Position in the log as `index.n`, which is the same on all peers. Pass it as `after` to resume.
+            In a cluster that was restored or recovered, the time of that operation follows as a third number.
         kind: Event type, such as "task", "session" or "lock". A "gap" means that events were missed.
         data: The JSON payload. `quorate.api.events` describes its fields for each type.
     """

@@ -33,7 +33,7 @@ from quorate.client.protocol.messages import (
     build_request,
 )
 from quorate.client.protocol.settings import ConnectionSettings
-from quorate.client.protocol.sse import LAST_EVENT_OF_ENTRY, START_OF_LOG, Event, EventReader
+from quorate.client.protocol.sse import START_OF_LOG, Event, EventReader
 from quorate.client.transport.backend import Backend
 from quorate.client.transport.channels import ChannelPool
 from quorate.client.transport.routing import ShardRouter
@@ -230,9 +230,7 @@ class HttpTransport:
                 cast(ResponseStream, head.stream).close()
                 after = START_OF_LOG
                 continue
-            if not after and (index := head.headers.get("Quorate-Index")):
-                after = f"{index}.{LAST_EVENT_OF_ENTRY}"
-            reader = EventReader(after)
+            reader = EventReader(head.headers.get(events_api.START_HEADER, after))
             try:
                 async with aclosing(self.read(request, head)) as chunks:
                     async for chunk in chunks:
