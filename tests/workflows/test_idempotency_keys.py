@@ -158,6 +158,25 @@ def test_repeated_signal_with_start_starts_no_other_run(cluster: Cluster, is_pur
     assert len(list(cluster.tasks(handler=invoice.name))) == (not is_purged)
 
 
+def test_signal_that_repeats_the_key_of_a_purged_run_says_why_it_is_not_delivered(cluster: Cluster) -> None:
+    paid = quorate.Signal("paid", str)
+
+    @quorate.workflow("keys.await_payment")
+    def await_payment() -> str:
+        return paid.get()
+
+    cluster.register(await_payment)
+    first = await_payment.options(unique_key="o-1").submit()
+    await_payment.find(unique_key="o-1").signal(paid, "card", key="event-1")
+    assert first.result() == "card"
+    assert cluster.bulk.purge(ids=[first.id]).done == 1
+    second = await_payment.options(unique_key="o-1").submit()
+    with pytest.raises(quorate.NotFoundError, match=f"has already reached task {first.id}.*use a new key"):
+        await_payment.find(unique_key="o-1").signal(paid, "card", key="event-1")
+    await_payment.find(unique_key="o-1").signal(paid, "cash", key="event-2")
+    assert second.result() == "cash"
+
+
 def test_repeated_signal_to_an_address_does_not_reach_a_later_run(cluster: Cluster) -> None:
     first = invoice.options(unique_key="ada").submit()
     cluster.signal(ADA, paid, 0, key="event")

@@ -14,7 +14,7 @@ from quorate.consensus.protocol.commands import SendSignal
 from quorate.consensus.protocol.commands.outcomes import reject
 from quorate.consensus.replica.archives import read_journal
 from quorate.consensus.replica.keys import find_update, has_applied
-from quorate.node.admission.errors import ProblemError, problem_from_outcome
+from quorate.node.admission.errors import ProblemError, not_found, problem_from_outcome
 from quorate.node.http.parameters import decode_number_cursor
 from quorate.node.http.request import HttpRequest, scoped_idempotency_key
 from quorate.node.http.route import route
@@ -35,6 +35,12 @@ async def send_signal(service: HttpService, request: HttpRequest) -> TaskInfo:
         service.require_history()
         if is_repeated():  # The recipient may have left the history since, and a deploy may have changed the value.
             return TaskInfo(id=request.task_id, state=State.READY)
+    elif request.address is not None and service.peer.find(request.task_id) is None and is_repeated():
+        raise not_found(
+            "Idempotency-Key",
+            f"a signal with this key has already reached task {request.task_id}, which had this address and has been "
+            "removed from history; use a new key to signal a later run",
+        )
     signal = await read_signal(service, request)
     warnings = await admit_signal(service, request, signal, is_repeated)
     command = SendSignal(request.task_id, signal.name, signal.stored)
