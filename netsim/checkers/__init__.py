@@ -99,7 +99,13 @@ from quorate.netsim.checkers.requests import (
 )
 from quorate.netsim.checkers.restarts import RestartsInvisible
 from quorate.netsim.checkers.results import AtomicEffects, LineageRecorded, OneResult
-from quorate.netsim.checkers.retention import ErasureCompletes, PermanentPurge, RetentionBounded, RetentionKept
+from quorate.netsim.checkers.retention import (
+    ErasureCompletes,
+    PermanentPurge,
+    RetentionBounded,
+    RetentionChanges,
+    RetentionKept,
+)
 from quorate.netsim.checkers.schedules import DeclaredSchedules, OccurrenceOnce, RunsDoNotOverlap
 from quorate.netsim.checkers.streams import EveryEventOnce, WaitersWoken, WaitResults
 from quorate.netsim.checkers.submissions import (
@@ -207,6 +213,7 @@ ALL_CHECKERS: tuple[type[Checker], ...] = (
     TasksFinish,
     HistoriesEqual,
     RetentionBounded,
+    RetentionChanges,
     RetentionKept,
     EveryEventOnce,
     WaitResults,

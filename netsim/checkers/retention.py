@@ -8,7 +8,8 @@ import msgspec
 from quorate.consensus.fsm.store.retention import footprints_of
 from quorate.consensus.fsm.tasks.tombstones import MIN_TOMBSTONE_MS, TOMBSTONE_MS
 from quorate.consensus.peer import Peer
-from quorate.consensus.protocol.commands import Done, PurgeTasks
+from quorate.consensus.protocol.commands import Done, Limits, PurgeTasks, SetLimits
+from quorate.consensus.protocol.commands.cluster import RetentionLimits
 from quorate.consensus.replica.archives import read_journal
 from quorate.consensus.storage.snapshot import snapshot_index
 from quorate.consensus.storage.wal import segment_number
@@ -17,7 +18,7 @@ from quorate.netsim.checkers.core.invariant import CheckTrigger
 from quorate.netsim.checkers.core.ledger import LedgerEntry
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.workflows import WHOLE_JOURNAL_BYTES
-from quorate.scheduling.model.history import ShareId
+from quorate.scheduling.model.history import RetentionFloor, ShareId
 from quorate.scheduling.model.task import TERMINAL_STATES, State, Task, TaskId
 
 GRACE_MS = 1_000
@@ -64,6 +65,44 @@ class RetentionBounded(Checker):
                 raise self.violation(f"peer {host.id} retains {size} bytes of finished tasks (limit {limit})")
 
 
+class RetentionChanges(Checker):
+    """Checks each change of the limits against the cluster files of the voters.
+
+    Invariants:
+    - Once a task has ended, no retention limit is lowered below the value in the file of a voter.
+    - A task that had expired before the change stays expired.
+    """
+
+    name = "retention_changes"
+    trigger = CheckTrigger.STATE_CHANGE
+    _applied: int = 0
+    _limits: Limits | None = None
+    _floor: RetentionFloor | None = None
+
+    def step(self, host: SimHost) -> None:
+        machine = host.live_peer.machine
+        if machine.index <= self._applied:
+            return
+        if self._limits is not None and self._limits != machine.limits and machine.end_seq:
+            self._check_lowered(host.live_peer, self._limits)
+            self._check_expired(host)
+        self._applied, self._limits, self._floor = machine.index, machine.limits, machine.history_floor()
+
+    def _check_lowered(self, peer: Peer, before: Limits) -> None:
+        for name in RetentionLimits.__struct_fields__:
+            value = getattr(peer.machine.limits, name)
+            for voter in peer.raft.voters:
+                wanted = getattr(self.world.settings_of(voter).limits, name)
+                if value < min(wanted, getattr(before, name)):
+                    raise self.violation(f"{name} was lowered to {value}, although voter {voter} has {wanted}")
+
+    def _check_expired(self, host: SimHost) -> None:
+        floor = host.live_peer.machine.history_floor()
+        for row in host.history.latest_rows():
+            if self._floor is not None and floor.retains(row) and not self._floor.retains(row):
+                raise self.violation(f"new limits have brought back the expired task {row.id} on peer {host.id}")
+
+
 class EndedTask(NamedTuple):
     """A task as the log entry with the index `at` has ended it, at the cluster's `age`."""
 
@@ -71,6 +110,9 @@ class EndedTask(NamedTuple):
     age: int
     share: ShareId
     key: str
+
+    def has_expired(self, limits: Limits, age: int) -> bool:
+        return age - self.age >= (limits.failure_ms if self.share[0] else limits.history_ms)
 
 
 class RetentionKept(LedgerChecker):
@@ -90,6 +132,7 @@ class RetentionKept(LedgerChecker):
     _added_tasks: Counter[ShareId] = msgspec.field(default_factory=Counter)
     _added_bytes: Counter[ShareId] = msgspec.field(default_factory=Counter)
     _next_search_at: dict[str, float] = {}
+    _limits: Limits = msgspec.field(default_factory=Limits)
 
     def read(self, entry: LedgerEntry) -> None:
         for event in entry.tasks:
@@ -103,6 +146,11 @@ class RetentionKept(LedgerChecker):
         for command in entry.commands:
             for purged in command.tasks if isinstance(command, PurgeTasks) else ():
                 self._ended.pop(purged.id, None)
+            if isinstance(command, SetLimits):  # A longer retention does not apply to what has already expired.
+                self._ended = {
+                    task: ended for task, ended in self._ended.items() if not ended.has_expired(self._limits, entry.age)
+                }
+                self._limits = command.limits
 
     def step(self, host: SimHost) -> None:
         if self.world.now >= self._next_search_at.get(host.id, 0.0):
@@ -139,8 +187,7 @@ class RetentionKept(LedgerChecker):
             return
         age = peer.replica.cluster_time.age()
         for task, ended in self._ended.items():
-            retention_ms = machine.limits.failure_ms if ended.share[0] else machine.limits.history_ms
-            if ended.at > machine.index or age - ended.age >= retention_ms:
+            if ended.at > machine.index or ended.has_expired(machine.limits, age):
                 continue
             if (found := peer.find(task)) is None:
                 missing.setdefault(ended.share, []).append(task)
@@ -234,6 +281,7 @@ class ErasureCompletes(Checker):
 
     Invariants:
     - A peer that has reported an erasure has no log segment or snapshot from before it.
+    - No peer reports it while the handler of a task that was purged before it has yet to stop.
     - Once all faults have ended, every member has reported it.
     """
 
@@ -245,6 +293,9 @@ class ErasureCompletes(Checker):
         if peer.machine.erased_disks.get(host.id) != peer.raft.disk_id:
             return
         index, oldest = peer.machine.erasure_index, peer.raft.log.wal.segments[0]
+        for task in peer.machine.stopping:
+            if (purge := self.record.purged.get(task)) is not None and purge.entry < index:
+                raise self.violation(f"peer {host.id} has reported an erasure before the purged task {task} stopped")
         for name in host.disk.names():
             segment, snapshot = segment_number(name), snapshot_index(name)
             is_old_segment = segment is not None and oldest.last_index < index

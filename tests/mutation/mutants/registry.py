@@ -414,6 +414,21 @@ _ALL = (
         checkers=[("retention_kept", runs.SMALL_HISTORY)],
     ),
     Mutant(retention.backfill_only_tasks, seeds=(("retention", 0),), checkers=[("retention_kept", runs.SMALL_HISTORY)]),
+    Mutant(
+        retention.let_the_leader_lower_retention,
+        scenarios=("voters_have_different_retention",),
+        checkers=[("retention_changes", SCRIPTED)],
+    ),
+    Mutant(
+        retention.revive_expired_tasks,
+        scenarios=("retention_is_raised_after_an_expiry",),
+        checkers=[("retention_changes", SCRIPTED)],
+    ),
+    Mutant(
+        retention.erase_before_handlers_stop,
+        scenarios=("purged_task_is_slow_to_stop",),
+        checkers=[("erasure_completes", SCRIPTED)],
+    ),
     Mutant(retention.give_up_on_history_silently, "", ("every_history_is_deleted",)),
     Mutant(retention.complete_snapshot_before_history_flush, "", ("power_loss_while_history_is_unwritten",)),
     Mutant(handlers.omit_dependency_results, "", (), (("plain", 0),), checkers=[("valid_start", runs.QUIET)]),

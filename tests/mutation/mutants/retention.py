@@ -2,10 +2,12 @@
 
 from msgspec.structs import replace
 
+from quorate.consensus.admin.erasure import Eraser
 from quorate.consensus.fsm.records.history import CapacityLimit, HistoryShare
 from quorate.consensus.fsm.store import archive, retention, row_renewals
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import tombstones
+from quorate.consensus.leader.leader import Leader
 from quorate.consensus.protocol.messages import HistoryReply
 from quorate.consensus.replica.history import HistoryBackfill, HistoryGatedSnapshot
 from quorate.scheduling.model.history import decode_row
@@ -74,3 +76,18 @@ def backfill_only_tasks(patch: Patcher) -> None:
 def give_up_on_history_silently(patch: Patcher) -> None:
     """Continue without the rows that no peer has, and do not count them."""
     patch.setattr(HistoryBackfill, "_record_loss", always(None))
+
+
+def let_the_leader_lower_retention(patch: Patcher) -> None:
+    """Apply the retention limits of the leader's file, whatever the other voters have."""
+    patch.setattr(Leader, "_collect_retention", always({}))
+
+
+def revive_expired_tasks(patch: Patcher) -> None:
+    """Apply a longer retention period to the tasks that have already expired."""
+    patch.setattr(retention, "record_floor", always(None))
+
+
+def erase_before_handlers_stop(patch: Patcher) -> None:
+    """Report an erasure while the handler of a purged task can still write to the disk."""
+    patch.setattr(Eraser, "_await_handlers", always(True))

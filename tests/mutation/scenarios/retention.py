@@ -1,10 +1,13 @@
-"""Scenarios in which finished tasks exceed their byte limits."""
+"""Scenarios in which finished tasks exceed their limits, the limits change, or tasks are erased."""
 
 from msgspec.structs import replace
 
-from quorate.consensus.protocol.commands import Limits
+from quorate.consensus.fsm.store.retention import purge_target
+from quorate.consensus.protocol.commands import Cancel, Command, Limits, PurgeTasks, StartErasure
+from quorate.netsim.checkers.core.client_record import ObservedPurge
+from quorate.netsim.world.workers import HandlerBehavior
 from quorate.scheduling.model.task import TaskId
-from tests.mutation.scenarios.harness import SETUP, ScenarioCluster, require
+from tests.mutation.scenarios.harness import SETUP, ReplyRecorder, ScenarioCluster, require
 
 LARGE_ARGS = b"{" + b" " * 10_000 + b"}"
 
@@ -75,3 +78,63 @@ def every_history_is_deleted() -> None:
     require(cluster.ended_everywhere(recent), "retention_kept", "a task that was still in the state was lost")
     lost = [cluster.peer(peer).replica.backfill.lost_rows for peer in cluster.ids]
     require(lost == [len(old)] * 3, "retention_kept", f"the peers report {lost} lost rows, expected {len(old)} each")
+
+
+def _restart_with_limits(cluster: ScenarioCluster, limits: Limits, *peers: str) -> None:
+    settings_of = cluster.world.settings_of
+    changed = {peer: replace(settings_of(peer), limits=limits) for peer in peers}
+    cluster.world.settings_of = lambda peer: changed.get(peer) or settings_of(peer)
+    for peer in peers:
+        cluster.world.kill(peer)
+    cluster.world.heal_everything()
+    cluster.run(10.0)
+
+
+def voters_have_different_retention() -> None:
+    """Restart two voters with a short retention, and let one of them lead while the third is down."""
+    cluster = ScenarioCluster(98)
+    task = _run_large_task(cluster)
+    _restart_with_limits(cluster, Limits(history_ms=1_000, failure_ms=1_000), "a", "b")
+    cluster.world.kill("c")
+    cluster.run(20.0)
+    cluster.finish()
+    require(cluster.ended_everywhere(task), "retention_kept", "the task has expired by the shorter retention")
+
+
+def retention_is_raised_after_an_expiry() -> None:
+    """Raise the retention while the peers still store a task that has just expired."""
+    cluster = ScenarioCluster(99, limits=Limits(history_ms=20_000, failure_ms=20_000))
+    task = _run_large_task(cluster)
+    cluster.run(21.0)
+    cluster.write(cluster.leader())
+    _restart_with_limits(cluster, Limits(), cluster.others(cluster.leader())[0])
+    require(cluster.peer("a").machine.limits == Limits(), SETUP, "the retention has not been raised")
+    cluster.finish()
+    require(all(cluster.find(peer, task) is None for peer in cluster.ids), "retention_changes", "the task is back")
+
+
+def _commit(cluster: ScenarioCluster, command: Command) -> None:
+    leader, reply = cluster.leader(), ReplyRecorder()
+    cluster.world.deliver_input(cluster.host(leader), lambda peer: peer.propose(command, peer.now() + 5.0, reply))
+    cluster.run_until(lambda: reply.done, 5.0, "the command is applied")
+
+
+def purged_task_is_slow_to_stop() -> None:
+    """Cancel, purge and erase a running task whose handler takes a while to stop."""
+    cluster = ScenarioCluster(100)
+    leader = cluster.leader()
+    machine = cluster.peer(leader).machine
+    task = replace(cluster.new_task(leader), args=HandlerBehavior(60.0, 0).encode())
+    cluster.abandon([cluster.submit(leader, [task])])
+    cluster.run(1.0)
+    _commit(cluster, Cancel(task.id))
+    cluster.run(0.2)  # The stack of the handler is added to the task.
+    cancelled = cluster.find(leader, task.id)
+    assert cancelled is not None
+    cluster.record.purge_requested.add(task.id)
+    _commit(cluster, PurgeTasks((purge_target(cancelled),), machine.index))
+    require(cluster.find(leader, task.id) is None, SETUP, "the task was not purged")
+    cluster.record.purged[task.id] = ObservedPurge(machine.index, len(cluster.record.requests), 0)
+    _commit(cluster, StartErasure())
+    require(task.id in machine.stopping, SETUP, "the handler has already stopped")
+    cluster.finish()
