@@ -273,6 +273,7 @@ class Node:
         self.peer.blobs.on_lost = self._log_lost_blob
         self.peer.blobs.on_repaired = lambda blob: log.info("blob_repaired", blob=blob)
         self.peer.cron.on_missed = _log_missed_occurrences
+        self.peer.raft.compaction.on_no_room = _log_postponed_snapshot
         self.peer.leader.on_limits_overruled = _log_overruled_limits
         task_logs = TaskLogStore(self.pool.settings.task_log_directory, self.config.limits)
         self._services.callback(task_logs.close)
@@ -699,6 +700,13 @@ def check_admitted(rejection_reason: str, *, is_leader: bool) -> ReadinessCheck:
     cluster may still be running and reject the new leader.
     """
     return ReadinessCheck(is_leader or not rejection_reason, rejection_reason or "not rejected by other peers")
+
+
+def _log_postponed_snapshot() -> None:
+    log.warning(
+        "snapshot_postponed",
+        hint="the data disk has no room for a snapshot, so the log keeps growing; free some space or cancel tasks",
+    )
 
 
 def _log_overruled_limits(overruled_by: Mapping[str, str]) -> None:

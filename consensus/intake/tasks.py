@@ -15,6 +15,7 @@ from quorate.consensus.execution.attempts import AttemptManager
 from quorate.consensus.execution.plugins import TaskAnnotator
 from quorate.consensus.fsm.codec import read_command
 from quorate.consensus.protocol.commands import (
+    ChangeValue,
     Command,
     Done,
     IdempotentCommand,
@@ -24,6 +25,7 @@ from quorate.consensus.protocol.commands import (
     RestoreCheckpoint,
     SendSignal,
     Submit,
+    TriggerSchedule,
     Withdraw,
 )
 from quorate.consensus.protocol.commands.coordination import CloseClientSession
@@ -42,6 +44,7 @@ from quorate.consensus.replica.lookup import (
 from quorate.consensus.replica.proposer import Reply
 from quorate.consensus.replica.replica import Replica
 from quorate.consensus.replica.ticker import Wait, WaitList
+from quorate.scheduling.model.effects import PutValue
 from quorate.scheduling.model.task import NewTask, State, TaskId
 
 MAX_DEFERRED = 1_000
@@ -50,6 +53,17 @@ MAX_DEFERRED = 1_000
 
 RELEASE_COMMANDS = (Release, Withdraw, CloseClientSession)
 """Commands that free resources. They use reserved space in the proposal queue, so overload cannot block them."""
+
+
+def _unwrap(command: Command) -> Command | None:
+    return read_command(command.command) if isinstance(command, IdempotentCommand) else command
+
+
+def _adds_data(command: Command | None) -> bool:
+    """Return whether a client can keep enlarging the state with this kind of command, as it can with submissions."""
+    if isinstance(command, ChangeValue):
+        return isinstance(command.change, PutValue)
+    return isinstance(command, SendSignal | TriggerSchedule)
 
 
 class Intake(WaitList):
@@ -67,7 +81,7 @@ class Intake(WaitList):
     def propose(self, command: Command, deadline: float, reply: Reply) -> None:
         """Replicate a client command. If it repeats an idempotency key, reply with the first outcome instead."""
         replica = self._replica
-        if replica.reject_if_unavailable(reply):
+        if replica.reject_if_unavailable(reply, needs_space=replica.is_disk_full() and _adds_data(_unwrap(command))):
             return
         if isinstance(command, IdempotentCommand) or (isinstance(command, SendSignal) and command.update_key):
             on_outcome = self._repeat_if_stale(deadline, partial(self.propose, command, deadline, reply), reply)
@@ -99,7 +113,7 @@ class Intake(WaitList):
             replica.read(deadline, on_read)
 
     def _claim_signalled(self, command: Command) -> None:
-        request = read_command(command.command) if isinstance(command, IdempotentCommand) else command
+        request = _unwrap(command)
         if isinstance(request, SendSignal):
             self._attempts.claim_with_signal(request.task)
 

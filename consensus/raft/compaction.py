@@ -5,6 +5,7 @@ Invariants:
 - A snapshot captures the state at one applied index. It is written in chunks while entries continue to be applied, then
   flushed and renamed.
 - The pause after each chunk is proportional to the time it took, so other work continues at nearly full speed.
+- A snapshot never fills the disk, because a failed write stops the peer. One that does not fit is tried again later.
 - Older snapshots, segments and entries are deleted only after the new snapshot is durable. A snapshot is never deleted
   during its transfer, and the log after it is retained unless sending the newest snapshot would be cheaper.
 """
@@ -38,6 +39,9 @@ A stream of small entries would otherwise rewrite a large state every `snapshot_
 MAX_POSTPONED_ENTRIES = 500_000
 MAX_POSTPONED_BYTES = 256 * 1024 * 1024
 """How far the log may grow beyond the point at which a postponed snapshot was due."""
+LOG_RESERVE_BYTES = 16 * 1024 * 1024
+"""The disk space that a snapshot leaves free, so that the log can record the commands that make the state smaller."""
+NO_ROOM_RETRY_S = 10.0
 
 
 class SnapshotSource(Protocol):
@@ -51,7 +55,8 @@ class SnapshotSource(Protocol):
 
 
 class _PendingSnapshot:
-    def __init__(self, header: SnapshotHeader, source: SnapshotSource, now: float) -> None:
+    def __init__(self, header: SnapshotHeader, source: SnapshotSource, now: float, free_bytes: int) -> None:
+        self.free_bytes_at_start = free_bytes
         self.header = header
         self.source = source
         self.writer = SnapshotWriter()
@@ -72,6 +77,10 @@ class Compaction(RaftComponent):
         self.in_progress: _PendingSnapshot | None = None
         self.should_postpone: Callable[[], bool] = lambda: False
         """Returns whether a snapshot that is due must wait, because the state may be wrong."""
+        self.on_no_room: Callable[[], None] = lambda: None
+        """Called when a snapshot is discarded because it does not fit on the disk."""
+        self.retry_at = inf
+        """When to try again after that, or infinity if no snapshot is waiting for room."""
         self._requested = False
         self._is_written = True
         self._drop_due = True
@@ -116,6 +125,8 @@ class Compaction(RaftComponent):
         self._plan()
 
     def step(self) -> None:
+        if self.retry_at < inf and self._clock.monotonic() >= self.retry_at:
+            self.retry_at, self._due_index = inf, 0
         if self.in_progress is None:
             applied = self._state.applied_index
             is_due = applied >= self._due_index or self._log.wal.written_bytes >= self._due_bytes
@@ -127,7 +138,7 @@ class Compaction(RaftComponent):
             self._drop()
 
     def _may_start(self) -> bool:
-        return self._requested or not self.should_postpone()
+        return self.retry_at == inf and (self._requested or not self.should_postpone())
 
     @property
     def is_overdue(self) -> bool:
@@ -145,7 +156,8 @@ class Compaction(RaftComponent):
     def _start(self) -> None:
         index = self._state.applied_index
         header = SnapshotHeader(self._state.cluster, index, self._log.term_at(index), self._log.config_at(index))
-        self.in_progress = _PendingSnapshot(header, self._begin_snapshot(), self._clock.monotonic())
+        now, free_bytes = self._clock.monotonic(), self._state.disk.free_bytes()
+        self.in_progress = _PendingSnapshot(header, self._begin_snapshot(), now, free_bytes)
         self._state.busy = True
         self._written_before = self._log.wal.written_bytes
         self._requested = False
@@ -165,6 +177,11 @@ class Compaction(RaftComponent):
     def _write_chunk(self, pending: _PendingSnapshot) -> None:
         started = self._clock.monotonic()
         chunk = pending.source.chunk(self._settings.snapshot_step_bytes)
+        if not self._has_room(pending, len(chunk or b"")):
+            self.abandon()
+            self.retry_at = started + NO_ROOM_RETRY_S
+            self.on_no_room()
+            return
         if chunk is None:
             self._end(pending)
             return
@@ -177,6 +194,14 @@ class Compaction(RaftComponent):
             self._write(pending)
         now = self._clock.monotonic()
         pending.next_at = now + min(MAX_PAUSE_S, PAUSE_FACTOR * (now - started))
+
+    def _has_room(self, pending: _PendingSnapshot, chunk_bytes: int) -> bool:
+        # The disk caches its free space, so the current figure may not include this snapshot's latest writes.
+        free_bytes = min(
+            pending.free_bytes_at_start - pending.writer.size,
+            self._state.disk.free_bytes() - sum(map(len, pending.unwritten)),
+        )
+        return free_bytes - chunk_bytes >= LOG_RESERVE_BYTES
 
     def _end(self, pending: _PendingSnapshot) -> None:
         pending.unwritten.append(pending.writer.end())
@@ -199,7 +224,7 @@ class Compaction(RaftComponent):
         self.abandon()
 
     def abandon(self) -> None:
-        """Discard the snapshot in progress, because the leader's snapshot has replaced the state."""
+        """Discard the snapshot in progress, for example because the leader's snapshot has replaced the state."""
         if self.in_progress is not None:
             self._gate.write([Remove(self.in_progress.name)])
             self.in_progress = None

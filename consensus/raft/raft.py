@@ -95,6 +95,7 @@ class Raft(RaftCore):
         self._build_components()
         covered = contents.covered_index
         log.covered_to(covered)
+        self.gate.extra_ops[:0] = contents.temporary
         self.gate.write(contents.cleanup)
         self.engine.jump_to(covered)
         log.restore_commit(max(covered, contents.log.commit_index))
@@ -419,6 +420,7 @@ class Raft(RaftCore):
         wake = min(wake, self.log.save_commit_at)
         if self.reads.busy:
             wake = min(wake, self.reads.wake_at())
+        wake = min(wake, self.compaction.retry_at)
         if not self.busy:
             return wake
         installing = self.clock.monotonic() if self.snapshot_receiver.ready else inf

@@ -98,6 +98,6 @@ class PeerSettings(RaftSettings, frozen=True, kw_only=True):
     history_backlog_bytes: int = 32 * 1024 * 1024
     """The size of the unwritten history rows at which this peer pauses applying entries."""
     free_space_floor_bytes: int = 64 * 1024 * 1024
-    """The free disk space below which submissions are rejected as `disk_full`. Other writes continue."""
+    """The free disk space below which submissions, signals and key-value puts are rejected as `disk_full`."""
     scrub_max_pause_s: float = 86_400.0
     """The longest pause between two passes of the background check of the blobs."""

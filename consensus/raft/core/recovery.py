@@ -60,6 +60,8 @@ class DataDirContents(msgspec.Struct):
     reset: bool
     """Whether the log must be discarded, because it conflicts with the snapshot or ends before the snapshot's index.
     """
+    temporary: list[DiskOp]
+    """The removals of unfinished files. They precede all other writes, because those files may have filled the disk."""
     cleanup: list[DiskOp]
     warning: str
 
@@ -91,7 +93,8 @@ class DataDirContents(msgspec.Struct):
 def read_data_dir(disk: Disk, identity: DiskIdentity, *, fresh: bool) -> DataDirContents:
     """Load the newest valid snapshot and the log. See `Raft.open` for the exceptions."""
     names = disk.names()
-    cleanup: list[DiskOp] = [Remove(name) for name in names if name.endswith(".tmp") or name.startswith(INCOMING)]
+    temporary: list[DiskOp] = [Remove(name) for name in names if name.endswith(".tmp") or name.startswith(INCOMING)]
+    cleanup: list[DiskOp] = []
     snapshot, size, warning = _newest_valid_snapshot(disk, names)
     covered = snapshot.index if snapshot else 1
     log = recover(disk, identity.cluster, directory_of(identity.disk), covered, identity.flushed)
@@ -111,7 +114,7 @@ def read_data_dir(disk: Disk, identity: DiskIdentity, *, fresh: bool) -> DataDir
         cleanup += [Remove(name) for name in names if snapshot_index(name) not in (None, snapshot.index)]
         if reset := not _continues(log, snapshot):
             log.base_index, log.base_term, log.entries = snapshot.index, snapshot.term, []
-    return DataDirContents(log, snapshot, size, reset, cleanup, warning)
+    return DataDirContents(log, snapshot, size, reset, temporary, cleanup, warning)
 
 
 def _check_configs(log: RecoveredLog) -> None:

@@ -1,13 +1,25 @@
 """Tests for retention limits that differ between the peers, and for disks that are nearly full."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from math import inf
 
 import pytest
 
-from quorate.consensus.protocol.commands import Done, Limits, MakeReady
+from quorate.consensus.protocol.commands import (
+    ChangeValue,
+    Command,
+    Done,
+    IdempotentCommand,
+    Limits,
+    MakeReady,
+    Refused,
+    SendSignal,
+)
+from quorate.consensus.protocol.levels import pack
+from quorate.consensus.protocol.ports import Create, DiskOp, Remove, Sync
 from quorate.consensus.replica.settings import PeerSettings
 from quorate.netsim.world.world import World
+from quorate.scheduling.model.effects import DeleteValue, PutValue
 from tests.netsim.cluster import (
     ReplyRecorder,
     ended_everywhere,
@@ -87,3 +99,52 @@ def test_peers_with_nearly_full_disks_start_no_task_until_they_have_space() -> N
         world.run(20.0)
         assert running(world, "a").machine.tasks[reply.task].started_attempts == 0
     assert world.run_until(ended_everywhere(world, reply.task), 2.0)
+
+
+def test_peer_with_a_nearly_full_disk_rejects_new_data_but_accepts_deletions() -> None:
+    world = start_cluster(dict.fromkeys("abc", Limits()))
+    put = ChangeValue(PutValue("default", "size", b"1"))
+    signal = SendSignal(running(world, "a").new_id(), "go", b"1")
+
+    def find_refusal(command: Command) -> str:
+        reply = ReplyRecorder()
+        world.deliver_input(world.hosts["a"], lambda peer: peer.propose(command, inf, reply))
+        assert wait_for_reply(world, reply)
+        return reply.outcome.reason if isinstance(reply.outcome, Refused) else ""
+
+    assert find_refusal(put) == ""
+    with world.fault("disk_full", "a", amount="floor"):
+        for command in (put, signal, IdempotentCommand("key", pack(signal))):
+            assert find_refusal(command) == "disk_full"
+        assert find_refusal(ChangeValue(DeleteValue("default", "size"))) == ""
+
+
+def test_snapshot_that_does_not_fit_on_the_disk_is_postponed() -> None:
+    world = start_cluster(dict.fromkeys("abc", Limits()))
+    compaction = running(world, "a").raft.compaction
+    reports: list[float] = []
+    compaction.on_no_room = lambda: reports.append(world.now)
+    with world.fault("disk_full", "a", amount="floor"):
+        compaction.request_snapshot()
+        world.run(15.0)
+        assert not [name for name in world.hosts["a"].disk.names() if name.startswith("snapshot")]
+        assert len(reports) == 2
+    assert world.run_until(lambda: compaction.newest[0] > 0, 10.0)
+
+
+def test_restart_deletes_an_unfinished_snapshot_before_it_needs_space(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = start_cluster(dict.fromkeys("abc", Limits()))
+    world.kill("a")
+    disk, name = world.hosts["a"].disk, "snapshot-00000000000000ff.tmp"
+    disk.apply_offline([Create(name, 1_024), Sync(name)])
+    submitted: list[DiskOp] = []
+    submit_ops = disk.submit
+
+    def record(ticket: int, ops: Sequence[DiskOp]) -> None:
+        submitted.extend(ops)
+        submit_ops(ticket, ops)
+
+    monkeypatch.setattr(disk, "submit", record)
+    world.start("a")
+    world.run(1.0)
+    assert submitted[0] == Remove(name)
