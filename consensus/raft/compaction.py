@@ -40,7 +40,11 @@ MAX_POSTPONED_ENTRIES = 500_000
 MAX_POSTPONED_BYTES = 256 * 1024 * 1024
 """How far the log may grow beyond the point at which a postponed snapshot was due."""
 LOG_RESERVE_BYTES = 16 * 1024 * 1024
-"""The disk space that a snapshot leaves free, so that the log can record the commands that make the state smaller."""
+"""The disk space that a snapshot leaves free, so that the log can record the commands that make the state smaller.
+
+Once the log has used some of it, only a snapshot can free space again. A snapshot may therefore always use half of the
+free space.
+"""
 NO_ROOM_RETRY_S = 10.0
 
 
@@ -52,6 +56,9 @@ class SnapshotSource(Protocol):
 
         An empty chunk means that the snapshot must not be completed yet.
         """
+
+    def close(self) -> None:
+        """Give up the view before its end, so that the state stops copying records and another snapshot can begin."""
 
 
 class _PendingSnapshot:
@@ -201,7 +208,7 @@ class Compaction(RaftComponent):
             pending.free_bytes_at_start - pending.writer.size,
             self._state.disk.free_bytes() - sum(map(len, pending.unwritten)),
         )
-        return free_bytes - chunk_bytes >= LOG_RESERVE_BYTES
+        return free_bytes - chunk_bytes >= min(LOG_RESERVE_BYTES, pending.free_bytes_at_start // 2)
 
     def _end(self, pending: _PendingSnapshot) -> None:
         pending.unwritten.append(pending.writer.end())
@@ -226,6 +233,7 @@ class Compaction(RaftComponent):
     def abandon(self) -> None:
         """Discard the snapshot in progress, for example because the leader's snapshot has replaced the state."""
         if self.in_progress is not None:
+            self.in_progress.source.close()
             self._gate.write([Remove(self.in_progress.name)])
             self.in_progress = None
 

@@ -64,6 +64,9 @@ class HistoryGatedSnapshot:
         chunk = self._source.chunk(limit_bytes)
         return b"" if chunk is None and self._history.readable_index() < self._required_index else chunk
 
+    def close(self) -> None:
+        self._source.close()
+
 
 class HistoryBackfill:
     """Fetches missing history rows from other peers and serves their requests."""

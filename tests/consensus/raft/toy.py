@@ -30,3 +30,6 @@ class ToySnapshot:
         part = self._items[self._at : self._at + count]
         self._at += count
         return msgspec.msgpack.encode(part)
+
+    def close(self) -> None:
+        self._items = []

@@ -17,6 +17,7 @@ from quorate.consensus.protocol.commands import (
 )
 from quorate.consensus.protocol.levels import pack
 from quorate.consensus.protocol.ports import Create, DiskOp, Remove, Sync
+from quorate.consensus.raft.compaction import LOG_RESERVE_BYTES
 from quorate.consensus.replica.settings import PeerSettings
 from quorate.netsim.world.world import World
 from quorate.scheduling.model.effects import DeleteValue, PutValue
@@ -101,26 +102,28 @@ def test_peers_with_nearly_full_disks_start_no_task_until_they_have_space() -> N
     assert world.run_until(ended_everywhere(world, reply.task), 2.0)
 
 
+def find_refusal(world: World, command: Command) -> str:
+    reply = ReplyRecorder()
+    world.deliver_input(world.hosts["a"], lambda peer: peer.propose(command, inf, reply))
+    assert wait_for_reply(world, reply)
+    return reply.outcome.reason if isinstance(reply.outcome, Refused) else ""
+
+
 def test_peer_with_a_nearly_full_disk_rejects_new_data_but_accepts_deletions() -> None:
     world = start_cluster(dict.fromkeys("abc", Limits()))
     put = ChangeValue(PutValue("default", "size", b"1"))
     signal = SendSignal(running(world, "a").new_id(), "go", b"1")
-
-    def find_refusal(command: Command) -> str:
-        reply = ReplyRecorder()
-        world.deliver_input(world.hosts["a"], lambda peer: peer.propose(command, inf, reply))
-        assert wait_for_reply(world, reply)
-        return reply.outcome.reason if isinstance(reply.outcome, Refused) else ""
-
-    assert find_refusal(put) == ""
+    assert find_refusal(world, put) == ""
     with world.fault("disk_full", "a", amount="floor"):
         for command in (put, signal, IdempotentCommand("key", pack(signal))):
-            assert find_refusal(command) == "disk_full"
-        assert find_refusal(ChangeValue(DeleteValue("default", "size"))) == ""
+            assert find_refusal(world, command) == "disk_full"
+        assert find_refusal(world, ChangeValue(DeleteValue("default", "size"))) == ""
 
 
 def test_snapshot_that_does_not_fit_on_the_disk_is_postponed() -> None:
     world = start_cluster(dict.fromkeys("abc", Limits()))
+    for key in "xyz":  # The snapshot is discarded after the first of several chunks.
+        assert find_refusal(world, ChangeValue(PutValue("default", key, b"1" * 50_000))) == ""
     compaction = running(world, "a").raft.compaction
     reports: list[float] = []
     compaction.on_no_room = lambda: reports.append(world.now)
@@ -130,6 +133,14 @@ def test_snapshot_that_does_not_fit_on_the_disk_is_postponed() -> None:
         assert not [name for name in world.hosts["a"].disk.names() if name.startswith("snapshot")]
         assert len(reports) == 2
     assert world.run_until(lambda: compaction.newest[0] > 0, 10.0)
+
+
+def test_small_snapshot_can_free_the_log_after_the_reserve_was_used(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = start_cluster(dict.fromkeys("abc", Limits()))
+    monkeypatch.setattr(world.hosts["a"].disk, "free_bytes", lambda: LOG_RESERVE_BYTES // 2)
+    compaction = running(world, "a").raft.compaction
+    compaction.request_snapshot()
+    assert world.run_until(lambda: compaction.newest[0] > 0, 5.0)
 
 
 def test_restart_deletes_an_unfinished_snapshot_before_it_needs_space(monkeypatch: pytest.MonkeyPatch) -> None:
