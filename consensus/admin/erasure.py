@@ -37,7 +37,9 @@ class Eraser:
         self._stages: list[Callable[[], bool]] = []
         self._is_waiting = False
         """Whether a stage has started work that will end with a callback."""
-        self._poll_at = self._started_at = inf
+        self._poll_at = inf
+        self._queued_at = inf
+        """When this peer began to wait for its turn. The wait for handlers, which all peers share, does not count."""
         self._old_blobs: set[BlobId] | None = None
         """The blobs that this peer had when it first listed them, and that it may still have to delete."""
 
@@ -48,7 +50,7 @@ class Eraser:
             self._poll_at = inf
             return
         if self._job != (machine.erasure_index, disk) and not self._is_waiting:
-            self._job, self._old_blobs, self._started_at = (machine.erasure_index, disk), None, now
+            self._job, self._old_blobs, self._queued_at = (machine.erasure_index, disk), None, inf
             self._stages = [
                 self._await_handlers,
                 self._await_turn,
@@ -80,7 +82,9 @@ class Eraser:
         machine, me = self._replica.machine, self._replica.settings.me
         earlier = [peer for peer in self._raft.connected_peers() if peer < me and peer in machine.sessions]
         unfinished = [peer for peer in earlier if peer not in machine.erased_disks]
-        return self._replica.now() >= self._started_at + TURN_WAIT_S * len(unfinished)
+        now = self._replica.now()
+        self._queued_at = min(self._queued_at, now)
+        return now >= self._queued_at + TURN_WAIT_S * len(unfinished)
 
     def _erase_log(self) -> bool:
         index = self._job[0]

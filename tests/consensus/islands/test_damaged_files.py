@@ -54,3 +54,16 @@ def test_peers_take_turns_behind_one_whose_erasure_waits_for_the_operator(monkey
     for expected in ("a", "ab", "abc"):
         cluster.run(2.5)
         assert "".join(started) == expected
+
+
+def test_peers_take_turns_after_a_long_wait_for_a_handler(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(erasure, "TURN_WAIT_S", 3.0)
+    cluster, started = ScenarioCluster(1), list[str]()
+    for name in cluster.ids:
+        eraser = cluster.peer(name).eraser
+        monkeypatch.setattr(eraser, "erase_other_files", lambda _done, name=name: started.append(name))
+        monkeypatch.setattr(eraser, "_await_handlers", lambda end=cluster.world.now + 10.0: cluster.world.now >= end)
+    peer = cluster.peer("a")
+    peer.propose(StartErasure(), peer.now() + 5, lambda _outcome, _index: None)
+    cluster.run(12.5)
+    assert started == ["a"]
