@@ -562,6 +562,12 @@ class Node:
         elif "disk_hung" in self._logged_faults:
             self._logged_faults.remove("disk_hung")
             log.info("disk_recovered")
+        if self.peer.replica.is_disk_full():
+            hint = "this peer neither accepts nor starts tasks while less than `limits.free_disk_bytes` is free"
+            self._log_once("disk_full", hint, guide="deployment")
+        elif "disk_full" in self._logged_faults:
+            self._logged_faults.remove("disk_full")
+            log.info("disk_space_recovered")
 
     def _log_once(self, fault: str, hint: str, guide: str = "restarts", **fields: str) -> None:
         if fault not in self._logged_faults:

@@ -153,7 +153,8 @@ class LockedDirectory(DirectoryReader):
 
     def free_bytes(self) -> int:
         if (now := time.monotonic()) >= self._free_cached_until:
-            self._free_bytes = shutil.disk_usage(self._directory).free
+            with contextlib.suppress(OSError):  # The next write or periodic check reports a directory that is gone.
+                self._free_bytes = shutil.disk_usage(self._directory).free
             self._free_cached_until = now + FREE_SPACE_CACHE_S
         return self._free_bytes
 

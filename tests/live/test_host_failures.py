@@ -208,8 +208,10 @@ def test_low_disk_space_rejects_submissions_until_space_is_freed(tmp_path: Path,
         assert "disk" in response["detail"]
         assert not cluster.is_ready("a")
         assert cluster.wait_for_task("a", running)["state"] == "succeeded"
+        eventually(lambda: "neither accepts nor starts tasks" in cluster.log("a"), 10.0, "the peer says why it idles")
         filling_disk.unlink()
         eventually(lambda: try_submit(cluster, "a"), 10.0, "accepted again")
+        eventually(lambda: "disk_space_recovered" in cluster.log("a"), 10.0, "the peer logs the recovery")
         assert cluster.is_ready("a")
     finally:
         cluster.stop()

@@ -11,6 +11,7 @@ import sys
 import threading
 import time
 from collections.abc import AsyncIterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
@@ -247,6 +248,16 @@ async def test_close_finishes_the_batch_in_flight(tmp_path: Path, files: Recordi
 async def test_free_bytes_matches_file_system(harness: DiskHarness, tmp_path: Path) -> None:
     state = os.statvfs(tmp_path)
     assert abs(harness.disk.free_bytes() - state.f_bavail * state.f_frsize) < 1 << 30
+
+
+def test_free_bytes_keeps_its_last_reading_after_the_directory_was_moved(tmp_path: Path) -> None:
+    with (
+        closing(directory.LockedDirectory(tmp_path / "data")) as disk,
+        patch.object(directory, "FREE_SPACE_CACHE_S", 0),
+    ):
+        before = disk.free_bytes()
+        (tmp_path / "data").rename(tmp_path / "moved")
+        assert disk.free_bytes() == before > 0
 
 
 async def test_directory_lock_is_exclusive(harness: DiskHarness, tmp_path: Path) -> None:
