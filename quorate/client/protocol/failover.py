@@ -49,6 +49,8 @@ TRANSIENT_STATUSES = frozenset({408, 429, 503})
 UNSUPPORTED_KINDS = frozenset({"bad_field", "unknown_endpoint", "method_not_allowed"})
 """The problems with which an older peer rejects a request that a newer peer may have applied."""
 UNKNOWN_STATUSES = frozenset({500, 504})
+PERMANENT_PROXY_STATUSES = frozenset({401, 403, 407, 413, 414, 431})
+"""HTTP statuses with which a proxy rejects the credentials or the size of a request."""
 
 
 MAX_DISCOVERED = 16
@@ -63,14 +65,14 @@ def is_outage(error: QuorateError) -> bool:
     """Return whether a request failed because no peer with a quorum answered it.
 
     A proxy that is restarting, or has lost its route to the peers, may answer with any status or with a web page. Only
-    its limit on the size of a request would also apply after the outage.
+    a rejection of the request's credentials or size is permanent, because the client would send the same again.
     """
     if not isinstance(error, RequestRejectedError):
         is_undecodable = isinstance(error, InvalidResponseError) and not isinstance(error, _ProxyPageError)
         return isinstance(error, ConnectError | OutcomeUnknownError) and not is_undecodable
     if str(error.problem.get("type", "")).startswith(PROBLEM_TYPE_PREFIX):
         return error.status in (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.SERVICE_UNAVAILABLE)
-    return error.status != HTTPStatus.REQUEST_ENTITY_TOO_LARGE
+    return error.status not in PERMANENT_PROXY_STATUSES
 
 
 class EndpointPool:

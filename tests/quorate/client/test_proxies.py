@@ -146,7 +146,7 @@ def test_cli_exit_codes_behind_proxy(proxy: Proxy) -> None:
     assert main(["--endpoints", proxy.url, "--timeout", "0.3", "status"]) == 2
 
 
-@pytest.mark.parametrize("response", [(404, HTML), (403, b""), (302, b""), (200, HTML)])
+@pytest.mark.parametrize("response", [(404, HTML), (400, b""), (302, b""), (200, HTML)])
 def test_wait_continues_while_proxy_has_no_route(proxy: Proxy, response: tuple[int, bytes]) -> None:
     with Client(proxy.url) as client:
         task = client.submit("builtin.echo", n=1).id
@@ -155,9 +155,10 @@ def test_wait_continues_while_proxy_has_no_route(proxy: Proxy, response: tuple[i
         assert not proxy.script
 
 
-def test_wait_fails_if_its_request_is_too_large_for_proxy(proxy: Proxy) -> None:
+@pytest.mark.parametrize("status", [401, 403, 407, 413, 414, 431])
+def test_wait_fails_if_proxy_rejects_its_credentials_or_size(proxy: Proxy, status: int) -> None:
     with Client(proxy.url) as client:
         task = client.submit("builtin.noop").id
-        proxy.script.append((413, HTML))
-        with pytest.raises(quorate.RequestRejectedError, match="HTTP 413"):
+        proxy.script.append((status, HTML))
+        with pytest.raises(quorate.RequestRejectedError, match=f"HTTP {status}"):
             client.task(task).result(timeout=30)
