@@ -83,6 +83,8 @@ class EndpointPool:
         self._discovered: tuple[str, ...] = ()
         self.cluster = ""
         """The name of the cluster to which the discovered endpoints belong."""
+        self.peer_addresses: frozenset[str] = frozenset()
+        """The endpoints that are known to be a member's own address, and therefore lead to no other peer."""
         self.order = configured
         """All endpoints, in the order in which to try them."""
         self._preferred = ""

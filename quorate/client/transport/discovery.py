@@ -125,7 +125,9 @@ class EndpointDiscovery:
 
     async def _verify_members(self, view: PeerListInfo, source: str) -> list[str]:
         members = view.peers[:MAX_DISCOVERED]
-        return await self._backend.gather([partial(self._verify_member, member, source) for member in members])
+        found = await self._backend.gather([partial(self._verify_member, member, source) for member in members])
+        self.pool.peer_addresses = frozenset(filter(None, found))
+        return found
 
     async def _verify_member(self, member: PeerAddressInfo, source: str) -> str:
         """Contact a member at its announced address. Return the URL if the expected peer responds, or else ""."""

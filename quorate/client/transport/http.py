@@ -5,6 +5,7 @@ request but does not lose it.
 
 After an endpoint has failed to respond or has reported a server error, the next request to it uses a new connection. A
 load balancer or a DNS name may by then lead to another peer, and a firewall may have dropped all the old connections.
+A server error from a member's own address is exempt, because reconnecting would only add to the load of that peer.
 """
 
 import logging
@@ -287,7 +288,7 @@ class HttpTransport:
                 if failover.on_response(endpoint, result, now()):
                     self._has_succeeded = True
                     return result._replace(follows_unanswered=True) if failover.in_doubt else result
-                if result.status >= HTTPStatus.INTERNAL_SERVER_ERROR:
+                if result.status >= HTTPStatus.INTERNAL_SERVER_ERROR and endpoint not in failover.pool.peer_addresses:
                     self._retire_connections(endpoint)
             router.on_failure(shard, endpoint)
         raise failover.closed_error()

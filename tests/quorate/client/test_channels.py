@@ -92,6 +92,19 @@ def test_shared_wait_takes_pushed_results_and_waits_for_no_single_task(
     assert (next(completions).result(), peer.paths()[-1]) == ("late", "POST /v1/tasks/wait")
 
 
+def test_result_needs_no_request_if_the_push_omits_the_arguments(
+    client: Client, cluster: FakeCluster, peer: FakePeer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    warm_up(client)
+    store = cluster._store  # A real peer omits the arguments only if they are large.
+    monkeypatch.setattr(cluster, "_store", lambda body: store({k: v for k, v in body.items() if k != "args"}))
+    peer.requests.clear()
+    handle = client.submit("builtin.noop")
+    assert (handle.result(), peer.paths()) == (None, ["POST /v1/tasks"])
+    handle.info()
+    assert peer.paths()[1:] == [f"GET /v1/tasks/{handle.id}"]
+
+
 def test_future_of_a_task_that_another_handle_submitted_is_linearizable(client: Client, peer: FakePeer) -> None:
     warm_up(client)
     assert client.task(client.submit("builtin.echo", 1).id).future().result().result == [1]

@@ -16,7 +16,7 @@ from quorate.client.transport.asyncio_backend import AsyncioBackend
 from quorate.client.transport.discovery import EndpointDiscovery
 from quorate.errors import ConnectError
 from tests.polling import eventually, eventually_async
-from tests.quorate.fake_cluster import FakeCluster, fake_cluster
+from tests.quorate.fake_cluster import NO_QUORUM, FakeCluster, fake_cluster
 
 A, B, D = "https://10.0.0.1:1", "https://10.0.0.2:1", "https://10.0.0.4:1"
 
@@ -57,6 +57,23 @@ def test_single_endpoint_disables_discovery(cluster: FakeCluster, endpoints: int
     with Client(cluster.endpoints[:endpoints]) as client:
         client.cluster()
         assert (client._runner.core.transport.router._discovery._task is not None) is is_started
+
+
+@pytest.mark.parametrize("is_verified", [False, True])
+def test_server_error_closes_connections_only_if_new_ones_may_lead_elsewhere(
+    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch, is_verified: bool
+) -> None:
+    retired: list[str] = []
+    with Client(cluster.endpoints if is_verified else cluster.endpoints[:1]) as client:
+        transport = client._runner.core.transport
+        client.run("builtin.noop")
+        if is_verified:
+            eventually(lambda: transport.router.pool.peer_addresses, 10.0, "discovery of the members")
+        monkeypatch.setattr(transport.backend, "retire_connections", retired.append)
+        for peer in cluster.peers:
+            peer.script.append(NO_QUORUM)
+        client.run("builtin.noop")
+    assert retired == ([] if is_verified else cluster.endpoints[:1])
 
 
 def view(peer: str, peers: dict[str, str], **more: Any) -> dict[str, Any]:
