@@ -64,7 +64,7 @@ class Database(Protocol):
         """Whether the server is PostgreSQL."""
 
     def execute(self, statement: str, parameters: Mapping[str, Any], /) -> Result:
-        """Run a statement, and commit it unless the framework has put the calling thread into a transaction."""
+        """Run a statement and commit it. A read, or a write to SQLite, may join the calling thread's transaction."""
 
     def close(self) -> None:
         """Close the connection of the relay, which calls this when it becomes idle."""

@@ -3,12 +3,14 @@
 Invariants:
 - A row is written in an open transaction of the caller if there is one, or the call raises an error.
 - A handler writes a row only in a transaction that it has opened, or in an `on_commit` callback of its own.
+- Only a new row joins the caller's transaction. A lock on any other row would stall every relay until it ends.
 - The transaction that `TestCase` puts around a test does not count, so a test sees what production would do.
 """
 
 import functools
 import re
 from collections.abc import Callable, Hashable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any, TypeVar
@@ -89,6 +91,10 @@ class DjangoDatabase:
 
     def execute(self, statement: str, parameters: Mapping[str, Any], /) -> Result:
         connection = connections[self.alias]
+        # SQLite has one lock for the whole database, so a second connection would wait for the caller.
+        if not statement.startswith("SELECT") and connection.vendor != "sqlite" and _is_in_transaction(connection):
+            with ThreadPoolExecutor(1) as thread:  # Each thread has its own connection.
+                return thread.submit(self.execute, statement, parameters).result()
         try:
             return self._execute(connection, statement, parameters)
         except DatabaseError as error:

@@ -362,6 +362,18 @@ def test_row_of_a_slow_transaction_is_delivered_after_later_rows(tasks):
     assert value_of(slow) == 1
 
 
+@pytest.mark.parametrize("how", ["cancel", "discard"])
+def test_withdrawal_in_a_transaction_is_final_and_does_not_stall_the_relay(tasks, postgres, how):
+    with transaction.atomic():
+        withdrawn = tasks.receipt.submit("withdrawn")
+        with connection.cursor() as cursor:
+            cursor.execute("UPDATE quorate_submission SET due_ms = %s WHERE id = %s", [2**60, withdrawn.id])
+    with rolled_back():
+        assert withdrawn.cancel() if how == "cancel" else backlog.discard(withdrawn.id)
+        postgres.query(f"SELECT id FROM quorate_submission WHERE id = '{withdrawn.id}' FOR UPDATE NOWAIT")
+    assert withdrawn.id not in [each.id for each in backlog.list()]
+
+
 def test_command_lists_retries_and_discards_a_rejected_row(tasks):
     client = get_client()
     client.namespaces.set("default", closed=True)
