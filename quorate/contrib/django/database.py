@@ -4,6 +4,7 @@ Invariants:
 - An attempt never starts with a connection that the server has closed, even without `CONN_HEALTH_CHECKS`.
 - A transaction that an attempt leaves open is rolled back. On a thread that async attempts share, the last one does so.
 - A connection whose server has refused a write as read-only is not used for another attempt.
+- On a thread that a handler has chosen itself, a broken or read-only connection fails only one query.
 - A worker's async handlers use at most `DATABASE_THREADS` connections per database, however many of them run.
 - A cached workflow has no connection.
 - In a test mode, the connections and their query logs belong to the test, and are left as they are.
@@ -11,6 +12,7 @@ Invariants:
 
 import logging
 import sys
+import threading
 import weakref
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -21,9 +23,11 @@ from asgiref.sync import ThreadSensitiveContext, sync_to_async
 from django.db import DatabaseError, close_old_connections, connections, reset_queries
 from django.db.backends.signals import connection_created
 
+from quorate.connections.callers import is_test_mode_active
 from quorate.connections.databases import is_read_only_error
 from quorate.context import Context
 from quorate.scheduling.model.hooks import attempt_middleware
+from quorate.tasks import _find_context
 
 DATABASE_THREADS = 8
 OPEN_TRANSACTION_STATUSES = (2, 3)
@@ -43,6 +47,8 @@ class _DatabaseThread:
 _threads = [_DatabaseThread() for _ in range(DATABASE_THREADS)]
 _read_only = weakref.WeakSet[Any]()
 """The driver's connections that have refused a write. After a failover, they pass every health check."""
+_managed_threads = weakref.WeakSet[threading.Thread]()
+"""The threads whose connections are checked before each attempt."""
 
 
 @attempt_middleware
@@ -100,7 +106,7 @@ async def manage_async_connections(context: Context) -> AsyncIterator[None]:
 def _watch_queries(connection: Any, **_: object) -> None:
     if _announce_query not in connection.execute_wrappers:
         # Django removes its temporary wrappers from the end.
-        connection.execute_wrappers[:0] = [_announce_query, _detect_read_only]
+        connection.execute_wrappers[:0] = [_announce_query, _detect_failure]
 
 
 def _announce_query(execute: Callable[..., Any], *args: Any) -> Any:
@@ -109,13 +115,30 @@ def _announce_query(execute: Callable[..., Any], *args: Any) -> Any:
     return execute(*args)
 
 
-def _detect_read_only(execute: Callable[..., Any], statement: str, parameters: Any, many: bool, context: Any) -> Any:
+def _detect_failure(execute: Callable[..., Any], statement: str, parameters: Any, many: bool, context: Any) -> Any:
     try:
         return execute(statement, parameters, many, context)
     except DatabaseError as error:
+        connection = context["connection"]
         if is_read_only_error(error.__cause__):
-            _read_only.add(context["connection"].connection)
+            _read_only.add(connection.connection)
+        if _is_in_unmanaged_thread():
+            _close_read_only_connections()
+            # `atomic` closes a connection that it cannot roll back, and a manual transaction must not lose its start.
+            if connection.autocommit and not _has_open_transaction(connection) and _is_broken(connection):
+                connection.close()
         raise
+
+
+def _is_in_unmanaged_thread() -> bool:
+    """Return whether a handler has moved this call to a thread that outlasts it, as `asyncio.to_thread` does."""
+    if _find_context() is None or is_test_mode_active():
+        return False
+    return threading.current_thread() not in _managed_threads
+
+
+def _is_broken(connection: Any) -> bool:
+    return connection.connection is not None and not connection.is_usable()
 
 
 def _close_read_only_connections() -> None:
@@ -156,13 +179,13 @@ def _release_connections() -> None:
 
 
 def _prepare_connections(*, shared: bool) -> None:
+    _managed_threads.add(threading.current_thread())
     reset_queries()
     _close_read_only_connections()  # Even if it is shared, because a busy thread may never be without an attempt.
     if not shared:
         close_old_connections()
-    for connection in connections.all(initialized_only=True):
-        if connection.connection is not None and not connection.is_usable():
-            connection.close()
+    for connection in filter(_is_broken, connections.all(initialized_only=True)):
+        connection.close()
 
 
 connection_created.connect(_watch_queries)

@@ -429,6 +429,16 @@ def test_database_connection_that_has_refused_a_write_is_replaced(tasks):
     create_orders(tasks)
 
 
+@pytest.mark.parametrize("fault", ["SET default_transaction_read_only = on", "SET idle_session_timeout = 1"])
+def test_connection_in_a_thread_of_the_handler_is_replaced_after_one_failure(tasks, postgres, fault):
+    value_of(tasks.query_in_own_thread.enqueue(fault))
+    if "timeout" in fault:
+        eventually(lambda: count_connections(postgres, "query LIKE 'SET idle%'") == 0, 30, "the session has ended")
+    write = "DELETE FROM shop_order WHERE false"
+    assert [finished(tasks.query_in_own_thread.enqueue(write)).status for _ in range(2)] == ["FAILED", "SUCCESSFUL"]
+    finished(tasks.query_in_own_thread.enqueue("SELECT pg_terminate_backend(pg_backend_pid())"))
+
+
 @pytest.mark.parametrize("how", ["block", "statement", "manual"])
 def test_database_transaction_that_a_handler_leaves_open_is_rolled_back(tasks, postgres, how):
     for task in (tasks.leave_transaction_open, tasks.leave_transaction_open_async):

@@ -1,5 +1,6 @@
 import asyncio
 import functools
+from concurrent.futures import ThreadPoolExecutor
 
 from asgiref.sync import async_to_sync, sync_to_async
 from django.db import connection, transaction
@@ -105,6 +106,14 @@ def write_to_demoted_server():
 @task
 async def write_to_demoted_server_async():
     await write_to_demoted_server.acall()
+
+
+own_thread = ThreadPoolExecutor(1)
+
+
+@task
+async def query_in_own_thread(statement):
+    await sync_to_async(lambda: connection.cursor().execute(statement), thread_sensitive=False, executor=own_thread)()
 
 
 @task
