@@ -2,7 +2,8 @@
 
 Invariants:
 - An attempt never starts with a connection that the server has closed, even without `CONN_HEALTH_CHECKS`.
-- A transaction that an attempt leaves open is rolled back. On a thread that async attempts share, the last one does so.
+- A transaction that an attempt leaves open is rolled back. On a thread that async attempts share, the call that leaves
+  it open fails, unless the setting `AUTOCOMMIT` is off.
 - A connection whose server has refused a write as read-only is not used for another attempt.
 - On a thread that a handler has chosen itself, a broken or read-only connection fails only one query.
 - A worker's async handlers use at most `DATABASE_THREADS` connections per database, however many of them run.
@@ -15,19 +16,24 @@ import sys
 import threading
 import weakref
 from collections.abc import AsyncIterator, Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, field
-from typing import Any
+from concurrent.futures import Future, ThreadPoolExecutor
+from functools import partial
+from typing import Any, ParamSpec, TypeVar
 
 from asgiref.sync import ThreadSensitiveContext, sync_to_async
 from django.db import DatabaseError, close_old_connections, connections, reset_queries
 from django.db.backends.signals import connection_created
+from django.db.transaction import TransactionManagementError
 
 from quorate.connections.callers import is_test_mode_active
 from quorate.connections.databases import is_read_only_error
 from quorate.context import Context
+from quorate.contrib.django.transactions import has_manual_transaction
 from quorate.scheduling.model.hooks import attempt_middleware
 from quorate.tasks import _find_context
+
+P = ParamSpec("P")
+T = TypeVar("T")
 
 DATABASE_THREADS = 8
 OPEN_TRANSACTION_STATUSES = (2, 3)
@@ -36,12 +42,17 @@ OPEN_TRANSACTION_STATUSES = (2, 3)
 logger = logging.getLogger("quorate")
 
 
-@dataclass(slots=True)
-class _DatabaseThread:
+class _DatabaseThread(ThreadPoolExecutor):
     """A thread that runs the ORM calls of async attempts, and therefore owns their connections."""
 
-    executor: ThreadPoolExecutor = field(default_factory=lambda: ThreadPoolExecutor(1, "quorate-django"))
-    attempts: int = 0
+    def __init__(self) -> None:
+        super().__init__(1, "quorate-django")
+        self.attempts = 0
+        """The number of attempts that use the thread, without those of a test mode."""
+
+    def submit(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+        call = partial(function, *args, **kwargs)
+        return super().submit(_call_on_shared_thread, call) if self.attempts else super().submit(call)
 
 
 _threads = [_DatabaseThread() for _ in range(DATABASE_THREADS)]
@@ -88,7 +99,7 @@ async def manage_async_connections(context: Context) -> AsyncIterator[None]:
     connection limit of most database servers.
     """
     thread = min(_threads, key=lambda thread: thread.attempts)
-    async with ThreadSensitiveContext(executor=thread.executor):
+    async with ThreadSensitiveContext(executor=thread):
         if context.is_in_test_mode:
             yield
             return
@@ -160,6 +171,26 @@ def _has_open_transaction(connection: Any) -> bool:
     return bool(getattr(connection.connection, "in_transaction", not connection.autocommit))
 
 
+def _call_on_shared_thread(call: Callable[[], T]) -> T:
+    """Keep other attempts from writing in a transaction that this call has begun, and that may never commit."""
+    try:
+        result = call()
+    finally:
+        left_open = [
+            each
+            for each in connections.all(initialized_only=True)
+            if each.settings_dict["AUTOCOMMIT"] and (_has_open_transaction(each) or has_manual_transaction(each))
+        ]
+        for connection in left_open:
+            _discard_transaction(connection)
+    if left_open:
+        raise TransactionManagementError(
+            f"this call left a transaction open on the database {left_open[0].alias!r}, so it was rolled back; async "
+            "handlers share their connections, so begin and end a transaction within one `sync_to_async` call"
+        )
+    return result
+
+
 def _discard_open_transactions() -> None:
     """Keep later attempts from committing what this one has left, and from writing in a transaction that never ends."""
     for connection in filter(_has_open_transaction, connections.all(initialized_only=True)):
@@ -167,9 +198,13 @@ def _discard_open_transactions() -> None:
             logger.warning(
                 "A handler left a transaction open on the database %r, so it is rolled back", connection.alias
             )
-        connection.close()
-        if connection.in_atomic_block:  # Django would not connect again until the block ends.
-            del connections[connection.alias]
+        _discard_transaction(connection)
+
+
+def _discard_transaction(connection: Any) -> None:
+    connection.close()
+    if connection.in_atomic_block:  # Django would not connect again until the block ends.
+        del connections[connection.alias]
 
 
 def _release_connections() -> None:

@@ -126,7 +126,7 @@ class DjangoDatabase:
     def hides_delivery(self) -> bool:
         connection = connections[self.alias]
         if not connection.in_atomic_block:
-            return _has_manual_transaction(connection)
+            return has_manual_transaction(connection)
         return connection.vendor == "sqlite" or "isolation_level" in connection.settings_dict["OPTIONS"]
 
 
@@ -141,7 +141,7 @@ class _Transaction:
         connection = self.connection
         # Django does not report the commit of a manual transaction, so the relay has to poll for it.
         if not (connection.in_atomic_block and _is_in_transaction(connection)):
-            commit(is_early=not connection.in_atomic_block and _has_manual_transaction(connection))
+            commit(is_early=not connection.in_atomic_block and has_manual_transaction(connection))
             return
         connection.on_commit(commit)
         if commit.is_in_memory and _commit_in_test not in connection.execute_wrappers:
@@ -200,13 +200,13 @@ def _has_outer_thread() -> bool:
 
 def _is_in_transaction(connection: Any) -> bool:
     if not connection.in_atomic_block:
-        return _has_manual_transaction(connection)
+        return has_manual_transaction(connection)
     test_blocks = sum(block._from_testcase for block in connection.atomic_blocks)
     # Each block but the outermost has an entry. One without a savepoint cannot roll back without ending the test.
     return not test_blocks or any(connection.savepoint_ids[test_blocks - 1 :])
 
 
-def _has_manual_transaction(connection: Any) -> bool:
+def has_manual_transaction(connection: Any) -> bool:
     return connection.connection is not None and not connection.autocommit
 
 

@@ -441,11 +441,18 @@ def test_connection_in_a_thread_of_the_handler_is_replaced_after_one_failure(tas
 
 @pytest.mark.parametrize("how", ["block", "statement", "manual"])
 def test_database_transaction_that_a_handler_leaves_open_is_rolled_back(tasks, postgres, how):
-    for task in (tasks.leave_transaction_open, tasks.leave_transaction_open_async):
-        value_of(task.enqueue(how))
+    value_of(tasks.leave_transaction_open.enqueue(how))
+    errors = finished(tasks.leave_transaction_open_async.enqueue(how)).errors
+    assert [error.exception_class for error in errors] == [transaction.TransactionManagementError] * (how != "manual")
     eventually(lambda: count_connections(postgres, "state = 'idle in transaction'") == 0, 30, "no transaction is open")
     create_orders(tasks)
     assert not tasks.Order.objects.filter(name="left open").exists()
+
+
+@pytest.mark.parametrize("how", ["block", "statement", "autocommit"])
+def test_write_on_a_shared_thread_does_not_join_the_transaction_of_an_earlier_call(tasks, how):
+    value_of(tasks.write_after_open_transaction.enqueue(how))
+    assert tasks.Order.objects.filter(name=f"after {how}").count() == 1
 
 
 def test_database_connection_of_a_relay_cannot_return_to_a_pool_after_a_refused_write(tasks):

@@ -1,4 +1,5 @@
 import asyncio
+import contextlib
 import functools
 from concurrent.futures import ThreadPoolExecutor
 
@@ -128,6 +129,16 @@ def leave_transaction_open(how):
 @task
 async def leave_transaction_open_async(how):
     await leave_transaction_open.acall(how)
+
+
+@task
+async def write_after_open_transaction(how):
+    with contextlib.suppress(transaction.TransactionManagementError):
+        if how == "autocommit":
+            await sync_to_async(transaction.set_autocommit)(False)
+        else:
+            await leave_transaction_open.acall(how)
+    await Order.objects.acreate(name=f"after {how}")
 
 
 @task
