@@ -3,11 +3,11 @@
 from typing import Any
 
 from django.apps import AppConfig
-from django.core.signals import request_started
+from django.core.signals import request_finished, request_started
 from django.db.backends.signals import connection_created
 
 from quorate.contrib.django.backend import APP_NAME, list_relays
-from quorate.contrib.django.transactions import DjangoDatabase, watch_commit_callbacks
+from quorate.contrib.django.transactions import DjangoDatabase, note_request, watch_commit_callbacks
 
 
 class QuorateConfig(AppConfig):
@@ -17,6 +17,8 @@ class QuorateConfig(AppConfig):
     def ready(self) -> None:
         # No thread starts here, because a server may still fork, and most management commands need none.
         request_started.connect(_start_relays)
+        request_started.connect(note_request)
+        request_finished.connect(note_request)
         connection_created.connect(_lock_sqlite_early)
         watch_commit_callbacks()
 

@@ -2,6 +2,7 @@
 
 Invariants:
 - A row is written in an open transaction of the caller if there is one, or the call raises an error.
+- A row never outlives the rollback of the innermost block that the application has opened, on any database.
 - A handler writes a row only in a transaction that it has opened, or in an `on_commit` callback of its own.
 - Only a new row joins the caller's transaction. A lock on any other row would stall every relay until it ends.
 - The transaction that `TestCase` puts around a test does not count, so a test sees what production would do.
@@ -15,11 +16,14 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
+from asgiref.local import Local
 from asgiref.sync import AsyncToSync, sync_to_async
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
+from django.core.signals import request_started
 from django.db import DatabaseError, connections
 from django.db.backends.base.base import BaseDatabaseWrapper
+from django.db.transaction import TransactionManagementError
 
 from quorate.client.runner import BlockingRunner
 from quorate.client.transactional.relay import IN_RELAY, Commit, Relay, Transaction
@@ -34,6 +38,8 @@ _relays: dict[tuple[str, str], Relay] = {}
 """By database and backend."""
 _callback_owner = ContextVar[object]("quorate.callback_owner", default=None)
 """The context of the handler whose `on_commit` callback is running. A test mode may run other handlers inside it."""
+_request = Local(thread_critical=True)
+"""Its attribute `is_active` says whether the owner of the current connections is serving a request."""
 
 
 @dataclass(frozen=True)
@@ -45,8 +51,16 @@ class DjangoTransactions:
     find_runner: Callable[[], BlockingRunner]
 
     def locate(self) -> tuple[Relay, Transaction]:
-        """Choose the first database that is in a transaction, or else the first one."""
+        """Choose the database of the caller's own transaction, or else the first in a transaction, or the first."""
         open_aliases = list_open_transactions()
+        own_aliases = [alias for alias in open_aliases if _has_own_transaction(connections[alias])]
+        if len(own_aliases) > 1:  # Django does not record which of them is the innermost.
+            raise TransactionManagementError(
+                f"a task can commit with only one transaction, but the databases {', '.join(map(repr, own_aliases))} "
+                "each have one open; submit where only one is open, or in `transaction.on_commit(..., using=...)` of "
+                "the outermost one"
+            )
+        open_aliases = own_aliases or open_aliases
         alias = next((each for each in self.databases if each in open_aliases or not open_aliases), None)
         if alias is None:
             raise ImproperlyConfigured(
@@ -192,6 +206,20 @@ def _mark_callback(callback: Callable[[], object], context: object) -> Callable[
             _callback_owner.reset(token)
 
     return call
+
+
+def note_request(signal: object, **_: object) -> None:
+    """Receive `request_started` and `request_finished`."""
+    _request.is_active = signal is request_started
+
+
+def _has_own_transaction(connection: Any) -> bool:
+    """Return whether the application has opened a transaction, as opposed to `ATOMIC_REQUESTS` or `AUTOCOMMIT`."""
+    if not connection.in_atomic_block:
+        return has_manual_transaction(connection) and bool(connection.settings_dict["AUTOCOMMIT"])
+    blocks = sum(not block._from_testcase for block in connection.atomic_blocks)
+    has_request_block = connection.settings_dict["ATOMIC_REQUESTS"] and getattr(_request, "is_active", False)
+    return blocks > (1 if has_request_block else 0)
 
 
 def _has_outer_thread() -> bool:

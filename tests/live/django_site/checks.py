@@ -14,7 +14,9 @@ import pytest
 from asgiref.sync import async_to_sync
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
+from django.core.handlers.base import BaseHandler
 from django.core.management import CommandError, call_command
+from django.core.signals import request_finished, request_started
 from django.db import connection, connections, transaction
 from django.test import override_settings
 from django.utils import timezone
@@ -291,6 +293,41 @@ def test_task_commits_with_the_transaction_of_any_listed_database(tasks):
             tasks.add.enqueue(3)
     assert value_of(kept) == 2
     assert not exists(discarded)
+
+
+@pytest.mark.parametrize("order", [("default", "other"), ("other", "default")])
+def test_submission_in_transactions_of_two_databases_is_refused(tasks, monkeypatch, order):
+    monkeypatch.setitem(connections["other"].settings_dict, "ATOMIC_REQUESTS", True)  # There is no request.
+    results = []
+    with transaction.atomic(order[0]), transaction.atomic(order[1]):
+        with pytest.raises(transaction.TransactionManagementError, match="only one transaction"):
+            tasks.add.enqueue(1)
+        transaction.on_commit(lambda: results.append(tasks.add.enqueue(2)), using=order[0])
+    assert list(map(value_of, results)) == [2]
+
+
+@pytest.mark.parametrize("atomic_databases", [["default"], ["default", "other"]])
+def test_submission_in_an_atomic_request_joins_the_block_of_the_view(tasks, monkeypatch, atomic_databases):
+    add, results = tasks.add.using(backend="both", queue_name="default"), []
+
+    def view():
+        results.append(tasks.add.enqueue(1))
+        for alias in ("default", "other"):
+            with rolled_back(alias):
+                results.append(add.enqueue(2))
+        with transaction.atomic("other"):
+            results.append(add.enqueue(3))
+            with pytest.raises(ImproperlyConfigured, match="add it to the backend's option DATABASES"):
+                tasks.add.enqueue(4)
+
+    for alias in atomic_databases:
+        monkeypatch.setitem(connections[alias].settings_dict, "ATOMIC_REQUESTS", True)
+    request_started.send(None)
+    try:
+        BaseHandler().make_view_atomic(view)()
+    finally:
+        request_finished.send(None)
+    assert list(map(exists, results)) == [True, False, False, True]
 
 
 def test_submit_commits_with_the_transaction(tasks):
