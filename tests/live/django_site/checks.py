@@ -405,7 +405,7 @@ def test_withdrawal_in_a_transaction_is_final_and_does_not_stall_the_relay(tasks
         withdrawn = tasks.receipt.submit("withdrawn")
         with connection.cursor() as cursor:
             cursor.execute("UPDATE quorate_submission SET due_ms = %s WHERE id = %s", [2**60, withdrawn.id])
-    with rolled_back():
+    with rolled_back(), rolled_back("other"):  # The backlog can reach the table through either alias.
         assert withdrawn.cancel() if how == "cancel" else backlog.discard(withdrawn.id)
         postgres.query(f"SELECT id FROM quorate_submission WHERE id = '{withdrawn.id}' FOR UPDATE NOWAIT")
     assert withdrawn.id not in [each.id for each in backlog.list()]
