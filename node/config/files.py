@@ -5,6 +5,7 @@ The checks neither lock nor write, so they are safe while the peer is running.
 
 import os
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import cast
 
@@ -26,7 +27,8 @@ def check_files(config: ClusterConfig, peer_id: str) -> tuple[list[ConfigProblem
     if peer_id not in {peer.id for peer in config.peers}:
         fix = f"use one of {', '.join(peer.id for peer in config.peers)}, or add it to the list on every peer"
         return [config.source.problem("peers", f"peer {peer_id!r} is not in the list of peers", fix)], []
-    errors, warnings = list(_check_data_directory(config, peer_id)), list[Finding]()
+    errors = [*_check_data_directory(config, peer_id), *_check_switched_links(config, peer_id)]
+    warnings = list[Finding]()
     if config.tls is not None:
         from quorate.node.config import certificate  # Only TLS needs `cryptography`, which is slow to import.
 
@@ -82,6 +84,48 @@ def _check_data_directory(config: ClusterConfig, peer_id: str) -> Iterator[Findi
             yield key, f"cannot use {directory}: {message}", fix
         except (OSError, msgspec.DecodeError) as error:
             yield key, f"cannot use {directory}: cannot read the identity file ({error})", REPLACE_ADVICE
+
+
+def _check_switched_links(config: ClusterConfig, peer_id: str) -> Iterator[Finding]:
+    """Reject a start without data if a deployment has switched a link such as `current` away from the peer's data."""
+    peer = config.peer(peer_id)
+    if _has_identity(peer.data, config, peer_id):
+        return
+    path = _restore_links(peer.data.absolute())
+    for link in filter(os.path.islink, path.parents):
+        for release in _list_directory(Path(os.path.realpath(link)).parent):
+            if _has_identity(earlier := release / path.relative_to(link), config, peer_id):
+                message = (
+                    f"{path} has no data, because the link {link} no longer leads to this peer's data in {earlier}"
+                )
+                fix = (
+                    f"stop the peer, move {earlier} to a place outside the releases, and give that path as the data "
+                    "directory; to start without its tasks, rename it instead"
+                )
+                yield f"peers[{config.peers.index(peer)}].data", message, fix
+
+
+def _restore_links(path: Path) -> Path:
+    """Spell a path in the working directory as the shell does, because the system resolves that directory's links."""
+    with suppress(OSError, KeyError, ValueError):
+        if os.path.samefile(entered := os.environ["PWD"], os.curdir):
+            return Path(entered) / path.relative_to(Path.cwd())
+    return path
+
+
+def _list_directory(directory: Path) -> list[Path]:
+    try:
+        return sorted(directory.iterdir())
+    except OSError:
+        return []
+
+
+def _has_identity(directory: Path, config: ClusterConfig, peer_id: str) -> bool:
+    try:
+        disk = cast(Disk, DirectoryReader(directory))
+        return read_identity(disk, config.group_name(peer_id), peer_id) is not None
+    except (OSError, ForeignDataDirError, msgspec.DecodeError):
+        return False
 
 
 def find_existing_ancestor(directory: Path) -> Path:

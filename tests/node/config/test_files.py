@@ -306,3 +306,35 @@ def test_unwritable_data_directory_is_reported(file: Path) -> None:
     problem = problem_of(file)
     assert problem.key == "peers[0].data"
     assert "cannot read and write" in problem.message
+
+
+@pytest.fixture
+def current(tmp_path: Path) -> Path:
+    """Return a link to the second of two releases, whose cluster files have a relative data directory."""
+    for number in (1, 2):
+        (release := tmp_path / "releases" / str(number)).mkdir(parents=True)
+        (release / "cluster.yaml").write_text("cluster: shop\npeers: [{id: a, data: data/a}]\n")
+    (link := tmp_path / "current").symlink_to("releases/2")
+    return link
+
+
+@pytest.mark.parametrize("is_entered", [False, True])
+def test_peer_does_not_start_empty_if_its_data_is_in_another_release(
+    current: Path, monkeypatch: pytest.MonkeyPatch, is_entered: bool
+) -> None:
+    earlier = create_data_directory(current.parent / "releases/1/data/a", "shop", "a")
+    if is_entered:
+        monkeypatch.chdir(current)
+        monkeypatch.setenv("PWD", str(current))
+    problem = problem_of((Path.cwd() if is_entered else current) / "cluster.yaml")
+    assert problem.key == "peers[0].data"
+    assert f"the link {current} no longer leads to this peer's data in {earlier}" in problem.message
+
+
+def test_path_through_a_link_is_accepted_if_no_data_would_be_left_behind(current: Path) -> None:
+    earlier = create_data_directory(current.parent / "releases/1/data/a", "other", "a")
+    assert load(current / "cluster.yaml", "a").warnings == ()
+    earlier.rename(earlier.with_name("other"))
+    create_data_directory(earlier, "shop", "a")
+    (current / "data").symlink_to(earlier.parent)
+    assert load(current / "cluster.yaml", "a").warnings == ()
