@@ -108,6 +108,7 @@ from quorate.node.workers.ipc import (
     WorkerSettings,
     WorkerStarting,
 )
+from quorate.node.workers.process_state import ProcessState
 from quorate.node.workers.step_watch import StepWatch
 from quorate.node.workers.thread_pool import ThreadPool
 from quorate.node.workers.workflow_hosts import WorkflowHost, WorkflowHosts
@@ -376,6 +377,8 @@ class AttemptRunner:
         self._blob_files = BlobDirectory(Path(settings.blob_directory), settings.staging.limits.free_disk_bytes)
         self.startup_threads: frozenset[threading.Thread] | None = None
         """If the worker has its own process, the threads that no handler has started."""
+        self._process: ProcessState | None = None
+        """Set after the start hooks if the worker has its own process."""
         self._stopped = threading.Event()
         self._deliveries: queue.Queue[OutboxDelivery | None] = queue.Queue(maxsize=DELIVERIES_MAX + 1)
         """Outbox deliveries that wait for their hooks. None follows the last one, and always has room."""
@@ -394,6 +397,8 @@ class AttemptRunner:
                 problem = f"{type(error).__name__}: {error}"
                 raise HandlerModuleError(f"the start hook {hook.name} failed: {problem}") from error
         self._variables = copy_variables()
+        if self.signals is not None:
+            self._process = ProcessState()
         TASK_FINDERS.append(self._find_calling_task)
         threading.Thread(target=self._monitor, name="quorate-monitor", daemon=True).start()
 
@@ -591,6 +596,8 @@ class AttemptRunner:
         if reason:
             self.finish(AttemptFinished(active.slot, Returned(reason)), True)
             return False
+        if self.isolated and self._process is not None:
+            self._process.restore_working_directory()
         active.context.started_at = time.monotonic()
         return True
 
@@ -790,6 +797,10 @@ class AttemptRunner:
             return "the function of an evicted workflow has not ended"
         if self.loop.executor.has_leaked_threads(active.context for active in list(self._active.values())):
             return "many calls of asyncio.to_thread have outlived their attempts"
+        if self._process is not None and self._process.has_used_up_descriptors:
+            return "it has nearly reached its open-file limit; a handler may be leaking files or sockets"
+        if self._process is not None and not self.isolated and self._process.has_changed_directory:
+            return 'a handler changed the working directory of all its attempts; declare isolation="process" on it'
         return ""
 
     def _beat_on_loop(self) -> None:

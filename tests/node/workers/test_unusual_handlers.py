@@ -163,3 +163,27 @@ async def test_peer_warns_while_it_waits_for_its_first_worker(monkeypatch: pytes
     with capture_logs() as events:
         async with pool_harness(processes=True):
             assert "worker_start_slow" in [event["event"] for event in events]
+
+
+@pytest.mark.slow
+async def test_each_isolated_attempt_begins_in_the_first_working_directory(tmp_path: Path) -> None:
+    async with pool_harness(processes=True, modules=MODULES) as harness:
+        pid = value_of(await harness.run("u.change_directory", {"path": str(tmp_path)}, isolated=True))
+        assert value_of(await harness.run("u.locate", isolated=True)) == [pid, os.getcwd()]
+
+
+@pytest.mark.slow
+async def test_shared_worker_is_replaced_when_a_handler_changes_its_working_directory(tmp_path: Path) -> None:
+    async with pool_harness(processes=True, modules=MODULES) as harness:
+        pid = value_of(await harness.run("u.change_directory", {"path": str(tmp_path)}))
+        await harness.wait_until(lambda: not is_alive(pid), "the worker has been replaced")
+        assert value_of(await harness.run("u.locate"))[1] == os.getcwd()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("isolated", [False, True])
+async def test_worker_is_replaced_before_leaked_files_reach_its_limit(isolated: bool) -> None:
+    async with pool_harness(processes=True, modules=MODULES) as harness:
+        pid = value_of(await harness.run("u.leak_files", {"limit": 200, "count": 185}, isolated=isolated))
+        await harness.wait_until(lambda: not is_alive(pid), "the worker has been replaced")
+        assert value_of(await harness.run("u.locate", isolated=isolated))[0] != pid

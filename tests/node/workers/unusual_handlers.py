@@ -5,6 +5,7 @@ import dataclasses
 import logging
 import multiprocessing
 import os
+import resource
 import signal
 import subprocess
 import sys
@@ -106,3 +107,23 @@ def unfinished_lines() -> None:
     child = multiprocessing.get_context("fork").Process(target=sys.stdout.write, args=("from the child",))
     child.start()
     child.join()
+
+
+@task("u.change_directory")
+def change_directory(path: str) -> int:
+    os.chdir(path)
+    return os.getpid()
+
+
+@task("u.locate")
+def locate() -> tuple[int, str]:
+    return os.getpid(), os.getcwd()
+
+
+@task("u.leak_files")
+def leak_files(limit: int, count: int) -> int:
+    resource.setrlimit(resource.RLIMIT_NOFILE, (limit, limit))
+    with open(os.devnull, "rb") as file:  # Closing this file leaves a low number free.
+        while os.dup(file.fileno()) < count:
+            continue
+    return os.getpid()
