@@ -22,7 +22,8 @@ MEMBERS_HEADER: Final = "Quorate-Members"
 STALE_HEADER: Final = "Quorate-Stale-Seconds"
 """Response header with the age of the state in a stale read."""
 
-_STATIC_HEADERS: Final = {"Server": "quorate", "X-Content-Type-Options": "nosniff"}
+_STATIC_HEADERS: Final = {"Server": "quorate", "X-Content-Type-Options": "nosniff", "Cache-Control": "no-store"}
+"""A cache would answer a linearizable read with old state, and without checking the caller's credentials."""
 
 Headers = dict[str, str]
 

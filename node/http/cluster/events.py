@@ -168,7 +168,7 @@ class _EventStream:
             after = None
         index = service.peer.machine.index
         start = cursor or Cursor((index, LAST_EVENT_OF_ENTRY), _find_recovery_ms(service))
-        headers = {"Cache-Control": "no-store", START_HEADER: ".".join(map(str, (*start.position, start.recovery_ms)))}
+        headers = {START_HEADER: ".".join(map(str, (*start.position, start.recovery_ms)))}
         response = service.responses.stream(self.format.content_type, index, headers)
         self._last_id = after or self._last_id
         subscription = service.peer.subscribe(after, self._on_events)

@@ -99,9 +99,7 @@ def _health_response(
     ]
     verdict = "ok" if healthy else "not ready"
     output = [*(lines if query.verbose or not healthy else ()), *warnings, verdict]
-    return service.responses.build(
-        ("\n".join(output) + "\n").encode(), TEXT, status=200 if healthy else 503, headers={"Cache-Control": "no-store"}
-    )
+    return service.responses.build(("\n".join(output) + "\n").encode(), TEXT, status=200 if healthy else 503)
 
 
 @route(api.STATUS)

@@ -50,7 +50,6 @@ async def create_join_token(service: HttpService, request: HttpRequest, body: Jo
     )
     value = await service.gateway.propose(command, request.timeout_s())
     fingerprint = issuer.fingerprint()
-    request.response_headers["Cache-Control"] = "no-store"
     return NewJoinTokenInfo(
         id=name,
         token=f"quorate_join_{name}.{secret}" + (f".{fingerprint}" if fingerprint else ""),
@@ -122,7 +121,6 @@ async def join(service: HttpService, request: HttpRequest, body: JoinRequest) ->
     change = ConfChange(peer, "nonvoter" if role == "nonvoter" else "voter", body.raft)
     await service.gateway.change_config(change, request.timeout_s())
     bundle = issuer.issue(peer, body.raft, body.http, body.csr, members.values())
-    request.response_headers["Cache-Control"] = "no-store"
     return JoinInfo(peer, role, bundle)
 
 

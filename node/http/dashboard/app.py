@@ -98,7 +98,6 @@ def _select_shard(name: str, request: PageRequest, shard_map: ShardMap) -> str:
 
 
 HEADERS: Final = {
-    "Cache-Control": "no-store",
     "Content-Security-Policy": (
         "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "
         "form-action 'self'; base-uri 'none'; frame-ancestors 'none'"

@@ -17,6 +17,12 @@ from tests.node.http.conftest import OpenSite, Site
 from tests.polling import eventually_async
 
 
+@pytest.mark.parametrize("path", ["/v1/tasks", "/v1/kv/missing", "/v1/locks/door", "/v1/events", "/metrics", "/livez"])
+async def test_response_must_not_be_cached(site: Site, path: str) -> None:
+    async with site.http.get(path) as response:
+        assert response.headers.getall("Cache-Control") == ["no-store"]
+
+
 async def test_submit_stores_and_returns_task(site: Site) -> None:
     async with site.http.post("/v1/tasks", json={"handler": "shop.charge", "args": {"cents": 999}}) as response:
         data = await response.json()
