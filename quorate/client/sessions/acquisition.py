@@ -163,12 +163,17 @@ class Acquisition(SessionResource):
         """Release the lock, and set `was_lost` if it had already been lost, for example because its lease expired.
 
         This method does not raise. If no peer is reachable, the client releases the lock once it has reconnected, or
-        the cluster does so when the session expires.
+        the cluster does so when the session expires. If the caller is interrupted, the release continues in the
+        background, because the session would otherwise renew the lock for as long as the client is open.
         """
         self.was_lost |= not self.is_trusted
         self.was_released = True
         if not self.has_ended or self.awaits_release:
-            await self._backend.gather([partial(self._release, *item) for item in self.fences.items()])
+            try:
+                await self._backend.gather([partial(self._release, *item) for item in self.fences.items()])
+            except BaseException as error:
+                self._abandon(error)
+                raise
         self.end()
         self.session.detach(self)
 

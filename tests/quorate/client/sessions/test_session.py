@@ -117,6 +117,33 @@ async def test_acquired_lock_is_released_if_session_cannot_be_renewed(
     await keepalive.close()
 
 
+async def test_cancelled_release_continues_in_the_background(
+    peer: SlowPeer, keepalive: KeepaliveSession, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await keepalive.ensure_trusted()
+    acquisition = Acquisition(keepalive, lock_spec("lock", ["door"], "default", TTL_S), "me")
+    keepalive.attach(acquisition)
+    acquisition.fences = {"door": 7}
+    keepalive.mark_held(acquisition)
+    releases = asyncio.Queue[ClientRequest]()
+
+    async def stalled(request: ClientRequest) -> None:
+        releases.put_nowait(request)
+        await asyncio.Event().wait()
+
+    with monkeypatch.context() as patch:
+        patch.setattr(peer, "send", stalled)
+        release = asyncio.create_task(acquisition.release())
+        await releases.get()
+        release.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await release
+        assert not keepalive.agrees_with(1)  # If the second request fails too, the next keepalive repeats it.
+        second = await releases.get()
+    assert (second.path, msgspec.json.decode(second.body)["key"]) == ("/v1/locks/door/release", acquisition.key)
+    await keepalive.close()
+
+
 async def test_lock_acquired_while_client_fetches_its_held_locks_is_not_marked_lost(
     peer: SlowPeer, keepalive: KeepaliveSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
