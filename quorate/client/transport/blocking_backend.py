@@ -54,7 +54,8 @@ T = TypeVar("T")
 
 MAX_GATHER_THREADS = 8
 WATCHDOG_S = 0.25
-
+TIMER_TOLERANCE_S = 0.05
+"""How early the timeout of a socket may expire. The timers of gevent and Windows are coarser than the clock."""
 
 EXIT_WAIT_S = 2 * CONNECT_S + 1
 """Seconds to wait at exit. Closing a client interrupts neither a connection attempt nor its TLS handshake."""
@@ -108,6 +109,13 @@ class _Cancelled(BaseException):
 
 class _Expired(BaseException):
     """Unwinds a coroutine to the `timeout` block whose deadline has passed."""
+
+
+class _Interrupted(BaseException):
+    """Carries a `TimeoutError` from the application's signal handler or `gevent.Timeout` to the caller.
+
+    The client would otherwise mistake it for a peer that did not respond, and try again.
+    """
 
 
 class _Task:
@@ -224,6 +232,8 @@ class BlockingBackend(Backend):
                         value, error = None, raised
                     elif isinstance(raised, StopIteration):
                         return cast(T, raised.value)
+                    elif isinstance(raised, _Interrupted):
+                        raise raised.args[0] from None
                     else:
                         raise
         finally:
@@ -279,7 +289,11 @@ class BlockingBackend(Backend):
         wakeup = task.wakeup = create_lock()
         wakeup.acquire()
         timeout_s = min(until, task.deadline) - now
-        await _block(partial(wakeup.acquire, timeout=max(0.0, timeout_s) if timeout_s < threading.TIMEOUT_MAX else -1))
+        timeout_s = max(0.0, timeout_s) if timeout_s < threading.TIMEOUT_MAX else -1
+        try:
+            await _block(partial(wakeup.acquire, timeout=timeout_s))
+        except TimeoutError as error:
+            raise _Interrupted(error) from None
 
     async def open(self, endpoint: str, request: ClientRequest) -> ResponseStream:
         async with contextlib.nullcontext() if request.wait_s else self._request_slots[request.shard]:
@@ -350,6 +364,11 @@ class BlockingBackend(Backend):
             self._watchdog = self.spawn_optional(self._enforce_deadlines)
         try:
             return await _block(operation)
+        except TimeoutError as error:
+            # The socket times out only at the deadline, and a timeout of the operating system has an error number.
+            if error.errno is None and self.now() < exchange.deadline - TIMER_TOLERANCE_S:
+                raise _Interrupted(error) from None
+            raise
         finally:
             task.exchange, exchange.deadline, exchange.thread = None, math.inf, 0
 

@@ -314,6 +314,32 @@ def test_ctrl_c_interrupts_request_and_leaves_client_usable(cluster: FakeCluster
     assert client.run("builtin.echo", 1) == [1]
 
 
+@pytest.mark.parametrize("is_waiting", [False, True])
+def test_timeout_error_of_a_signal_handler_reaches_the_caller(cluster: FakeCluster, is_waiting: bool) -> None:
+    client = Client(cluster.endpoints[0])  # With one endpoint, it sends no requests in the background.
+    handle, requests, alarm = client.submit("builtin.sleep"), cluster.peers[0].requests, TimeoutError("too slow")
+    requests.clear()
+
+    def on_signal(*_: object) -> None:
+        raise alarm
+
+    def interrupt() -> None:
+        eventually(lambda: requests, within_s=10)
+        signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGUSR1)
+
+    cluster.peers[0].script.append("freeze")
+    previous = signal.signal(signal.SIGUSR1, on_signal)
+    try:
+        threading.Thread(target=interrupt).start()
+        with pytest.raises(TimeoutError) as raised:
+            handle.result() if is_waiting else client.submit("builtin.noop")
+    finally:
+        signal.signal(signal.SIGUSR1, previous)
+    assert raised.value is alarm
+    with client:
+        assert client.run("builtin.echo", 1) == [1]
+
+
 @pytest.mark.usefixtures("both_transports")
 def test_close_interrupts_calls_in_other_threads_and_stops_background_threads(cluster: FakeCluster) -> None:
     before = set(sys._current_frames())
