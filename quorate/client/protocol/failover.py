@@ -251,7 +251,9 @@ class Failover:
             self.pool.mark_failed(endpoint)
             raise self._proxy_error(endpoint, response)
         self.pool.mark_healthy(endpoint)
-        if response.status in {409, 412} and self.in_doubt and self.request.retry is RetrySafety.NOT_IDEMPOTENT:
+        # A successful attempt causes a conflict or, if it was a deletion, a missing object.
+        may_follow_success = response.status in {409, 412} or (response.status, self.request.method) == (404, "DELETE")
+        if may_follow_success and self.in_doubt and self.request.retry is RetrySafety.NOT_IDEMPOTENT:
             raise self._rejected_retry_error(response)
         error = response.to_error()
         if self.in_doubt and error.kind in UNSUPPORTED_KINDS:

@@ -5,7 +5,7 @@ import pytest
 from quorate.api.endpoint import RetrySafety
 from quorate.client.protocol.failover import PEER_TIMEOUT_S, EndpointPool, Failover
 from quorate.client.protocol.messages import ClientRequest, ClientResponse
-from quorate.errors import ConnectError, NoQuorumError, OutcomeUnknownError
+from quorate.errors import ConnectError, NoQuorumError, NotFoundError, OutcomeUnknownError
 
 
 def test_peer_timeout_doubles_after_each_failure() -> None:
@@ -37,6 +37,18 @@ def test_conflict_on_retry_after_lost_response_is_reported_as_unknown_outcome() 
     failover.on_no_response("a", "broken", 1.0)
     with pytest.raises(OutcomeUnknownError):
         failover.on_response("b", peer_error(409), 2.0)
+
+
+@pytest.mark.parametrize(("is_retry", "expected"), [(False, NotFoundError), (True, OutcomeUnknownError)])
+def test_missing_object_is_an_unknown_outcome_only_if_an_earlier_attempt_may_have_deleted_it(
+    is_retry: bool, expected: type[Exception]
+) -> None:
+    request = ClientRequest("DELETE", "/", RetrySafety.NOT_IDEMPOTENT)
+    failover = Failover(request, EndpointPool(("a", "b")), deadline=20.0, connect_by=20.0)
+    if is_retry:
+        failover.on_no_response("a", "broken", 1.0)
+    with pytest.raises(expected):
+        failover.on_response("b", peer_error(404), 2.0)
 
 
 def test_client_raises_no_quorum_error_when_one_peer_returns_503_and_another_times_out() -> None:
