@@ -88,6 +88,8 @@ class Compaction(RaftComponent):
         """Called when a snapshot is discarded because it does not fit on the disk."""
         self.retry_at = inf
         """When to try again after that, or infinity if no snapshot is waiting for room."""
+        self.lacks_room = False
+        """Whether a snapshot did not fit, and none has been stored since. This stays set during the next try."""
         self._requested = False
         self._is_written = True
         self._drop_due = True
@@ -186,7 +188,7 @@ class Compaction(RaftComponent):
         chunk = pending.source.chunk(self._settings.snapshot_step_bytes)
         if not self._has_room(pending, len(chunk or b"")):
             self.abandon()
-            self.retry_at = started + NO_ROOM_RETRY_S
+            self.retry_at, self.lacks_room = started + NO_ROOM_RETRY_S, True
             self.on_no_room()
             return
         if chunk is None:
@@ -246,7 +248,7 @@ class Compaction(RaftComponent):
         if self.newest[0]:
             self._superseded[self.newest[0]] = self._newest_began
         self._newest_began = self._written_before
-        self.newest = (header.index, header.term, size)
+        self.newest, self.lacks_room = (header.index, header.term, size), False
         self._plan()
         self._drop_due = True
 

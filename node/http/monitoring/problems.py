@@ -134,6 +134,9 @@ def _check_files(service: HttpService, status: PeerStatus) -> Iterator[Finding]:
     is_voter = any(member.id == status.peer and member.role != "nonvoter" for member in status.members)
     if is_voter and (missing := service.peer.blobs.count_without_room()):
         yield "disk_full", f"Peer {status.peer} has no room for its copy of {_count(missing, 'large value')}."
+    if service.peer.raft.compaction.lacks_room:
+        effects = "its log keeps growing, and backups and erasures wait"
+        yield "disk_full", f"Peer {status.peer} has no room for a snapshot, so {effects}."
 
 
 def _check_lost_values(service: HttpService, namespace: str | None) -> Iterator[Finding]:

@@ -132,7 +132,9 @@ def test_snapshot_that_does_not_fit_on_the_disk_is_postponed() -> None:
         world.run(15.0)
         assert not [name for name in world.hosts["a"].disk.names() if name.startswith("snapshot")]
         assert len(reports) == 2
+        assert compaction.lacks_room
     assert world.run_until(lambda: compaction.newest[0] > 0, 10.0)
+    assert not compaction.lacks_room
 
 
 def test_small_snapshot_can_free_the_log_after_the_reserve_was_used(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -248,6 +248,7 @@ class FakeRaft:
 
     def __init__(self, membership: FakeMembership) -> None:
         self._membership = membership
+        self.compaction = SimpleNamespace(lacks_room=False)
 
     @property
     def config(self) -> RaftConfig:

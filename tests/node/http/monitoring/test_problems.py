@@ -172,6 +172,11 @@ async def test_certificate_is_reported_30_days_before_it_expires(site: Site, day
     assert list(await problems(site)) == expected
 
 
+async def test_postponed_snapshot_is_reported_as_a_full_disk(site: Site) -> None:
+    site.server._service.peer.raft.compaction.lacks_room = True
+    assert list(await problems(site)) == ["disk_full"]
+
+
 async def test_kept_file_is_logged_once_and_reported_until_it_is_removed(site: Site, tmp_path: Path) -> None:
     files = DamagedFiles(tmp_path, cast(Disk, DirectoryReader(tmp_path)))
     site.server._service.monitor.host_status = lambda: HostStatus(damaged_files=files.names)
