@@ -3,6 +3,7 @@
 Invariant: a request has at most one part of an archive in flight, so a bulk retry needs little memory.
 """
 
+import sys
 from collections.abc import Callable, Sequence
 from functools import partial
 
@@ -13,8 +14,8 @@ from quorate.consensus.fsm.store.archive import decode_archive
 from quorate.consensus.fsm.store.journals import read_chunks
 from quorate.consensus.protocol.commands import Done, Outcome, Refused, RestoreArchive
 from quorate.consensus.replica.replica import Replica
-from quorate.scheduling.model.journal import JournalPage
-from quorate.scheduling.model.task import Task
+from quorate.scheduling.model.journal import Called, Ended, JournalPage
+from quorate.scheduling.model.task import Task, TaskId
 
 RESTORE_INTERRUPTED = Refused(
     "no_quorum", "cannot restore the task from the history: no quorum before the timeout; retry the request"
@@ -78,3 +79,10 @@ def restore_archives(
             then(RESTORE_INTERRUPTED)  # A copy changes nothing that a caller can see, so the outcome is definite.
 
     replica.propose(RestoreArchive(task.id, task.archive, number, part.data), deadline, on_outcome)
+
+
+def list_open_calls(replica: Replica, workflow: Task) -> set[TaskId]:
+    """Return the children for which the journal of a workflow has no result."""
+    events = [entry.event for entry in read_journal(replica, workflow, 0, sys.maxsize).entries]
+    succeeded = {event.call for event in events if isinstance(event, Ended) and event.result is not None}
+    return {event.call for event in events if isinstance(event, Called) and event.kind == "task"} - succeeded

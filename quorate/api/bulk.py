@@ -44,6 +44,8 @@ REASON_DESCRIPTIONS: Final = {
     "namespace_closed": "the namespace is closed",
     "not_ended": "has not ended; cancel it first",
     "needed": "an unfinished task depends on it",
+    "needed_for_retry": "the retry of its failed workflow would run it again",
+    "descendant_failed": "a descendant of the workflow is an open failure",
     "descendant_not_ended": "a descendant of the workflow has not ended",
     "forbidden": "a descendant of the workflow is outside your namespaces",
 }

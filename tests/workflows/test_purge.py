@@ -177,3 +177,70 @@ def test_purge_of_a_child_workflow_finds_the_descendants_behind_an_expired_call(
     assert cluster.bulk.preview("purge", handler=middle.name).descendants == 1
     assert cluster.bulk.purge(handler=middle.name).descendants == 1
     assert list_handlers(cluster) == ["fail", "top"]
+
+
+class Gateway:
+    """An external service, and the tasks that use it."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.is_up = False
+        self.charges = 0
+
+        @quorate.task("purge.charge", retry=quorate.Retry(max=0))
+        def charge() -> None:
+            if not self.is_up:
+                raise ConnectionError
+            self.charges += 1
+
+        @quorate.workflow("purge.order")
+        def order(waits: bool) -> None:
+            handle = charge.submit()
+            if waits:
+                handle.result()
+
+        cluster.register(charge, order)
+        self.order = order
+
+
+def charge_after_the_failure(cluster: Cluster, gateway: Gateway) -> quorate.Handle[None]:
+    workflow = gateway.order.submit(waits=True)
+    assert workflow.exception() is not None
+    gateway.is_up = True
+    [call] = cluster.tasks(handler="purge.charge")
+    cluster.retry(call.id)
+    cluster.run(600)
+    return workflow
+
+
+@pytest.mark.quorate(peers=1)
+def test_purge_leaves_a_success_that_the_retry_of_its_workflow_would_repeat(cluster: Cluster) -> None:
+    gateway = Gateway(cluster)
+    workflow = charge_after_the_failure(cluster, gateway)
+    preview, report = cluster.bulk.preview("purge", state="succeeded"), cluster.bulk.purge(state="succeeded")
+    assert preview.reasons == report.reasons == {"needed_for_retry": 1}
+    workflow.retry().result()
+    assert gateway.charges == 1
+    assert cluster.bulk.purge(handler="purge.charge").done == 1
+
+
+@pytest.mark.quorate(peers=1)
+@pytest.mark.parametrize("selection", ["all", "workflow", "ids"])
+def test_success_that_a_retry_needs_is_purged_with_its_workflow(cluster: Cluster, selection: str) -> None:
+    workflow = charge_after_the_failure(cluster, Gateway(cluster))
+    filters: dict[str, Any] = {
+        "all": {"all": True},
+        "workflow": {"ids": [workflow.id]},
+        "ids": {"ids": [task.id for task in cluster.tasks()]},
+    }
+    assert cluster.bulk.purge(**filters[selection]).reasons == {}
+    assert list_handlers(cluster) == []
+
+
+@pytest.mark.quorate(peers=1)
+def test_purge_of_successes_leaves_an_open_failure_below_a_successful_workflow(cluster: Cluster) -> None:
+    workflow = Gateway(cluster).order.submit(waits=False)
+    cluster.run(60)
+    preview, report = cluster.bulk.preview("purge", state="succeeded"), cluster.bulk.purge(state="succeeded")
+    assert preview.reasons == report.reasons == {"descendant_failed": 1}
+    assert list_handlers(cluster) == ["charge", "order"]
+    assert cluster.bulk.purge(ids=[workflow.id]).descendants == 1

@@ -4,6 +4,8 @@ Invariants:
 - Nothing below a workflow is deleted with it unless all of its descendants have finished and the caller may purge them.
 - A task is deleted after its descendants, so the repetition of an interrupted purge finds all that are left.
 - A rerun has the arguments of the original, and counts as its descendant.
+- A purge never makes the retry of a remaining workflow repeat a call that has succeeded.
+- A purge of succeeded or cancelled tasks deletes no open failure.
 - A descendant is counted once, and only if the filter does not select it itself.
 """
 
@@ -15,15 +17,16 @@ from typing import Final
 from quorate.consensus.fsm import LAST_SEQ, SeqRange, TaskFilter
 from quorate.consensus.fsm.store.retention import purge_target
 from quorate.consensus.protocol.commands import Done, PurgeTasks, Refused, Unknown
-from quorate.consensus.replica.archives import read_journal
+from quorate.consensus.replica.archives import list_open_calls, read_journal
 from quorate.consensus.replica.keys import build_record_purges
 from quorate.node.admission.errors import ProblemError, problem_from_outcome
 from quorate.node.http.service import HttpService
 from quorate.node.http.task_info import matches_filter
 from quorate.node.http.tasks.search import find_ended_tasks, find_live_tasks, find_tasks
 from quorate.node.security.authorization import Caller
+from quorate.scheduling.model.failures import is_open_failure
 from quorate.scheduling.model.journal import Called
-from quorate.scheduling.model.task import TERMINAL_STATES, Task, TaskId
+from quorate.scheduling.model.task import TERMINAL_STATES, State, Task, TaskId
 
 PAGE_SIZE: Final = 200
 CONCURRENT_WORKFLOWS: Final = 16
@@ -34,6 +37,8 @@ STALE_LOOKUP: Final = "stale_lookup"
 _PROBLEMS: Final = {
     "not_ended": (409, "cannot purge task {}: it has not ended; cancel it first"),
     "needed": (409, "cannot purge task {}: an unfinished task depends on it"),
+    "needed_for_retry": (409, "cannot purge task {}: its workflow would run it again; retry or purge the workflow"),
+    "descendant_failed": (409, "cannot purge the workflow: its descendant {} has failed; retry or purge that task"),
     "changed": (409, "task {} was retried during the purge; repeat the request"),
     "not_found": (404, "task {} has already been removed from the task history"),
     "descendant_not_ended": (409, "cannot purge the workflow: its descendant {} has not ended; cancel that task first"),
@@ -76,8 +81,8 @@ class Purge:
 
     async def predict(self, task: Task) -> PurgeResult:
         """Return the result that purging a task would have now."""
-        if task.state not in TERMINAL_STATES:
-            return _build_problem("not_ended", task.id)
+        if reason := self._find_obstacle(task):
+            return _build_problem(reason, task.id)
         if self._service.peer.machine.is_needed(task.id):
             return _build_problem("needed", task.id)
         unselected = []
@@ -88,6 +93,8 @@ class Purge:
                 return _build_problem("descendant_not_ended", descendant.id)
             if self._service.peer.machine.is_needed(descendant.id):
                 return _build_problem("needed", descendant.id)
+            if self._filter.state not in (None, State.FAILED) and is_open_failure(descendant):
+                return _build_problem("descendant_failed", descendant.id)
             if not matches_filter(self._service.peer.machine, self._filter, descendant):
                 unselected.append(descendant.seq)
         count = sum([seq not in self._counted for seq in unselected])
@@ -97,8 +104,9 @@ class Purge:
 
     async def apply(self, tasks: Sequence[Task], index: int) -> list[PurgeResult]:
         """Purge tasks that were read at a log index, and return their results in the same order."""
-        unfinished = [task.id for task in tasks if task.state not in TERMINAL_STATES]
-        results: dict[TaskId, PurgeResult] = {task: _build_problem("not_ended", task) for task in unfinished}
+        results: dict[TaskId, PurgeResult] = {
+            task.id: _build_problem(reason, task.id) for task in tasks if (reason := self._find_obstacle(task))
+        }
         if plain := [task for task in tasks if task.id not in results and not _is_workflow(task)]:
             results |= await self._purge_plain(plain, index)
         for has_parent in (True, False):
@@ -106,6 +114,36 @@ class Purge:
             outcomes = await asyncio.gather(*[self._purge_workflow(workflow, index) for workflow in workflows])
             results |= zip([workflow.id for workflow in workflows], outcomes, strict=True)
         return [results[task.id] for task in tasks]
+
+    def _find_obstacle(self, task: Task) -> str:
+        """Return why a selected task must stay, apart from its dependents and descendants, or ""."""
+        if task.state not in TERMINAL_STATES:
+            return "not_ended"
+        return "needed_for_retry" if self._would_run_again(task) else ""
+
+    def _would_run_again(self, call: Task) -> bool:
+        """Return whether a call has succeeded after its workflow failed, so that only its row prevents a repetition."""
+        peer = self._service.peer
+        if not (call.state is State.SUCCEEDED and call.is_failure and call.lineage is not None):
+            return False
+        workflow = peer.find(call.lineage.parent)
+        if workflow is None or not _is_workflow(workflow):
+            return False
+        if workflow.state in TERMINAL_STATES:
+            can_resume = workflow.is_failure and workflow.state is not State.SUCCEEDED
+            if not can_resume or peer.machine.find_obstacle(workflow) or self._is_selected(workflow):
+                return False
+        return call.id in list_open_calls(peer.replica, workflow)
+
+    def _is_selected(self, workflow: Task) -> bool:
+        """Return whether the filter selects an ended workflow, either itself or through one of its callers."""
+        peer = self._service.peer
+        task: Task | None = workflow
+        while task is not None and task.state in TERMINAL_STATES and _is_workflow(task):
+            if matches_filter(peer.machine, self._filter, task):
+                return True
+            task = None if task.lineage is None else peer.find(task.lineage.parent)
+        return False
 
     async def _purge_plain(self, tasks: Sequence[Task], index: int) -> dict[TaskId, PurgeResult]:
         try:
