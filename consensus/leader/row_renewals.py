@@ -5,18 +5,16 @@ Invariants:
 - Each renewal has one command in flight, and only the first `MAX_CONCURRENT` renewals are worked on.
 """
 
-import sys
 from functools import partial
 from itertools import islice
 from math import inf
 
 from quorate.consensus.fsm.records.archives import RowRenewal
-from quorate.consensus.fsm.store.row_renewals import is_kept_for_caller
+from quorate.consensus.fsm.store.row_renewals import can_resume, is_kept_for_caller, original_of
 from quorate.consensus.protocol.commands import Done, FinishRenewal, Outcome, Refused, RenewRow
 from quorate.consensus.protocol.levels import pack
-from quorate.consensus.replica.archives import read_journal, restore_archives
+from quorate.consensus.replica.archives import list_open_calls, restore_archives
 from quorate.consensus.replica.replica import Replica
-from quorate.scheduling.model.journal import Called, Ended
 from quorate.scheduling.model.task import Task, TaskId
 
 MAX_CONCURRENT = 16
@@ -57,7 +55,7 @@ class RowRenewer:
     def _advance(self, renewal: RowRenewal) -> None:
         replica, number = self._replica, renewal.number
         if number not in self._remaining:
-            self._remaining[number] = [renewal.task] if renewal.successor_seq else self._list_calls(renewal)
+            self._remaining[number] = [renewal.task] if renewal.successor_seq else self._list_kept(renewal)
         remaining, deadline = self._remaining[number], replica.now() + PROPOSAL_TIMEOUT_S
         task = None
         while remaining and (task := self._find_ended(remaining[-1])) is None:
@@ -74,16 +72,18 @@ class RowRenewer:
     def _find_ended(self, task: TaskId) -> Task | None:
         return None if task in self._replica.machine.tasks else self._replica.find(task)
 
-    def _list_calls(self, renewal: RowRenewal) -> list[TaskId]:
-        """List the calls that a retry of the workflow could continue, unless their rows are newer than its own."""
+    def _list_kept(self, renewal: RowRenewal) -> list[TaskId]:
+        """List the run that a workflow repeats and the calls that its retry could continue, unless they are newer."""
         workflow = self._replica.find(renewal.task)
         if workflow is None:
             return []
-        events = [entry.event for entry in read_journal(self._replica, workflow, 0, sys.maxsize).entries]
-        succeeded = {event.call for event in events if isinstance(event, Ended) and event.result is not None}
-        children = {event.call for event in events if isinstance(event, Called) and event.kind == "task"}
-        calls = filter(None, map(self._find_ended, sorted(children - succeeded)))
-        return [call.id for call in calls if is_kept_for_caller(call) and call.end_seq < (workflow.end_seq or inf)]
+        kept: list[Task] = []
+        if renewal.task in self._replica.machine.tasks or can_resume(workflow):
+            calls = filter(None, map(self._find_ended, sorted(list_open_calls(self._replica, workflow))))
+            kept += filter(is_kept_for_caller, calls)
+        if (original := original_of(workflow)) and (run := self._find_ended(original)):
+            kept.append(run)
+        return [task.id for task in kept if task.end_seq < (workflow.end_seq or inf)]
 
     def _on_restored(self, number: int, remaining: list[TaskId], problem: Refused | None) -> None:
         is_lost = problem is not None and problem.reason in ("not_retryable", "malformed")

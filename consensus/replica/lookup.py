@@ -338,7 +338,9 @@ def find_addressed(replica: Replica, address: Address) -> Task | None:
     # `find` hides a row that has expired.
     task = None if found is None else replica.find(found.id if isinstance(found, Task) else found)
     if task is not None or address.handler:
-        return task and find_latest_run(replica, task)
+        latest = task and find_latest_run(replica, task)
+        # A failure outlasts its successful rerun in the history, and must not pass for the outcome of the work.
+        return None if latest and latest.runtime and latest.runtime.rerun_as else latest
     duplicate = find_key_use(replica, address.namespace, address.key)
     return None if duplicate is None else replica.find(duplicate.id)
 

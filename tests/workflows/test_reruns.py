@@ -816,3 +816,46 @@ def test_retry_of_a_failure_includes_a_dependent_that_has_run_its_failure_handle
     assert cluster.bulk.retry(failure_group="default/shop.ship,ConnectionError").done == 3
     cluster.run(HOUR)
     assert shop.shipped == [1, 2, 3]
+
+
+@pytest.mark.quorate(peers=1)
+@pytest.mark.parametrize("failures", [1, 2])
+def test_idempotency_key_outlasts_a_long_rerun_and_never_finds_the_handled_failure(
+    cluster: Cluster, failures: int
+) -> None:
+    payments: list[None] = []
+
+    @quorate.step
+    def refund() -> None: ...
+
+    @quorate.step(retry=quorate.Retry(max=0))
+    def pay() -> None:
+        payments.append(None)
+        if len(payments) <= failures:
+            raise ConnectionError
+
+    @quorate.workflow("shop.subscribe")
+    def subscribe(is_paid: bool) -> None:
+        if not is_paid:
+            with quorate.saga() as undo:
+                undo(refund)
+                pay()
+            quorate.restart(is_paid=True)
+        quorate.sleep(timedelta(days=70))
+
+    cluster.register(subscribe)
+    keyed = subscribe.options(key="customer-1")
+    original = run = keyed.submit(is_paid=False)
+    for _ in range(failures):
+        assert run.exception() is not None
+        cluster.run(timedelta(days=25))
+        run = run.retry(rerun=True)
+    for days in (69, 7):
+        cluster.run(timedelta(days=days))
+        assert (keyed.submit(is_paid=False).id, cluster.find(key="customer-1").id) == (original.id, run.id)
+    assert (run.info().state, len(payments)) == ("succeeded", failures + 1)
+    cluster.run(timedelta(days=2))
+    with pytest.raises(quorate.NotFoundError):
+        cluster.find(key="customer-1")
+    cluster.run(timedelta(days=23))
+    assert not list(cluster.tasks())

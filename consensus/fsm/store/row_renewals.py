@@ -7,6 +7,7 @@ workflow has its own calls renewed in turn. A failed debounced task is renewed o
 Invariants:
 - While a workflow is unfinished, its calls are renewed whenever half of their retention period has passed.
 - Once a workflow has failed, they are renewed at once, and so expire just after it.
+- A rerun keeps the original run in the same way, however it ends, because the original has the idempotency key.
 - Only unfinished workflows and due renewals have a record, so the state does not grow with the failures in the history.
 """
 
@@ -39,11 +40,22 @@ def schedule(store: Store, workflow: TaskId, since_age: int) -> None:
         store.row_renewals.put(RowRenewal(workflow, store.next_ticket(), since_age))
 
 
-def renew_calls(store: Store, task: Task) -> None:
-    """Renew the calls of a task that has a new row, if it is a workflow that a retry would resume."""
+def can_resume(task: Task) -> bool:
+    """Return whether an ended task is a workflow that a retry would resume."""
     runtime = task.runtime
-    can_resume = runtime is not None and runtime.has_journal and not (runtime.obstacle or runtime.successor_seq)
-    if can_resume and task.is_failure and task.state is not SUCCEEDED:
+    if runtime is None or not runtime.has_journal or runtime.obstacle or runtime.successor_seq:
+        return False
+    return task.is_failure and task.state is not SUCCEEDED
+
+
+def original_of(task: Task) -> TaskId | None:
+    """Return the failed workflow that a task runs again from the start, if any."""
+    return TaskId(task.runtime.rerun_of) if task.runtime is not None and task.runtime.rerun_of else None
+
+
+def renew_calls(store: Store, task: Task) -> None:
+    """Renew what a task with a new row keeps: the calls that its retry would continue, and its original run."""
+    if can_resume(task) or original_of(task):
         store.row_renewals.put(RowRenewal(task.id, store.next_ticket()))
     else:
         cancel(store, task.id)

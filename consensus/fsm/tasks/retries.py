@@ -191,7 +191,11 @@ def _rerun(store: Store, submission: submit.SubmissionPlan, original: Task, run:
     runtime.rerun_as, runtime.dropped_signals = run, 0
     archive.drop_copy(store, original.id)
     transitions.replace_row(store, original, footprint)
+    if row_renewals.original_of(original):
+        row_renewals.renew_calls(store, original)  # The earlier runs must last as long as this new row.
     submit.apply_submission(store, submission, original.lineage)
+    if run in store.tasks.records:
+        row_renewals.schedule(store, run, original.ended_age)
 
 
 # --- keeping what a retry needs

@@ -252,7 +252,8 @@ def restart(store: Store, task: Task, outcome: Restart) -> None:
     record_status(store, task, record, outcome.status, advanced=True)
     record.signals_read = outcome.status.signals_read
     unread_signals.begin_new_journal(store, record)
-    row_renewals.cancel(store, task.id)
+    if not row_renewals.original_of(task):
+        row_renewals.cancel(store, task.id)
     record.restarts += 1
     if record.published_moments:
         record.published_moments = dict.fromkeys(record.published_moments, BEFORE_START)
