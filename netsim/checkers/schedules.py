@@ -165,7 +165,7 @@ class RunsDoNotOverlap(LedgerChecker):
     """Checks that a schedule creates a run only after the earlier ones have ended, unless it allows overlaps.
 
     A run has ended when its task and the descendants of its workflow have finished, and their handlers have stopped.
-    A manual retry waits for its turn, and is a run again once it has been claimed.
+    A manual retry does not count while it waits for its turn. The same rule applies to its first claim instead.
     """
 
     name = "runs_do_not_overlap"
@@ -178,6 +178,8 @@ class RunsDoNotOverlap(LedgerChecker):
     _unfinished: set[TaskId] = set()
     _retries: set[TaskId] = set()
     """The runs that were retried or run again by hand, and have not been claimed since."""
+    _checked_retries: set[TaskId] = set()
+    """Those of them whose schedule has allowed no overlap since the retry."""
     _claims: dict[int, TaskEvent] = {}
     """The claims of those tasks whose peer still has its session, by fencing token."""
     _started: set[int] = set()
@@ -195,26 +197,35 @@ class RunsDoNotOverlap(LedgerChecker):
                 checked.discard(_name_of(command))
             elif isinstance(command, TriggerSchedule) and command.forced:
                 checked.discard(_name_of(command))
+        self._checked_retries = {task for task in self._checked_retries if self._schedule_of[task] in checked}
         for event in entry.events:
             if isinstance(event, SessionEvent) and event.kind in ("closed", "expired", "replaced"):
                 self._claims = {fence: claim for fence, claim in self._claims.items() if claim.peer != event.peer}
             elif isinstance(event, TaskEvent):
-                is_rerun = event.record.runtime is not None and bool(event.record.runtime.rerun_of)
-                if event.record.schedule and (event.kind == "retried" or (event.kind == "submitted" and is_rerun)):
-                    self._retries.add(event.task)
-                elif event.kind == "running":
-                    self._retries.discard(event.task)
-                elif event.kind == "submitted" and event.record.schedule in checked:
-                    self._check_run(event)
+                self._check_event(event, is_checked=event.record.schedule in checked)
                 self._follow(event)
 
-    def _check_run(self, event: TaskEvent) -> None:
+    def _check_event(self, event: TaskEvent, *, is_checked: bool) -> None:
+        is_rerun = event.record.runtime is not None and bool(event.record.runtime.rerun_of)
+        if event.record.schedule and (event.kind == "retried" or (event.kind == "submitted" and is_rerun)):
+            self._retries.add(event.task)
+            if is_checked:
+                self._checked_retries.add(event.task)
+        elif event.kind == "running":
+            if event.task in self._checked_retries:
+                self._check_run(event, "starts the retried")
+            self._retries.discard(event.task)
+            self._checked_retries.discard(event.task)
+        elif event.kind == "submitted" and is_checked:
+            self._check_run(event, "creates")
+
+    def _check_run(self, event: TaskEvent, action: str) -> None:
         name = event.record.schedule
         running = {self._claims[fence].task for fence in self._started if fence in self._claims}
         for task in sorted((self._unfinished - self._retries) | running):
             if self._schedule_of[task] == name:
                 condition = "is unfinished" if task in self._unfinished else "still has a running handler"
-                raise self.bad_entry(f"creates run {event.task} of schedule {name}, although task {task} {condition}")
+                raise self.bad_entry(f"{action} run {event.task} of schedule {name}, although task {task} {condition}")
 
     def _follow(self, event: TaskEvent) -> None:
         task = event.record

@@ -336,6 +336,15 @@ REPLACED_SAGA, REPLACED_TASK = (
         ScheduleParams(overlap="replace", run_s=1.4),
     )
 )
+RETRIED_RUN = Scenario(
+    name="a failed run is retried during the next run of its schedule",
+    seconds=9.0,
+    load=Load(rate=1.0),
+    operations=(
+        Operation(at=1.0, do="set_schedule", key="sync", params=ScheduleParams(overlap="queue", run_s=0.3, failures=4)),
+        Operation(at=2.5, do="retry_run", key="sync"),
+    ),
+)
 DEPLOYS = Scenario(
     name="unique keys, and a peer that restarts with old code during a deploy",
     seconds=10.0,

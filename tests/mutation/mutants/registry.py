@@ -574,6 +574,7 @@ _ALL = (
         (("replaced-runs", 0),),
         checkers=[("runs_do_not_overlap", runs.REPLACED_TASK)],
     ),
+    Mutant(schedules.start_retried_run_without_waiting, checkers=[("runs_do_not_overlap", runs.RETRIED_RUN)]),
     Mutant(
         shards.accept_tasks_in_foreign_namespace,
         "",

@@ -65,3 +65,8 @@ def replace_run_without_waiting(patch: Patcher) -> None:
 def ignore_remains_of_ended_run(patch: Patcher) -> None:
     """Treat a run as ended when its task has finished, although its handler or its children are still running."""
     patch.setattr(schedules, "unfinished_runs", schedules.live_tasks)
+
+
+def start_retried_run_without_waiting(patch: Patcher) -> None:
+    """Start the manual retry of a run at once, although its schedule forbids overlaps and has another run."""
+    patch.setattr(Store, "forbids_overlap", always(False))

@@ -82,6 +82,7 @@ SCENARIOS = (
     runs.SLEEPS,
     runs.DEPLOYED,
     runs.CLOCKS_GO_BACK_DURING_CLEANUP,
+    runs.RETRIED_RUN,
 )
 INJECTED_BUGS = [(checker, mutant, run) for mutant in MUTANTS.values() for checker, run in mutant.checkers]
 EVERY_CHECKER = (
