@@ -646,12 +646,15 @@ class Context:
             The checkpoint number, or 0 if `final` is true.
 
         Raises:
-            InvalidEffectError: The state is too large or has an unsupported type.
+            InvalidEffectError: The state is too large or has an unsupported type. Unless `final` is true, this is also
+                raised if the attempt has staged a task, a key-value write or an arrival, which a failure would discard.
             StaleFenceError: This attempt no longer owns the task.
             OperationTimeoutError: No quorum responded in time.
         """
         if self.origin is not None:
             raise NoContextError("an inline step cannot save checkpoints; make it a task")
+        if not final:
+            self._effect_buffer().check_resumable()
         checkpoint = self._effect_buffer().build_checkpoint(state)
         if final:
             self._effect_buffer().stage(checkpoint, "state", len(checkpoint.state))

@@ -61,6 +61,7 @@ from quorate.scheduling.model.effects import (
     IncrementValue,
     PutValue,
     StagedArrival,
+    StagedRelease,
     checksum_of,
 )
 from quorate.scheduling.model.hooks import Hook, apply_submit_middleware
@@ -225,6 +226,17 @@ class EffectBuffer:
             expected = "a version, 0 (the key must not exist) or None (any version)"
             raise InvalidEffectError("expect", f"got {change.expect!r}, expected {expected}")
         self.stage(change, "values", len(change.key) + (len(change.value) if isinstance(change, PutValue) else 0))
+
+    def check_resumable(self) -> None:
+        """Reject a checkpoint that would outlast staged work, which an attempt that resumes from it would then omit."""
+        # An event only describes its attempt, a lock ends with it, and a final checkpoint belongs to its result.
+        if self.tasks or any(not isinstance(each, CustomEvent | StagedRelease | Checkpoint) for each in self.effects):
+            raise InvalidEffectError(
+                "state",
+                "cannot save a checkpoint after staging a task, a key-value write or a barrier arrival, because a "
+                "failure would discard them and the next attempt would resume behind them; stage them after the last "
+                "checkpoint, or send them at once through a `quorate.Client`, with an idempotency key for each task",
+            )
 
     def build_checkpoint(self, state: Any) -> Checkpoint:
         limit = self.settings.limits.checkpoint_bytes

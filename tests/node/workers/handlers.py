@@ -136,11 +136,11 @@ def effects_isolated() -> list[Any]:
     context = current()
     before, (value, version) = context.restored, context.get("k")
     number = context.checkpoint({"far": 1})
-    context.put("k", value + 1, expect=version)
-    context.event("kept", {"n": number})
     try:
         context.checkpoint({"far": 2})
     except StaleFenceError as stale:
+        context.put("k", value + 1, expect=version)
+        context.event("kept", {"n": number})
         return [before, value, version, number, stale.reason]
     return []
 
