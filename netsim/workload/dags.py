@@ -96,4 +96,6 @@ def _apply_options(task: NewTask, spec: TaskOptionsSpec, at: float) -> NewTask:
         on_failure=on_failure if spec.failure_handler else None,
     )
     deadline_ms = WALL_START_MS + round((at + spec.deadline_s) * 1000) if spec.deadline_s else 0
-    return replace(task, queue=spec.queue, deadline_ms=deadline_ms, options=options)
+    if spec.queue != task.queue:
+        task = replace(task, queue=spec.queue, own_options=("queue",))
+    return replace(task, deadline_ms=deadline_ms, options=options)

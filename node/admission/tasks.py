@@ -54,6 +54,7 @@ from quorate.scheduling.model.options import (
     Compensation,
     HandlerCall,
     InvalidOptionError,
+    OwnOptions,
     PartitionOptions,
     TaskOptions,
     non_default_fields,
@@ -196,6 +197,11 @@ def build_task(
     deadline_ms = to_epoch_ms(request.deadline, "deadline") if isinstance(request.deadline, datetime) else 0
     if not_before_ms and request.delay:
         raise invalid_field("delay", "`delay` and `not_before` both set the start time; remove one of them")
+    own_options: OwnOptions = () if queue == (declared.queue or "default") else ("queue",)
+    if request.retry is not None and request.retry != declared.retry:
+        own_options += ("retry",)
+    if timeout_ms != default_timeout_ms:
+        own_options += ("timeout",)
     new_task = NewTask(
         id=task,
         handler=request.handler,
@@ -221,11 +227,10 @@ def build_task(
         delay_ms=round(max(request.delay, 0) * 1000),
         dependency_scope=context.caller.dependency_scope if after else None,
         signal=_build_signal(request, key, context) if request.signal or request.update else None,
+        own_options=own_options,
     )
     if config is not None:
         new_task = apply_config(new_task, config, list_overrides(request))
-    if new_task.timeout_ms != default_timeout_ms:
-        new_task = msgspec.structs.replace(new_task, has_own_timeout=True)
     return new_task if context.is_template else apply_declaration(new_task, declared)
 
 

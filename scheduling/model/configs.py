@@ -11,7 +11,7 @@ from typing import Annotated, Literal, get_args
 import msgspec
 from msgspec.structs import replace
 
-from quorate.scheduling.model.options import Throttle
+from quorate.scheduling.model.options import OwnOption, OwnOptions, Throttle
 from quorate.scheduling.model.task import NewTask, Retry, TaskOptions
 from quorate.scheduling.model.types import Count, HlcTimestamp, Ms
 
@@ -81,6 +81,10 @@ def _add_settings(args: bytes, config: TaskConfig) -> bytes:
         return args  # The attempt reports that they are invalid.
 
 
+def _add_own_option(task: NewTask, option: OwnOption) -> OwnOptions:
+    return task.own_options if option in task.own_options else (*task.own_options, option)
+
+
 def apply_config(task: NewTask, record: TaskConfigRecord, overrides: Collection[ConfigOverride]) -> NewTask:
     """Return the task with the config applied to every option that is not listed in `overrides`."""
     config, options, is_ready_made = record.config, task.options or TaskOptions(), task.handler in MODE_BY_HANDLER
@@ -90,7 +94,8 @@ def apply_config(task: NewTask, record: TaskConfigRecord, overrides: Collection[
     if config.max_parallel and options.throttle is None and not is_ready_made:
         options = replace(options, throttle=Throttle(f"config:{record.name}", config.max_parallel))
     if config.timeout_ms and "timeout" not in overrides:
-        task = replace(task, timeout_ms=config.timeout_ms, has_own_timeout=True)
+        task = replace(task, timeout_ms=config.timeout_ms, own_options=_add_own_option(task, "timeout"))
     if config.retries is not None and "retry" not in overrides and not is_ready_made:
-        task = replace(task, retry=Retry(config.retries) if config.retries else None)
+        retry = Retry(config.retries) if config.retries else None
+        task = replace(task, retry=retry, own_options=_add_own_option(task, "retry"))
     return replace(task, args=_add_settings(task.args, config) if is_ready_made else task.args, options=options)

@@ -1,13 +1,13 @@
 """Optional task settings (`TaskOptions`) and the runtime state that they need (`TaskRuntime`).
 
-Invariant: options other than the priority offset change only when a debounced task is replaced, and only the state
-machine changes the runtime state. A simple task has neither, so unused features cost nothing. Both are encoded by field
-name and can be extended with fields that have defaults.
+Invariant: options other than the priority offset change only when a debounced task is replaced or a failed one is
+retried, and only the state machine changes the runtime state. A simple task has neither, so unused features cost
+nothing. Both are encoded by field name and can be extended with fields that have defaults.
 """
 
 from itertools import compress
 from operator import ne
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Literal, get_args
 
 import msgspec
 from msgspec.structs import astuple
@@ -22,6 +22,9 @@ PriorityOffset = Annotated[int, msgspec.Meta(ge=-(1 << 40), le=1 << 40)]
 """Milliseconds of extra waiting time credited to a task when its queue is sorted. Higher values run sooner."""
 
 DeadlineAction = Literal["nothing", "cancel", "escalate"]
+OwnOption = Literal["queue", "retry", "timeout", "total_timeout_ms", "requires", "where", "prefer", "on_failure"]
+"""An option that a manual retry takes from the handler's current declaration, unless the submission has chosen it."""
+OwnOptions = Annotated[tuple[OwnOption, ...], msgspec.Meta(max_length=len(get_args(OwnOption)))]
 Operator = Literal["=", "!=", "in", "not in", "<", "<=", ">", ">="]
 
 
@@ -295,10 +298,8 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False, forbid_unknown_f
     """The `reruns` of the workflow when it called the task."""
     consumed_signals: Count = 0
     """How many signals and updates the failed workflow had finished with. A rerun does not receive them."""
-    has_own_timeout: bool = False
-    """Whether the task was submitted with another timeout than its handler's. A manual retry then keeps it."""
-    has_own_total_timeout: bool = False
-    """The same for the total timeout."""
+    own_options: OwnOptions = ()
+    """The options in which the submission differed from its handler's declaration. A manual retry keeps them."""
 
     @property
     def published_bytes(self) -> int:

@@ -20,7 +20,7 @@ from quorate.scheduling.messages import Detail
 from quorate.scheduling.model.effects import Effect, SavedCheckpoint
 from quorate.scheduling.model.footprint import Footprint
 from quorate.scheduling.model.journal import FinalWrite, JournalPage, Text, WorkflowOutcome
-from quorate.scheduling.model.options import HandlerCall, OnPartition, TaskOptions, TaskRuntime, Throttle
+from quorate.scheduling.model.options import HandlerCall, OnPartition, OwnOptions, TaskOptions, TaskRuntime, Throttle
 from quorate.scheduling.model.published import Moment
 from quorate.scheduling.model.types import (
     ERROR_PATTERN,
@@ -191,8 +191,8 @@ class NewTask(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
     """Whether the task is a workflow's call, and neither the call nor its handler sets a priority."""
     supersedes: TaskId | None = None
     """For a debounced task, the last task with its unique key if that has failed. The proposer looks this up."""
-    has_own_timeout: bool = False
-    """See `TaskRuntime.has_own_timeout`."""
+    own_options: OwnOptions = ()
+    """See `TaskRuntime.own_options`. The state machine adds those that are fields of `options`."""
 
 
 class Lineage(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):

@@ -182,3 +182,75 @@ def test_repeated_call_loses_a_time_limit_that_has_passed(cluster: Cluster, limi
     handle.retry()
     assert handle.exception() is None
     assert service.completed == 1
+
+
+def deploy_export(cluster: Cluster, caller: str, **options: Any) -> Any:
+    """Deploy an export that always fails, and return the handler through which `caller` runs it."""
+
+    @quorate.task("export", **options)
+    def export() -> None:
+        raise ConnectionError
+
+    @quorate.workflow("call")
+    def call() -> None:
+        export.submit().result()
+
+    cluster.deploy(export, call)
+    return export if caller == "client" else call
+
+
+@pytest.mark.parametrize("caller", ["client", "workflow"])
+@pytest.mark.parametrize("queue", [{"queue": "new"}, {}])
+def test_retry_has_the_queue_and_policy_of_a_deploy(cluster: Cluster, caller: str, queue: dict[str, str]) -> None:
+    handle = deploy_export(cluster, caller, queue="old").submit()
+    assert handle.exception() is not None
+    deploy_export(cluster, caller, retry=quorate.Retry(max=2), **queue)
+    handle.retry()
+    cluster.run(30)
+    (task,) = cluster.tasks(handler="export")
+    assert (task.state, task.queue, task.attempt) == ("failed", queue.get("queue", "default"), 4)
+
+
+@pytest.mark.parametrize("caller", ["client", "workflow"])
+def test_retry_has_the_resources_of_a_deploy(cluster: Cluster, caller: str) -> None:
+    handle = deploy_export(cluster, caller, requires={"licence": 1}).submit()
+    assert handle.exception() is not None
+    deploy_export(cluster, caller, requires={"licence": 2})
+    handle.retry()
+    cluster.run(5)
+    (task,) = cluster.tasks(handler="export")
+    assert (task.attempt, task.requires) == (2, {"licence": 2})
+
+
+def test_retry_runs_the_failure_handler_of_a_deploy(cluster: Cluster) -> None:
+    notified = []
+
+    @quorate.task("notify")
+    def notify(team: str) -> None:
+        notified.append(team)
+
+    cluster.register(notify)
+    handle = deploy_export(cluster, "client", on_failure=notify.request("red")).submit()
+    assert handle.exception() is not None
+    deploy_export(cluster, "client", on_failure=notify.request("blue"))
+    handle.retry()
+    cluster.run(5)
+    assert notified == ["red", "blue"]
+
+
+def test_retry_keeps_the_options_that_the_caller_has_chosen(cluster: Cluster) -> None:
+    export = deploy_export(cluster, "client", queue="old", requires={"licence": 2})
+    handle = export.options(queue="own", retry=quorate.Retry(max=1), requires={"licence": 1}).submit()
+    assert handle.exception() is not None
+    deploy_export(cluster, "client", queue="new", retry=quorate.Retry(max=5), requires={"licence": 3})
+    handle.retry()
+    cluster.run(60)
+    task = handle.info()
+    assert (task.queue, task.attempt, task.requires) == ("own", 4, {"licence": 1})
+
+
+def test_rerun_has_the_queue_of_a_deploy(cluster: Cluster) -> None:
+    handle = deploy_report(cluster, "saga", queue="old", timeout=5).submit()
+    assert handle.exception() is not None
+    deploy_report(cluster, "saga", queue="new")
+    assert handle.retry(rerun=True).info().queue == "new"

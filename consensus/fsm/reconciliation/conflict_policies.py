@@ -67,6 +67,7 @@ def merge(store: Store, conflict: ConflictRecord) -> None:
         labels=task.labels,
         trace=task.trace,
         principal=conflict.principal,
+        own_options=("queue", "retry", "timeout"),
     )
     _submit(store, new, task)
     conflicts.set_phase(store, conflict, "merging", new.id)
@@ -95,6 +96,7 @@ def compensate(store: Store, conflict: ConflictRecord) -> None:
         retry=Retry(max=spec.retries),
         trace="" if offline_result.new is None else offline_result.new.trace,
         principal=conflict.principal,
+        own_options=("queue", "retry", "timeout"),
     )
     # If a key was reused, the cluster's task is not the one that is being undone.
     _submit(store, new, None if conflict.cause == "key_reused" else current_task(store, conflict))

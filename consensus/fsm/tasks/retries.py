@@ -21,7 +21,12 @@ from quorate.consensus.fsm.store.store import FAILED, Store
 from quorate.consensus.fsm.store.unread_signals import begin_rerun
 from quorate.consensus.fsm.tasks import submit, transitions, workflows
 from quorate.consensus.fsm.tasks.deadlines import deadline_for_retry
-from quorate.consensus.fsm.tasks.retry_limits import options_for_retry, timeout_for_retry
+from quorate.consensus.fsm.tasks.retry_limits import (
+    options_for_retry,
+    policy_for_retry,
+    queue_for_retry,
+    timeout_for_retry,
+)
 from quorate.consensus.protocol.commands import Done, FinishRenewal, Rejection, RenewRow, RetryTask
 from quorate.consensus.protocol.commands.tasks import RERUN
 from quorate.scheduling.model.task import NewTask, Task, TaskId, unique_key_of
@@ -169,19 +174,19 @@ def _describe_rerun(store: Store, task: Task) -> NewTask:
         task.handler,
         task.args,
         task.namespace,
-        task.queue,
+        queue_for_retry(store, task),
         task.priority,
         deadline_ms=deadline_for_retry(store, task),
         timeout_ms=timeout_for_retry(store, task),
         after=task.after,
         run_after_failure=task.run_after_failure,
-        retry=task.retry,
+        retry=policy_for_retry(store, task),
         labels=task.labels,
         principal=task.principal,
         trace=task.trace,
         options=options and replace(options, expires_in_ms=0, expires_at_ms=0),
         has_recorded_arguments=task.has_recorded_arguments,
-        has_own_timeout=(task.runtime or EMPTY_RUNTIME).has_own_timeout,
+        own_options=(task.runtime or EMPTY_RUNTIME).own_options,
     )
 
 

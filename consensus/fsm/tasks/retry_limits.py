@@ -1,7 +1,8 @@
-"""The timeouts and the throttle of a task that is retried by hand, which a deploy may have changed since it failed.
+"""The options of a task that is retried by hand, which a deploy may have changed since it failed.
 
 Invariants:
-- A retry has the timeouts that its handler declares now, unless the submission had chosen others.
+- A retry has the queue, retry policy, timeouts, placement and failure handler that its handler declares now, except
+  for those that the submission had chosen.
 - A retry never restores earlier limits of a throttle, which would apply to all tasks that share it.
 """
 
@@ -9,40 +10,63 @@ from msgspec.structs import replace
 
 from quorate.consensus.fsm.store.indexes import EMPTY_RUNTIME, runtime_of
 from quorate.consensus.fsm.store.store import Store
-from quorate.scheduling.model.options import TaskOptions, Throttle
-from quorate.scheduling.model.task import NewTask, Task
+from quorate.scheduling.model.options import OwnOptions, TaskOptions, Throttle
+from quorate.scheduling.model.task import NewTask, Retry, Task
 
 _NO_OPTIONS = TaskOptions()
+_DECLARED_FIELDS: OwnOptions = ("total_timeout_ms", "requires", "where", "prefer", "on_failure")
+"""The fields of `TaskOptions` that follow the declaration."""
 
 
-def note_own_timeouts(store: Store, task: Task, new: NewTask) -> None:
-    """Record in a task which timeouts of its submission are not those of its handler."""
-    total_ms = (new.options or _NO_OPTIONS).total_timeout_ms
-    has_own_total = total_ms > 0 and total_ms != _find_declared_options(store, task).total_timeout_ms
-    if new.has_own_timeout or has_own_total or task.runtime is not None:
-        runtime = runtime_of(task)
-        runtime.has_own_timeout, runtime.has_own_total_timeout = new.has_own_timeout, has_own_total
+def note_own_options(store: Store, task: Task, new: NewTask) -> None:
+    """Record in a task which options of its submission are not those of its handler."""
+    own = [name for name in new.own_options if name not in _DECLARED_FIELDS]
+    if new.options is not None:
+        declared = _find_declared_options(store, task)
+        given = [name for name in _DECLARED_FIELDS if getattr(new.options, name)]
+        own += [name for name in given if getattr(new.options, name) != getattr(declared, name)]
+    if own or task.runtime is not None:
+        runtime_of(task).own_options = tuple(dict.fromkeys(own))
+
+
+def queue_for_retry(store: Store, task: Task) -> str:
+    declared = store.declaration_of(task.handler)
+    if declared is None or "queue" in _list_own_options(task):
+        return task.queue
+    return declared.queue or "default"
+
+
+def policy_for_retry(store: Store, task: Task) -> Retry | None:
+    """Return the retry policy. If the handler declares none, the old one stays, as it may be the cluster's default."""
+    declared = store.declaration_of(task.handler)
+    if declared is None or declared.retry is None or "retry" in _list_own_options(task):
+        return task.retry
+    return declared.retry
 
 
 def timeout_for_retry(store: Store, task: Task) -> int:
     """Return the timeout of each attempt in milliseconds."""
     declared = store.declaration_of(task.handler)
-    if declared is None or declared.timeout_ms is None or (task.runtime or EMPTY_RUNTIME).has_own_timeout:
+    if declared is None or declared.timeout_ms is None or "timeout" in _list_own_options(task):
         return task.timeout_ms
     return declared.timeout_ms
 
 
 def options_for_retry(store: Store, task: Task, call: NewTask | None = None) -> TaskOptions | None:
-    """Return a task's options with the current total timeout and throttle. `call` is a workflow's repeated request."""
+    """Return a task's options with the current declared ones and throttle. `call` is a workflow's repeated request."""
     old = task.options or _NO_OPTIONS
     if call is not None:
-        total_ms = (call.options or _NO_OPTIONS).total_timeout_ms
-    elif (task.runtime or EMPTY_RUNTIME).has_own_total_timeout or store.declaration_of(task.handler) is None:
-        total_ms = old.total_timeout_ms
+        current, kept = call.options or _NO_OPTIONS, frozenset[str]()
     else:
-        total_ms = _find_declared_options(store, task).total_timeout_ms
-    options = replace(old, total_timeout_ms=total_ms, throttle=_find_current_throttle(store, task))
+        current = old if store.declaration_of(task.handler) is None else _find_declared_options(store, task)
+        kept = frozenset(_list_own_options(task))
+    changes = {name: getattr(current, name) for name in _DECLARED_FIELDS if name not in kept}
+    options = replace(old, throttle=_find_current_throttle(store, task), **changes)
     return task.options if options == old else options
+
+
+def _list_own_options(task: Task) -> OwnOptions:
+    return (task.runtime or EMPTY_RUNTIME).own_options
 
 
 def _find_current_throttle(store: Store, task: Task) -> Throttle | None:

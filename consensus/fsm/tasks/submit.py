@@ -36,7 +36,13 @@ from quorate.consensus.fsm.tasks import transitions, workflows
 from quorate.consensus.fsm.tasks.deadlines import start_expiry, start_total_timeout
 from quorate.consensus.fsm.tasks.dependencies import fail_dependent, fails_dependent, retract_notifications
 from quorate.consensus.fsm.tasks.failures import is_in_failure_handler, reset_for_retry
-from quorate.consensus.fsm.tasks.retry_limits import note_own_timeouts, options_for_retry, timeout_for_retry
+from quorate.consensus.fsm.tasks.retry_limits import (
+    note_own_options,
+    options_for_retry,
+    policy_for_retry,
+    queue_for_retry,
+    timeout_for_retry,
+)
 from quorate.consensus.fsm.tasks.transitions import enqueue, submit_held
 from quorate.consensus.protocol.commands import (
     Done,
@@ -360,8 +366,8 @@ def _create_record(store: Store, plan: SubmissionPlan, new: NewTask, old: Task |
     args = _redirect_results(plan, new) if plan.aliases else new.args
     task = _repeat_record(store, old, new, args, after) if old else _new_record(store, new, args, after, lineage)
     task.types_digest = plan.types_digest or task.types_digest
-    if old or new.has_own_timeout or new.options is not None:
-        note_own_timeouts(store, task, new)
+    if old or new.own_options or new.options is not None:
+        note_own_options(store, task, new)
     _link_to_earlier_tasks(store, task, plan.rerun_of)
     if plan.on_created is not None:
         plan.on_created(new, task)
@@ -475,13 +481,15 @@ def _find_types_digest(store: Store, new: NewTask, lineage: Lineage | None) -> b
 
 
 def _repeat_record(store: Store, old: Task, new: NewTask, args: bytes, after: tuple[TaskId, ...]) -> Task:
-    """Return the record of a call that a workflow makes again, with the time limits that the code sets now."""
+    """Return the record of a call that a workflow makes again, with the options that the code sets now."""
     journal = store.workflows.records.get(old.id)
     return replace(
         old,
         args=old.args if journal is not None and journal.restarts else args,
         after=after,
         deadline_ms=_deadline_of(store, new),
+        queue=new.queue,
+        retry=new.retry,
         timeout_ms=new.timeout_ms,
         options=options_for_retry(store, old, new),
         has_recorded_arguments=new.has_recorded_arguments,
@@ -528,6 +536,7 @@ def resume_task(store: Store, plan: SubmissionPlan, task: Task) -> None:
         restore_tombstone(store, finished)
     revive_task(store, task, may_rerun=plan.may_rerun)
     runtime_of(task).was_resumed = True
+    task.queue, task.retry = queue_for_retry(store, task), policy_for_retry(store, task)
     task.timeout_ms, task.options = timeout_for_retry(store, task), options_for_retry(store, task)
     task.args, task.after = _redirect_results(plan, plan.new[task.id]), plan.after.get(task.id, ())
     if unique_key_of(task) in store.unique_keys or store.forbids_overlap(task):
@@ -628,7 +637,7 @@ def replace_submission(store: Store, task: Task, new: NewTask) -> None:
     runtime = runtime_of(task)
     runtime.expires_at_ms = runtime.expires_at_age = runtime.total_due = 0
     runtime.escalated = False
-    note_own_timeouts(store, task, new)
+    note_own_options(store, task, new)
     runtime.held_throttle = None  # A workflow has one if its first claim was withdrawn.
     start_expiry(store, task, new.waited_ms)
     start_total_timeout(store, task)

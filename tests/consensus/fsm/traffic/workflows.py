@@ -100,7 +100,7 @@ def _append(
             new_task(),
             has_recorded_arguments=(is_typed := rng.random() < 0.5),
             inherits_priority=is_typed,
-            has_own_timeout=is_typed,
+            own_options=("timeout",) if is_typed else (),
         )
         for _ in range(rng.choice((0, 1, 2)))
     ]
