@@ -41,7 +41,8 @@ def test_command_schemas_of_existing_feature_levels_match_golden_files(path: Pat
         )
 
 
-TRIAL = LevelCodec({2: FeatureLevel((RevokeJoinToken,), {Cancel: ("force",)}, {PeerDescriptor: ("async_slots",)})})
+HINTS = ("async_slots", "retention")
+TRIAL = LevelCodec({2: FeatureLevel((RevokeJoinToken,), {Cancel: ("force",)}, {PeerDescriptor: HINTS})})
 TASK = TaskId("0" * 26)
 
 

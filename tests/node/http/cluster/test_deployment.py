@@ -15,7 +15,7 @@ from tests.test_docs import invalid_commands
 
 DOCS = Path(__file__).resolve().parents[4] / "docs"
 PAGE = (DOCS / "operations" / "deployment.md").read_text("utf-8")
-RULES = DOCS / "operations" / "alerts.rules.yaml"
+RULES = DOCS.parent / "deploy" / "prometheus" / "alerts.rules.yaml"
 UNIT = DOCS.parent / "deploy" / "systemd" / "quorate@.service"
 METRIC = re.compile(r"\bquorate_\w+")
 
