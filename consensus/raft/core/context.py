@@ -60,10 +60,7 @@ class RaftCore(RaftState):
         log.on_config = roster.adopt
         self.eligibility = VoterEligibility(identity, log, roster, self._save_identity)
         self.eligibility.addresses[self.me] = self.address
-        digest_interval_s = self.settings.heartbeat_s / 4  # After half a heartbeat, a digest gets a flush of its own.
-        self.gate = FlushGate(
-            self.disk, self.clock, log, self.wire, self.failpoints, self.eligibility, digest_interval_s
-        )
+        self.gate = FlushGate(self.disk, self.clock, log, self.wire, self.failpoints, self.eligibility)
         self.engine = Engine(roster, self.settings, self.clock, self.entropy, log, self, host)
         self.contacts = Contacts(self, roster, self.listed, self.settings.election_max_s, self.clock)
         self.forks = ForkDetector(self, log, roster, self.eligibility)

@@ -4,8 +4,7 @@ Invariants:
 
 - One batch is flushed at a time. Writes made in the meantime form the next batch.
 - A held message is sent once all earlier writes are durable. Held messages keep their order.
-- Every batch includes the commit index, and a digest of the state if the last one is `digest_interval_s` old. They get
-  their own flush only when appends pause.
+- Every batch includes the commit index and a digest of the state. They get their own flush only when appends pause.
 """
 
 from collections import deque
@@ -41,14 +40,7 @@ class FlushGate:
     """The queue of disk writes, and of the messages that must wait for those writes."""
 
     def __init__(
-        self,
-        disk: Disk,
-        clock: Clock,
-        log: RaftLog,
-        wire: RaftWire,
-        failpoints: Failpoints,
-        voters: VoterEligibility,
-        digest_interval_s: float,
+        self, disk: Disk, clock: Clock, log: RaftLog, wire: RaftWire, failpoints: Failpoints, voters: VoterEligibility
     ) -> None:
         self._disk = disk
         self._monotonic = clock.monotonic
@@ -56,9 +48,6 @@ class FlushGate:
         """The time at which the flush in progress began, or infinity."""
         self.recent_flushes_s = deque([0.0], maxlen=RECENT_FLUSHES)
         """The durations of the last few flushes, oldest first."""
-        self._digest_interval_s = digest_interval_s
-        """A digest delays its flush, and hashes each changed record only once, however often it has changed."""
-        self._next_digest_at = -inf
         self._hit = failpoints.hit
         self._wal = log.wal
         self._log = log
@@ -106,7 +95,7 @@ class FlushGate:
             self.extra_ops.extend(self._wal.preallocate())
             if not self.extra_ops:
                 return
-        self._save_commit()
+        self._log.save_commit()
         ops = [*self.extra_ops, *self._wal.take()]
         if proof := self._record_flush(self._wal.taken):
             ops += [*(Sync(name) for name in _wal_files(ops)), *proof]
@@ -118,13 +107,6 @@ class FlushGate:
         self._log.on_flush_started()
         self._hit("flush.submit")
         self._disk.submit(self._ticket, ops)
-
-    def _save_commit(self) -> None:
-        now = self._monotonic()
-        is_digest_due = now >= self._next_digest_at
-        if is_digest_due:
-            self._next_digest_at = now + self._digest_interval_s
-        self._log.save_commit(with_digest=is_digest_due)
 
     def flushed(self, ticket: int) -> bool:
         """Run the callbacks that were waiting for a batch of writes to reach the disk.

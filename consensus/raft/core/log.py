@@ -78,7 +78,7 @@ class RaftLog:
         self.saved_commit = 0
         """The highest commit index that the write-ahead log or a snapshot records, or will after the next flush."""
         self.save_commit_at = inf
-        """The time by which `save_commit` must take a digest, or infinity if nothing has advanced since it last did."""
+        """The time by which `save_commit` must be called, or infinity if nothing has advanced since its last call."""
         self.take_digest: Callable[[], StateDigest | None] = lambda: None
         """Returns the digest of the entries that were applied since its last call, if there are any."""
 
@@ -230,12 +230,10 @@ class RaftLog:
         self.saved_commit = index
         self._state.committed_to(index)
 
-    def save_commit(self, *, with_digest: bool = True) -> None:
+    def save_commit(self) -> None:
         """Add the commit index and a digest of the applied state to the write-ahead log, if either has advanced."""
-        digest = None
-        if with_digest:
-            self.save_commit_at = inf
-            digest = self.take_digest()
+        self.save_commit_at = inf
+        digest = self.take_digest()
         if digest is not None or self._state.committed > self.saved_commit:
             self.saved_commit = self._state.committed
             self.wal.save_commit(self.saved_commit, digest)

@@ -139,23 +139,6 @@ def test_commit_index_needs_no_flush_of_its_own_while_entries_arrive() -> None:
     assert solo.raft.counters.flushes == flushes + 8
 
 
-def test_frequent_flushes_share_a_digest_that_still_follows_within_half_a_heartbeat() -> None:
-    solo = follower(entries=1)
-    solo.now += SMALL.heartbeat_s
-    digested: list[int] = []
-    solo.raft.log.take_digest = lambda: digested.append(solo.raft.applied_index)
-    started_at = solo.now
-    for index in range(2, 10):
-        solo.append("b", 1, (index, 1), [b"entry"], commit=index)
-        solo.settle()
-        assert solo.raft.log.saved_commit == index
-        solo.now += SMALL.heartbeat_s / 100
-    assert len(digested) == 1
-    solo.now = started_at + SMALL.heartbeat_s / 2
-    solo.settle()
-    assert digested[-1] == solo.raft.applied_index == 9
-
-
 def test_received_snapshot_needs_a_step_at_once() -> None:
     solo = follower()
     solo.deliver("b", snapshot(solo, 9))

@@ -21,7 +21,7 @@ def stay_ready_with_hung_disk(patch: Patcher) -> None:
 
 def forget_commit_index(patch: Patcher) -> None:
     """Do not store the commit index, so that a restarted peer applies nothing until it finds a leader."""
-    patch.setattr(RaftLog, "save_commit", lambda log, **_options: setattr(log, "save_commit_at", inf))
+    patch.setattr(RaftLog, "save_commit", lambda log: setattr(log, "save_commit_at", inf))
 
 
 def ignore_unapplied_pauses(patch: Patcher) -> None:
