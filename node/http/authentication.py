@@ -78,11 +78,11 @@ class Authenticator:
         return host
 
     def check_cluster(self, headers: CIMultiDictProxy[str]) -> None:
-        """Reject a request for another cluster, with a status that makes the client try its other endpoints."""
+        """Reject a request for another cluster. The client then tries its other endpoints."""
         expected = headers.get(CLUSTER_HEADER)
         if expected and expected != self.peer.cluster:
             detail = f"this address does not belong to the cluster {expected[:64]!r}; use another peer"
-            raise ProblemError(503, "wrong_cluster", detail, field=CLUSTER_HEADER, retry_after_s=1)
+            raise ProblemError(421, "wrong_cluster", detail, field=CLUSTER_HEADER)
 
     def authenticate(self, authorization: str | None, connection: HttpConnection) -> str:
         """Return the caller's principal, given its `Authorization` header. Raise `ProblemError` (401) on failure."""

@@ -58,7 +58,7 @@ _HEADERS: Final = {
     "Quorate-Shard": _header(
         "Experimental. In a sharded cluster, the shard of an operation that names no namespace, task or session."
     ),
-    "Quorate-Cluster": _header("Name of the expected cluster. A peer of another cluster responds with status 503."),
+    "Quorate-Cluster": _header("Name of the expected cluster. A peer of another cluster responds with status 421."),
     "traceparent": _header("W3C trace context."),
     "Last-Event-ID": _header("Resume after this event ID.", pattern=json_schema(EventId)["pattern"]),
 }
@@ -117,7 +117,7 @@ _ERRORS: Final = {
     413: "The request exceeds a size limit",
     415: "The media type, charset or encoding of the body is not supported",
     417: "The `Expect` header is not supported",
-    421: "The `Host` header does not name this peer",
+    421: "The `Host` header does not name this peer, or `Quorate-Cluster` does not name its cluster",
     422: "The idempotency key was already used for a different request",
     429: "A quota or a limit of the peer or cluster was reached",
     431: "The request headers are too large",

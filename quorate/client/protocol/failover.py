@@ -48,6 +48,8 @@ TRANSIENT_STATUSES = frozenset({408, 429, 503})
 """HTTP statuses which mean that the request had no effect, and may succeed later or on another peer."""
 UNSUPPORTED_KINDS = frozenset({"bad_field", "unknown_endpoint", "method_not_allowed"})
 """The problems with which an older peer rejects a request that a newer peer may have applied."""
+WRONG_CLUSTER = "wrong_cluster"
+"""The problem with which a peer of another cluster rejects a request, after it has taken over a discovered address."""
 UNKNOWN_STATUSES = frozenset({500, 504})
 PERMANENT_PROXY_STATUSES = frozenset({401, 403, 407, 413, 414, 431})
 """HTTP statuses with which a proxy rejects the credentials or the size of a request."""
@@ -71,7 +73,8 @@ def is_outage(error: QuorateError) -> bool:
         is_undecodable = isinstance(error, InvalidResponseError) and not isinstance(error, _ProxyPageError)
         return isinstance(error, ConnectError | OutcomeUnknownError) and not is_undecodable
     if str(error.problem.get("type", "")).startswith(PROBLEM_TYPE_PREFIX):
-        return error.status in (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.SERVICE_UNAVAILABLE)
+        is_unavailable = error.status in (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.SERVICE_UNAVAILABLE)
+        return is_unavailable or error.kind == WRONG_CLUSTER
     return error.status not in PERMANENT_PROXY_STATUSES
 
 
@@ -243,7 +246,7 @@ class Failover:
             self.on_no_response(endpoint, response.to_error().detail, now)
             self._retry_at[endpoint] = max(self._retry_at[endpoint], now + response.retry_after_s)
             return False
-        if response.status in TRANSIENT_STATUSES:
+        if response.status in TRANSIENT_STATUSES or response.to_error().kind == WRONG_CLUSTER:
             self._last_error = response.to_error()
             self._back_off(endpoint, now, response.retry_after_s)
             return False

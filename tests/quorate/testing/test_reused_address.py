@@ -25,5 +25,5 @@ def test_submission_does_not_reach_another_cluster(cluster: Cluster) -> None:
     assert pool.order[-1] == discovered
 
     cluster.kill("a", "b")
-    with pytest.raises(quorate.NoQuorumError, match="does not belong to the cluster 'production'"):
+    with pytest.raises(quorate.RequestRejectedError, match="does not belong to the cluster 'production'"):
         client.submit("builtin.noop")
