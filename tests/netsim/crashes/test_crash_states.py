@@ -93,7 +93,14 @@ def skip_flush_marker(patch: pytest.MonkeyPatch) -> None:
 
 
 def reuse_stale_identity_file(patch: pytest.MonkeyPatch) -> None:
-    """Inject a bug that writes the peer's identity to a leftover temporary file without truncating it first."""
+    """Inject a bug that writes the peer's identity to a leftover temporary file, without removing or truncating it."""
+
+    def remove_temporary_files_late(*args: Any, **kwargs: Any) -> recovery.DataDirContents:
+        contents = recovery.read_data_dir(*args, **kwargs)
+        contents.temporary, contents.cleanup = [], contents.temporary + contents.cleanup
+        return contents
+
+    patch.setattr(context, "read_data_dir", remove_temporary_files_late)
     for module in (context, flush_gate, voters):
         patch.setattr(module, "write_identity", lambda identity: original_write_identity(identity)[1:])
 
