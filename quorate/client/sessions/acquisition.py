@@ -168,24 +168,31 @@ class Acquisition(SessionResource):
         """
         self.was_lost |= not self.is_trusted
         self.was_released = True
+        is_gone: list[bool] = []
         if not self.has_ended or self.awaits_release:
             try:
-                await self._backend.gather([partial(self._release, *item) for item in self.fences.items()])
+                is_gone = await self._backend.gather([partial(self._release, *item) for item in self.fences.items()])
             except BaseException as error:
                 self._abandon(error)
                 raise
         self.end()
         self.session.detach(self)
+        if not all(is_gone):
+            self.session.unreleased.add(self.key)
 
-    async def _release(self, name: str, fence: int) -> None:
+    async def _release(self, name: str, fence: int) -> bool:
+        """Return whether the cluster has confirmed that this acquisition no longer holds the lock."""
         body = ReleaseRequest(session=self.session.id, owner=self.owner, fence=fence, key=self.key)
         # If a release succeeds but its response is lost, the retry is rejected. That must not be reported as a lost
         # lock.
         retry = RetrySafety.NOT_IDEMPOTENT
         try:
             await self.session.transport.call(locks_api.RELEASE, name, body=body, query=self.spec.query, retry=retry)
-        except QuorateError as error:  # Other errors are no evidence that the lock was lost.
-            self.was_lost |= isinstance(error, ConflictError | NotFoundError)
+        except (ConflictError, NotFoundError):
+            self.was_lost = True
+        except QuorateError:  # Other errors are no evidence that the lock was lost.
+            return False
+        return True
 
 
 async def acquire(sessions: SessionPool, spec: LockSpec, owner: str, wait_s: float | None) -> Acquisition:

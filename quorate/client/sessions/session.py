@@ -100,6 +100,11 @@ class KeepaliveSession:
         self._requested: Counter[Slot] = Counter()
         """How many of this session's lock requests refer to each holder or waiter record (`Slot`) in the cluster."""
         self._held: Counter[Slot] = Counter()
+        self.unreleased: set[str] = set()
+        """The keys of the locks whose release has failed.
+
+        The next acquisition releases them first. It would otherwise reenter the old grant and get its fencing token.
+        """
         self._idle_since = self._backend.lease_time()
         self._renew_lock = self._backend.mutex()
         self._keepalive_task: BackgroundTask | None = None
@@ -154,7 +159,7 @@ class KeepaliveSession:
     async def ensure_trusted(self) -> None:
         """Open or renew the session until its lease is valid. Raise `NotFoundError` if the session has ended."""
         async with self._renew_lock:
-            while not self.is_trusted:  # a late response may carry an already expired lease
+            while not self.is_trusted or self.unreleased:  # a late response may carry an already expired lease
                 if self.has_ended:
                     raise session_ended_error()
                 await (self._renew() if self.id else self._open())
@@ -249,8 +254,9 @@ class KeepaliveSession:
         except NotFoundError:
             self.mark_ended()
             raise
-        if not self.agrees_with(count):
+        if (unreleased := set(self.unreleased)) or not self.agrees_with(count):
             await self._reconcile()
+            self.unreleased -= unreleased
 
     async def _send_keepalive(self, endpoint: Endpoint[SessionInfo], **options: Unpack[RequestOptions]) -> int:
         """Extend the lease, and return the number of locks that the session holds or awaits."""

@@ -127,7 +127,7 @@ async def test_candidate_regains_leadership_after_cluster_outage(
     unanswered: list[ClientRequest] = []
 
     async def fail_request(request: ClientRequest, *_: object) -> ClientResponse:
-        if request.path.endswith("/acquire"):  # end the outage when the candidate campaigns again
+        if any(earlier.path.endswith("/release") for earlier in unanswered):  # The outage outlasts the resignation.
             monkeypatch.setattr(transport, "send", send)
             monkeypatch.setattr(transport, "long_poll", long_poll)
         unanswered.append(request)
@@ -143,7 +143,7 @@ async def test_candidate_regains_leadership_after_cluster_outage(
 
     await serve()
     assert fences[0] < fences[1]
-    assert unanswered[-1].path.endswith("/acquire")
+    assert unanswered[-2].path.endswith("/release")
 
 
 async def test_standby_long_polls_time_out_within_the_configured_liveness_check_interval(
