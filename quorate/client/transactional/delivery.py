@@ -20,8 +20,8 @@ from quorate.client.transactional import requests
 from quorate.client.transactional.problems import (
     ROW_ERRORS,
     SEND_ERRORS,
+    affects_all_rows,
     encode_problem,
-    is_outage,
     is_transient,
     is_unknown_handler,
     make_problem,
@@ -221,7 +221,7 @@ class Round:
             self._rejected.add(row.id)
         elif row.stream:
             self._postponed_streams.add(row.stream)
-        if is_outage(error):
+        if affects_all_rows(error):
             self.outage = error
         elif isinstance(error, RequestRejectedError):
             _log_failure(row, error, is_final=retry_at_ms is None)

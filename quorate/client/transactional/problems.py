@@ -5,7 +5,7 @@ from http import HTTPStatus
 import msgspec
 
 from quorate.api.endpoint import PROBLEM_TYPE_PREFIX
-from quorate.client.protocol.failover import TRANSIENT_STATUSES
+from quorate.client.protocol.failover import TRANSIENT_STATUSES, WRONG_CLUSTER
 from quorate.client.transactional.rows import Row
 from quorate.conversion.plain import encode_json
 from quorate.errors import ConnectError, OutcomeUnknownError, QuorateError, RequestRejectedError, make_rejection_error
@@ -39,16 +39,16 @@ def encode_problem(error: QuorateError) -> str:
     return encode_json({**error.problem, "status": int(error.status)}).decode()
 
 
-def is_outage(error: QuorateError) -> bool:
+def affects_all_rows(error: QuorateError) -> bool:
     """Return whether an error says nothing about the row, so that other rows would fail as well."""
     if not isinstance(error, RequestRejectedError):
         return True
-    return error.status in (HTTPStatus.UNAUTHORIZED, HTTPStatus.SERVICE_UNAVAILABLE)
+    return error.status in (HTTPStatus.UNAUTHORIZED, HTTPStatus.SERVICE_UNAVAILABLE) or error.kind == WRONG_CLUSTER
 
 
 def is_transient(error: QuorateError) -> bool:
     """Return whether the cluster, its credentials or a proxy must change, as opposed to the row."""
-    if not isinstance(error, RequestRejectedError) or is_outage(error):
+    if not isinstance(error, RequestRejectedError) or affects_all_rows(error):
         return True
     is_from_peer = str(error.problem.get("type", "")).startswith(PROBLEM_TYPE_PREFIX)
     is_from_proxy = not is_from_peer and error.status != HTTPStatus.REQUEST_ENTITY_TOO_LARGE

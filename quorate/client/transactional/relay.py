@@ -26,7 +26,7 @@ from quorate.client.core import PROCESS_MIDDLEWARE
 from quorate.client.protocol.messages import namespace_of
 from quorate.client.runner import BlockingRunner
 from quorate.client.transactional.delivery import Round
-from quorate.client.transactional.problems import is_outage, is_transient
+from quorate.client.transactional.problems import affects_all_rows, is_transient
 from quorate.client.transactional.requests import read_task
 from quorate.client.transactional.rows import Row, build_signal_row, build_task_row
 from quorate.client.transactional.table import Claim, Database, MemoryDatabase, Result, SubmissionTable
@@ -328,7 +328,7 @@ class _RelayThread:
         try:
             runner.run(lambda core: read_task(core, absent, timeout_s))
         except RequestRejectedError as error:
-            if is_outage(error):
+            if affects_all_rows(error):
                 raise
         self._is_available = True
 

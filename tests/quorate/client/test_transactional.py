@@ -303,6 +303,7 @@ def test_invalid_submission_raises_at_the_call(app: Application) -> None:
         (quorate.OutcomeUnknownError(), (True, True)),
         (make_problem(401, "unauthorized", "", ""), (True, True)),
         (make_problem(403, "forbidden", "namespace", ""), (True, True)),
+        (make_problem(421, "wrong_cluster", "Quorate-Cluster", ""), (True, True)),
         (make_problem(429, "quota", "", ""), (True, True)),
         (RequestRejectedError(404, {"detail": "a proxy's page"}), (True, True)),
         (make_problem(400, "bad_field", "args.currency", ""), (True, False)),
