@@ -11,6 +11,7 @@ from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import Done, Limits, PurgeTasks, SetLimits
 from quorate.consensus.protocol.commands.cluster import RetentionLimits
 from quorate.consensus.replica.archives import read_journal
+from quorate.consensus.replica.lookup import find_latest_run
 from quorate.consensus.storage.snapshot import snapshot_index
 from quorate.consensus.storage.wal import segment_number
 from quorate.netsim.checkers.core.checker import Checker, LedgerChecker
@@ -123,7 +124,8 @@ class RetentionKept(LedgerChecker):
       workflow. Otherwise, it has reported the missing tasks as lost, or as early expiries of their namespace.
     - A namespace loses tasks only after it has put more than an equal share into their pool. Failures have their own
       pool, so successes never expire them.
-    - Once the cluster is idle, no child workflow that a retry would resume expires before its failed parent.
+    - Once the cluster is idle, no child workflow that a retry would resume expires before its failed parent, and
+      no workflow expires before its ended rerun, which relies on its idempotency key.
     """
 
     name = "retention_kept"
@@ -167,6 +169,16 @@ class RetentionKept(LedgerChecker):
             for task in self.world.workflows.journals:
                 if (found := host.live_peer.find(task)) is not None and found.state is State.FAILED:
                     self._check_children(host.live_peer, found)
+                    self._check_reruns(host.live_peer, found)
+
+    def _check_reruns(self, peer: Peer, original: Task) -> None:
+        run = find_latest_run(peer.replica, original)
+        ended = None if run.id == original.id else self._ended.get(run.id)
+        if ended is not None and original.ended_age < ended.age:
+            raise self.violation(
+                f"peer {peer.id} counts the retention of workflow {original.id} and its idempotency key from "
+                f"{ended.age - original.ended_age} ms before the end of its rerun {run.id}"
+            )
 
     def _check_children(self, peer: Peer, workflow: Task) -> None:
         if workflow.runtime is None or workflow.runtime.obstacle:

@@ -413,6 +413,7 @@ _ALL = (
         seeds=(("retention", 0),),
         checkers=[("retention_kept", runs.SMALL_HISTORY)],
     ),
+    Mutant(retention.expire_original_before_its_rerun, checkers=[("retention_kept", runs.RERUN)]),
     Mutant(retention.backfill_only_tasks, seeds=(("retention", 0),), checkers=[("retention_kept", runs.SMALL_HISTORY)]),
     Mutant(
         retention.let_the_leader_lower_retention,

@@ -63,6 +63,11 @@ def expire_children_before_their_workflow(patch: Patcher) -> None:
     patch.setattr(row_renewals, "on_ended", always(None))
 
 
+def expire_original_before_its_rerun(patch: Patcher) -> None:
+    """Count the retention period of a workflow that was run again from the start of the new run."""
+    patch.setattr(row_renewals, "original_of", always(None))
+
+
 def backfill_only_tasks(patch: Patcher) -> None:
     """Omit the archived records when a peer copies the history of another."""
     on_reply = HistoryBackfill.on_reply

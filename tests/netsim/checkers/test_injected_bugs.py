@@ -73,6 +73,7 @@ SCENARIOS = (
     runs.UNCACHED,
     runs.CANCELLED_AT_RESTART,
     runs.REVIVED,
+    runs.RERUN,
     runs.CANCELLED_SAGA,
     runs.EVICTED_SAGA,
     runs.SPAWNS,
