@@ -240,6 +240,7 @@ class BulkPreviewInfo(msgspec.Struct):
         reasons: The number of those tasks for each reason, such as `not_retryable`.
         descendants: How many descendants of workflows a purge would delete in addition to `done`.
         consumed_signals: Number of signals and updates that the reruns would not receive again.
+        cursor: Cursor with which the action leaves out the tasks that were submitted after this dry run began.
     """
 
     action: str
@@ -252,6 +253,7 @@ class BulkPreviewInfo(msgspec.Struct):
     reasons: dict[str, int] = {}
     descendants: int = 0
     consumed_signals: int = 0
+    cursor: str = ""
 
 
 APPLY: Final = post(

@@ -180,7 +180,7 @@ class _BulkAction:
         return f"{self.body.action}.{self.window.above}.{self.window.below}"
 
     async def preview(self) -> BulkPreviewInfo:
-        info, reasons = BulkPreviewInfo(self.body.action, 0, False, []), Counter[str]()
+        info, reasons = BulkPreviewInfo(self.body.action, 0, False, [], cursor=self._cursor), Counter[str]()
         while found := await self._fetch_page(min(BATCH_SIZE, self.body.limit - info.matched) or 1):
             if info.matched == self.body.limit:
                 info.more = True

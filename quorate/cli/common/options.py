@@ -93,8 +93,16 @@ def parse_pairs(_context: click.Context, option: click.Parameter, words: tuple[s
     return pairs
 
 
+def _reject_empty(_context: click.Context, _option: click.Parameter, value: object) -> object:
+    """Reject an empty filter, such as an unset shell variable. Ignoring it would select more tasks than intended."""
+    if value == "":
+        raise click.BadParameter("the value is empty; give a value, or omit the option")
+    return value
+
+
 def _filter(name: str, selection: str, *aliases: str, **settings: Any) -> Callable[[Any], Any]:
     note = " Repeatable." if settings.get("multiple") else ""
+    settings.setdefault("callback", _reject_empty)
     return click.option(name, *aliases, help=f"Select only {selection}.{note}", **settings)
 
 

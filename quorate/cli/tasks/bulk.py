@@ -39,19 +39,24 @@ def bulk() -> None:
 def _execute(
     connection: CliConnection, action: BulkAction, options: dict[str, Any], *arguments: Any, **keywords: Any
 ) -> None:
-    """Count the matching tasks, and apply the action to them once the user has confirmed it."""
+    """Count the matching tasks, and apply the action to at most as many as the user has confirmed."""
     dry_run, yes = options.pop("dry_run"), options.pop("yes")
     renamed = {"state_reason": "reason", "everything": "all"}
     selection: Any = {renamed.get(name, name): value for name, value in options.items() if value}
     actions, output = connection.client().bulk, connection.output
     matches = actions.preview(action, **keywords, **selection)
     if not dry_run:
+        selection["cursor"] = matches.cursor
+        confirmed = matches.matched if yes is None else yes
         if yes is None and matches.matched:
-            _print_preview(matches, err=True)
-        _confirm(action, matches.matched, yes)
+            _prompt(action, matches)
+            matches = actions.preview(action, **keywords, **selection)  # Older tasks may have begun to match meanwhile.
+        _check_count(matches.matched, confirmed, was_prompted=yes is None)
+        is_limit_chosen = selection["limit"] != DEFAULT_LIMIT and selection["limit"] <= confirmed
+        selection["limit"] = min(selection["limit"], confirmed)
         apply = actions.set_priority if action == "priority" else getattr(actions, action)
-        report = apply(*arguments, **keywords, **selection)
-        _print_report(connection, action, report, is_limit_chosen=selection["limit"] != DEFAULT_LIMIT)
+        report = apply(*arguments, **keywords, **selection) if matches.matched else BulkReport(0, 0, 0, 0)
+        _print_report(connection, action, report, is_limit_chosen=is_limit_chosen)
     elif output.is_json:
         output.document(matches)
     else:
@@ -100,13 +105,21 @@ def _list_reasons(reasons: Mapping[str, int], verb: str) -> list[str]:
     return lines
 
 
-def _confirm(action: BulkAction, count: int, yes: int | None) -> None:
-    if yes is not None and count > yes:
-        raise CommandError(f"{_format_matches(count)}, but --yes allows only {yes}.", "Nothing was changed.")
-    question = f"Apply `{action}` to {_format_count(count)}? Type the number to confirm"
-    if yes is None and count and click.prompt(question, err=True) != str(count):
+def _prompt(action: BulkAction, preview: BulkPreviewInfo) -> None:
+    _print_preview(preview, err=True)
+    question = f"Apply `{action}` to {_format_count(preview.matched)}? Type the number to confirm"
+    if click.prompt(question, err=True) != str(preview.matched):
         message = "The action was cancelled, because the number that you typed is not the number of matching tasks."
         raise CommandError(message, "Nothing was changed.")
+
+
+def _check_count(count: int, confirmed: int, *, was_prompted: bool) -> None:
+    if count <= confirmed:
+        return
+    if not was_prompted:
+        raise CommandError(f"{_format_matches(count)}, but --yes allows only {confirmed}.", "Nothing was changed.")
+    hint = "Nothing was changed. Narrow the filter, for example with --ended-before, or allow more tasks with --yes."
+    raise CommandError(f"{_format_matches(count)} now, but you have confirmed only {confirmed}.", hint)
 
 
 def _print_report(connection: CliConnection, action: BulkAction, report: BulkReport, *, is_limit_chosen: bool) -> None:

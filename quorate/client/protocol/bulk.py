@@ -63,7 +63,7 @@ class BulkReport(msgspec.Struct, frozen=True):
 
 def build_bulk_request(action: BulkAction, filters: Mapping[str, Any], **arguments: Any) -> dict[str, Any]:
     """Build the body of `POST /v1/tasks/bulk` from `BulkFilters` and the arguments of the action."""
-    options = {name: filters[name] for name in _REQUEST_FIELDS if filters.get(name)}
+    options = {name: filters[name] for name in _REQUEST_FIELDS if filters.get(name) not in (None, "")}
     selector = {name: value for name, value in filters.items() if name not in _REQUEST_FIELDS and value is not None}
     return {"action": action, "filter": selector, "limit": DEFAULT_LIMIT, **options, **arguments}
 

@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from datetime import UTC, datetime
 from typing import Any, cast
 
@@ -151,6 +151,77 @@ async def test_cli_asks_user_to_confirm_number_of_tasks_affected_by_bulk_action(
     assert "0 tasks match" in counted.output or "3 tasks match" in counted.output, counted.output
     done = await run(site, "task", "bulk", "cancel", "--queue", "slow", typed="3\n")
     assert (done.exit_code, "3 matched: 3 done" in done.output) == (0, True), done.output
+
+
+def answer_after(monkeypatch: pytest.MonkeyPatch, change: Callable[[], object], answer: str) -> None:
+    """Make a change in the cluster while the CLI waits for its confirmation."""
+    loop = asyncio.get_running_loop()
+
+    async def apply() -> None:
+        change()
+
+    def prompt(*_arguments: object, **_options: object) -> str:
+        asyncio.run_coroutine_threadsafe(apply(), loop).result()
+        return answer
+
+    monkeypatch.setattr(click, "prompt", prompt)
+
+
+async def test_cli_leaves_tasks_submitted_during_the_prompt(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:  # noqa: F811
+    site.peer.put()
+    unseen: list[str] = []
+    answer_after(monkeypatch, lambda: unseen.append(site.peer.put()), "1")
+    done = await run(site, "task", "bulk", "cancel", "--all")
+    assert (done.exit_code, list(site.peer.machine.tasks)) == (0, unseen), done.output
+
+
+async def test_cli_changes_nothing_if_more_tasks_fail_during_the_prompt(
+    site: Site,  # noqa: F811
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    seen = site.peer.put()
+    site.peer.fail(seen)
+    unseen = site.peer.put()
+    answer_after(monkeypatch, lambda: site.peer.fail(unseen), "1")
+    refused = await run(site, "task", "bulk", "purge", "--state", "failed")
+    assert "2 tasks match now, but you have confirmed only 1" in f"{refused.output}{refused.exception}"
+    assert None not in (site.peer.find(seen), site.peer.find(unseen))
+
+
+@pytest.mark.parametrize("confirmation", [(), ("--yes", "1"), ("--yes", "1", "--limit", "5")])
+async def test_cli_stops_at_the_confirmed_number_if_more_tasks_fail_during_the_action(
+    site: Site,  # noqa: F811
+    monkeypatch: pytest.MonkeyPatch,
+    confirmation: tuple[str, ...],
+) -> None:
+    site.peer.fail(site.peer.put())
+    late, run_action = site.peer.put(), bulk._BulkAction.run
+
+    async def fail_first(action: Any, *arguments: Any) -> Any:
+        site.peer.fail(late)
+        return await run_action(action, *arguments)
+
+    monkeypatch.setattr(bulk._BulkAction, "run", fail_first)
+    stopped = await run(site, "task", "bulk", "retry", "--all", *confirmation, typed="1\n")
+    assert "1 matched: 1 done" in stopped.output
+    assert stopped.exit_code != 0
+    assert late not in site.peer.machine.tasks
+
+
+@pytest.mark.parametrize("option", ["--namespace", "--handler", "--parent", "--error", "--search", "--failure-group"])
+async def test_cli_rejects_an_empty_filter_value(site: Site, option: str) -> None:  # noqa: F811
+    task = site.peer.put()
+    site.peer.fail(task)
+    for words in (("bulk", "purge", "--yes", "10"), ("list",)):
+        refused = await run(site, "task", *words, "--state", "failed", option, "")
+        assert f"'{option}': the value is empty" in refused.output
+    assert site.peer.find(task) is not None
+
+
+async def test_limit_of_zero_changes_nothing(site: Site, client: AsyncClient) -> None:  # noqa: F811
+    task = site.peer.put()
+    assert (await client.bulk.cancel(all=True, limit=0)).matched == 0
+    assert task in site.peer.machine.tasks
 
 
 async def test_cli_exits_with_conflict_if_some_tasks_are_rejected(
