@@ -753,6 +753,7 @@ class Context:
         buffer = self._effect_buffer()
         inherited = {"namespace": self.namespace, **({"traceparent": buffer.trace} if buffer.trace else {}), **request}
         buffer.check_permission("submit", inherited["namespace"])
+        buffer.check_independent(inherited)
         return inherited
 
     def _effect_buffer(self) -> EffectBuffer:

@@ -238,6 +238,15 @@ class EffectBuffer:
                 "checkpoint, or send them at once through a `quorate.Client`, with an idempotency key for each task",
             )
 
+    def check_independent(self, request: dict[str, Any]) -> None:
+        """Reject a task that would outlast a staged dependency, whose ID the next attempt may give to another task."""
+        if self.tasks and not self._task_ids.keys().isdisjoint(normalize_request(request).get("after") or ()):
+            raise InvalidEffectError(
+                "after",
+                "a task that commits with a database transaction cannot depend on a task that exists only if this "
+                "attempt succeeds; submit both inside `transaction.atomic()`, or both outside it",
+            )
+
     def build_checkpoint(self, state: Any) -> Checkpoint:
         limit = self.settings.limits.checkpoint_bytes
         try:

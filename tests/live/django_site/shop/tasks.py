@@ -252,6 +252,17 @@ async def place_async(name: str) -> None:
     await sync_to_async(place_orders)(name)
 
 
+@quorate.task("shop.depend", retry=quorate.Retry(max=0))
+def depend_on_staged_task(how: str) -> None:
+    staged = receipt.submit("staged")
+    with transaction.atomic():
+        receipt.options(after=[receipt.submit("first")]).submit("second")
+        if how == "after":
+            receipt.options(after=[staged]).submit("dependent")
+        else:
+            receipt.submit(staged)
+
+
 @receiver([signals.task_started, signals.task_finished])
 def record_signal(sender, task_result, **kwargs):
     if task_result.task.name in ("describe", "fail", "fail_async"):
