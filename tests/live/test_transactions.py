@@ -124,6 +124,32 @@ asyncio.run(main())
     run_program(site, SQLALCHEMY + program)
 
 
+def test_coroutines_that_wait_for_a_delivery_do_not_block_other_calls(site: LiveCluster) -> None:
+    program = """
+from quorate.client import threads
+threads.MAX_THREADS = 2
+
+async def main():
+    engine = create_async_engine("sqlite+aiosqlite:///alchemy.sqlite3")
+    async with AsyncSession(engine) as session, session.begin():
+        handles = [await submissions.asubmit(session, "not.deployed") for _ in range(4)]
+    waits = [asyncio.create_task(handle.exception()) for handle in handles[:2]]
+    calls = [asyncio.create_task(handle.read("status")) for handle in handles[2:]]
+    await asyncio.sleep(0)
+    async with asyncio.timeout(25):
+        assert await (await echo.asubmit(1)).result() == 1
+    assert not any(each.done() for each in waits + calls)
+    for each in waits + calls:
+        each.cancel()
+    async with engine.begin() as connection:
+        await connection.execute(submissions.table.delete())
+    await engine.dispose()
+
+asyncio.run(main())
+"""
+    run_program(site, SQLALCHEMY + program)
+
+
 WAITS_WITH_DJANGO = """
 from asgiref.sync import async_to_sync
 handle = echo.submit(1)

@@ -3,11 +3,13 @@
 Invariants:
 - A handle reads the row before it asks the cluster. A row is deleted only after its delivery, so one of them answers.
 - A wait that the caller's own transaction would make endless raises an error.
+- A coroutine that waits for a delivery holds no thread. In Django, it reads the row on the caller's own connection.
 """
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable, Coroutine, Generator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from datetime import UTC, datetime
 from functools import partial
 from typing import Any, Protocol, TypeVar
@@ -22,7 +24,7 @@ from quorate.client.protocol.filters import Consistency
 from quorate.client.protocol.messages import namespace_of
 from quorate.client.protocol.tasks import HasId, TypedSignal, V_contra, build_signal
 from quorate.client.runner import BlockingRunner, Run
-from quorate.client.threads import call_cancellably
+from quorate.client.threads import call_cancellably, call_in_thread
 from quorate.client.transactional.relay import Relay, Transaction, list_relays, read_clock_ms
 from quorate.client.transactional.rows import Row, name_stream
 from quorate.conversion.converter import Converter
@@ -52,6 +54,30 @@ class ImplicitTransactions(Protocol):
 
     def call_async(self, function: Callable[[], T], /) -> Awaitable[T]:
         """Call a function in the thread that has the transaction of the calling coroutine."""
+
+
+class _Polls:
+    """The pauses of one wait for a delivery."""
+
+    def __init__(self, runner: BlockingRunner, submission_id: str, timeout_s: float | None) -> None:
+        self._now = runner.core.backend.now
+        self._submission_id = submission_id
+        self._has_timeout = timeout_s is not None
+        default_s = SIMULATED_WAIT_S if runner.is_simulated else math.inf
+        self._limit_s = default_s if timeout_s is None else timeout_s
+        self._deadline = self._now() + self._limit_s
+        self._pause_s = FIRST_POLL_S
+
+    @property
+    def remaining_s(self) -> float | None:
+        return max(0.0, self._deadline - self._now()) if self._has_timeout else None
+
+    def plan_pause_s(self) -> float:
+        """Return the seconds until the next poll, or raise `TimeoutError`."""
+        if (left_s := self._deadline - self._now()) <= 0:
+            raise TimeoutError(f"the submission {self._submission_id} was not delivered within {self._limit_s:g} s")
+        pause_s, self._pause_s = self._pause_s, min(2 * self._pause_s, SLOWEST_POLL_S)
+        return min(pause_s, left_s)
 
 
 class TransactionalHandle(CheckedHandle[T]):
@@ -111,7 +137,9 @@ class TransactionalHandle(CheckedHandle[T]):
             write_signal(*self._implicit.locate(), self, build_signal(signal, value), key)
 
     def cancel(self, reason: str = "", *, force: bool = False) -> bool:
-        return self._cancel(reason, force, self._runner.run)
+        if (is_withdrawn := self._withdraw(reason)) is not None:
+            return is_withdrawn
+        return self._call(lambda core, task: core.cancel(task, reason, force))
 
     def __await__(self) -> Generator[Any, None, T]:
         yield from self._await_delivery(None).__await__()
@@ -120,8 +148,9 @@ class TransactionalHandle(CheckedHandle[T]):
     def __repr__(self) -> str:
         return f"<handle of task {self._public_id}>"
 
-    def _cancel(self, reason: str, force: bool, run: Run) -> bool:
-        if (row := self._find_undelivered(run)) is not None:
+    def _withdraw(self, reason: str) -> bool | None:
+        """Cancel an undelivered row and return the outcome. Return None if only the cluster can cancel the task."""
+        if (row := self._find_undelivered()) is not None:
             assert self._relay is not None
             self._require_commit(self._relay)
             if row.state == "rejected":
@@ -129,23 +158,33 @@ class TransactionalHandle(CheckedHandle[T]):
             table = self._relay.find_table(self._runner)
             if table.cancel(row.id, reason, read_clock_ms(self._runner)):
                 return True
-        return self._is_cancelled or self._call(lambda core, task: core.cancel(task, reason, force), run)
+        return True if self._is_cancelled else None
 
     def _read(self, consistency: Consistency, run: Run) -> TaskInfo:
-        row = self._find_undelivered(run, consistency, with_body=True)
-        return super()._read(consistency, run) if row is None else describe_row(row)
+        row = self._find_undelivered(with_body=True)
+        return self._read_delivered(consistency, run) if row is None else describe_row(row)
+
+    def _read_delivered(self, consistency: Consistency, run: Run) -> TaskInfo:
+        self._look_up_id(run, consistency)
+        return super()._read(consistency, run)
 
     def _call(self, operation: Callable[[ClientCore, str], Coroutine[Any, Any, R]], run: Run | None = None) -> R:
         self._require_id(run)
         return super()._call(operation, run)
 
     def _require_id(self, run: Run | None = None) -> str:
+        with self._limit_delivery() as timeout_s:
+            self._wait_for_delivery(timeout_s, run or self._runner.run)
+        return self._id
+
+    @contextmanager
+    def _limit_delivery(self) -> Iterator[float]:
+        """Yield the time for which a call that needs the task waits for it, and report a delay like an outage."""
         timeout_s = self._runner.core.transport.timeout_s
         try:
-            self._wait_for_delivery(timeout_s, run or self._runner.run)
+            yield timeout_s
         except TimeoutError:
             raise ConnectError(f"the submission {self.id} was not delivered within {timeout_s:g} s") from None
-        return self._id
 
     def _wait(self, timeout: float | None) -> TaskInfo:
         return super()._wait(self._wait_for_submission(timeout))  # This timeout says that the delivery is late.
@@ -160,35 +199,52 @@ class TransactionalHandle(CheckedHandle[T]):
         """Wait until the task ID is known, and return what remains of the timeout."""
         if self._id:
             return timeout_s
-        backend = self._runner.core.backend
-        limit_s = SIMULATED_WAIT_S if self._runner.is_simulated else math.inf
-        limit_s = limit_s if timeout_s is None else timeout_s
-        deadline, pause_s = backend.now() + limit_s, FIRST_POLL_S
-        while (row := self._find_undelivered(run)) is not None:
-            if row.state == "rejected":
-                raise row.to_error()
-            assert self._relay is not None
-            self._require_possible_delivery(self._relay)
-            if backend.now() >= deadline:
-                raise TimeoutError(f"the submission {self.id} was not delivered within {limit_s:g} s")
-            self._relay.hurry(self._runner)
-            run(partial(_sleep, min(pause_s, deadline - backend.now())))
-            pause_s = min(2 * pause_s, SLOWEST_POLL_S)
-        return None if timeout_s is None else max(0.0, deadline - backend.now())
+        polls = _Polls(self._runner, self.id, timeout_s)
+        while self._poll_row():
+            run(partial(_sleep, polls.plan_pause_s()))
+        self._look_up_id(run)
+        return polls.remaining_s
 
     async def _await_delivery(self, timeout_s: float | None) -> float | None:
         """Like `_wait_for_delivery`, for a coroutine."""
-        if self._id:
-            return timeout_s
-        if self._implicit is not None:  # The thread that waits cannot see the caller's transaction.
-            await self._implicit.call_async(self._check_open_transaction)
-        return await call_cancellably(self._runner, partial(self._wait_for_delivery, timeout_s))
+        if self._id or self._runner.is_simulated:  # Virtual time advances only while a caller blocks.
+            return self._wait_for_delivery(timeout_s, self._runner.run)
+        polls = _Polls(self._runner, self.id, timeout_s)
+        while await self._use_database(self._poll_row):  # noqa: ASYNC110 - another process may deliver the row
+            await asyncio.sleep(polls.plan_pause_s())
+        await call_cancellably(self._runner, self._look_up_id)
+        return polls.remaining_s
 
-    def _check_open_transaction(self) -> None:
-        for relay in list_relays():
-            table = relay.find_table(self._runner)
-            if table.database.hides_delivery() and (row := table.find(self.id)) is not None and row.state == "pending":
-                self._require_possible_delivery(relay)
+    async def _use_database(self, function: Callable[[], R]) -> R:
+        """Call a function that reads the row, unless the task is known. It must not wait for the cluster."""
+        if self._id:
+            return function()
+        has_started = False
+
+        def call() -> R:
+            nonlocal has_started
+            has_started = True
+            return function()
+
+        # Another thread would not see the caller's transaction, and would need a second connection from its pool.
+        if self._implicit is not None:
+            try:
+                return await self._implicit.call_async(call)
+            except RuntimeError:  # An asyncio task can outlive the thread of its request.
+                if has_started:
+                    raise
+        return await call_in_thread(self._runner, function)
+
+    def _poll_row(self) -> bool:
+        """Return whether the row is pending, and hurry the relay if so. Raise an error if waiting cannot help."""
+        if (row := self._find_undelivered()) is None:
+            return False
+        if row.state == "rejected":
+            raise row.to_error()
+        assert self._relay is not None
+        self._require_possible_delivery(self._relay)
+        self._relay.hurry(self._runner)
+        return True
 
     def _require_possible_delivery(self, relay: Relay) -> None:
         """Raise `RuntimeError` if the wait for a pending row cannot end before the caller's transaction does."""
@@ -206,16 +262,15 @@ class TransactionalHandle(CheckedHandle[T]):
                 "cancel it after the commit"
             )
 
-    def _find_undelivered(
-        self, run: Run, consistency: Consistency = "linearizable", *, with_body: bool = False
-    ) -> Row | None:
-        """Return the pending or rejected row. If there is none, find out the task ID or raise `NotFoundError`."""
-        if self._id or not is_submission_id(self._public_id):
-            return None
-        row = self._find_row(with_body)
-        if row is None:
+    def _look_up_id(self, run: Run, consistency: Consistency = "linearizable") -> None:
+        """Ask the cluster for the task of a submission that has no row, or raise `NotFoundError`."""
+        if not self._id and is_submission_id(self._public_id):
             query = {"consistency": consistency}
             self._id = run(lambda core: core.transport.call(GET, self._public_id, query=query)).id
+
+    def _find_undelivered(self, *, with_body: bool = False) -> Row | None:
+        """Return the pending or rejected row, if any. A row in another state provides the task ID."""
+        if self._id or not is_submission_id(self._public_id) or (row := self._find_row(with_body)) is None:
             return None
         check_handler(TaskInfo(row.id, State.SCHEDULED, handler=row.handler), self._converter)
         if row.state == "delivered":
@@ -250,7 +305,7 @@ def write_signal(
 
 
 async def _sleep(seconds: float, core: ClientCore) -> None:
-    await core.backend.sleep(max(0.0, seconds))
+    await core.backend.sleep(seconds)
 
 
 def describe_row(row: Row) -> TaskInfo:
@@ -298,7 +353,15 @@ class AsyncTransactionalHandle(ThreadedHandle[T]):
             await implicit.call_async(lambda: self._handle.signal(signal, value, key=key))
 
     async def cancel(self, reason: str = "", *, force: bool = False) -> bool:
-        return await call_cancellably(self._handle._runner, partial(self._handle._cancel, reason, force))
+        if (is_withdrawn := await self._handle._use_database(partial(self._handle._withdraw, reason))) is not None:
+            return is_withdrawn
+        return await super().cancel(reason, force=force)
+
+    async def info(self, consistency: Consistency = "linearizable") -> TaskInfo:
+        handle = self._handle
+        if (row := await handle._use_database(partial(handle._find_undelivered, with_body=True))) is not None:
+            return describe_row(row)
+        return await call_cancellably(handle._runner, partial(handle._read_delivered, consistency))
 
     def future(self) -> "asyncio.Future[TaskInfo]":
         return super().future() if self._handle._id else asyncio.ensure_future(self._wait(None))
@@ -308,6 +371,11 @@ class AsyncTransactionalHandle(ThreadedHandle[T]):
 
     def _needs_confirmation(self, core: ClientCore) -> bool:
         return self._handle._needs_confirmation(core)
+
+    async def _call(self, operation: Callable[[ClientCore, str], Coroutine[Any, Any, R]]) -> R:
+        with self._handle._limit_delivery() as timeout_s:
+            await self._wait_for_delivery(timeout_s)
+        return await super()._call(operation)
 
     async def _await_id(self) -> str:
         await self._wait_for_delivery(None)
