@@ -5,6 +5,7 @@ Invariants:
 - A row never outlives the rollback of the innermost block that the application has opened, on any database.
 - A handler writes a row only in a transaction that it has opened, or in an `on_commit` callback of its own.
 - Only a new row joins the caller's transaction. A lock on any other row would stall every relay until it ends.
+- The relay does not use Django's connection pool, which the requests that wait for a delivery may have exhausted.
 - The transaction that `TestCase` puts around a test does not count, so a test sees what production would do.
 """
 
@@ -21,14 +22,13 @@ from asgiref.sync import AsyncToSync, sync_to_async
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import request_started
-from django.db import DatabaseError, connections
+from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.transaction import TransactionManagementError
 
 from quorate.client.runner import BlockingRunner
 from quorate.client.transactional.relay import IN_RELAY, Commit, Relay, Transaction
 from quorate.client.transactional.table import TABLE_NAME, Result
-from quorate.connections.databases import is_read_only_error
 from quorate.platforms import delay_forks
 from quorate.tasks import _find_context
 
@@ -108,13 +108,18 @@ class DjangoDatabase:
         # SQLite has one lock for the whole database, so a second connection would wait for the caller.
         if not statement.startswith("SELECT") and connection.vendor != "sqlite" and _is_in_transaction(connection):
             with ThreadPoolExecutor(1) as thread:  # Each thread has its own connection.
-                return thread.submit(self.execute, statement, parameters).result()
-        try:
-            return self._execute(connection, statement, parameters)
-        except DatabaseError as error:
-            if IN_RELAY.get() and is_read_only_error(error.__cause__) and connection.connection is not None:
-                connection.connection.close()  # After a failover, Django alone would return it to a pool.
-            raise
+                return thread.submit(self._execute_outside_pool, statement, parameters).result()
+        if IN_RELAY.get():
+            return self._execute_outside_pool(statement, parameters)
+        return self._execute(connection, statement, parameters)
+
+    def _execute_outside_pool(self, statement: str, parameters: Mapping[str, Any]) -> Result:
+        """Run a statement in a thread of Quorate's own, for which the holders of all pooled connections may wait."""
+        connection = connections[self.alias]
+        if "pool" in (shared := connection.settings_dict["OPTIONS"]):
+            options = {name: value for name, value in shared.items() if name != "pool"}
+            connection.settings_dict = connection.settings_dict | {"OPTIONS": options}
+        return self._execute(connection, statement, parameters)
 
     def _execute(self, connection: Any, statement: str, parameters: Mapping[str, Any]) -> Result:
         if connection.connection is not None or connection.in_atomic_block:

@@ -1,7 +1,9 @@
 """Tests that need Django to be set up in the test process. `tests/live/test_django.py` runs them."""
 
+import asyncio
 import contextlib
 import contextvars
+import copy
 import io
 import os
 import uuid
@@ -11,7 +13,7 @@ from pathlib import Path
 
 import django
 import pytest
-from asgiref.sync import async_to_sync
+from asgiref.sync import async_to_sync, sync_to_async
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 from django.core.handlers.base import BaseHandler
@@ -22,11 +24,10 @@ from django.test import override_settings
 from django.utils import timezone
 
 import quorate
-from quorate.client.transactional.relay import IN_RELAY
+from quorate.client.transactional.relay import list_relays
 from quorate.contrib.django import backlog, get_client
 from quorate.contrib.django.api import InvalidTask, TaskResultDoesNotExist, signals, task_backends
 from quorate.contrib.django.database import DATABASE_THREADS
-from quorate.contrib.django.transactions import DjangoDatabase
 from tests.live.postgres import PostgresServer
 from tests.live.processes import ROOT, LiveCluster
 from tests.polling import eventually
@@ -375,6 +376,13 @@ def test_submit_in_a_handler_commits_with_its_transaction_or_else_with_its_resul
     assert [task.labels for task in receipts] == [{"marked": "yes"}] * 8
 
 
+@pytest.mark.parametrize("how", ["argument", "after"])
+def test_task_in_a_transaction_of_a_handler_cannot_depend_on_a_staged_task(tasks, how):
+    with pytest.raises(quorate.TaskFailedError, match="submit both inside"):
+        tasks.depend_on_staged_task.submit(how).result(60)
+    assert list(backlog.list()) == []
+
+
 def test_signal_follows_its_workflow_in_one_transaction(tasks):
     async def resume(task):
         handle = tasks.connect.ahandle(task)
@@ -388,6 +396,20 @@ def test_signal_follows_its_workflow_in_one_transaction(tasks):
         handle = async_to_sync(resume)(submitted.id)
     async_to_sync(handle.result)(60)
     assert [entry.value for entry in get_client().journal(handle.id) if entry.event == "signalled"] == [True]
+
+
+def test_async_handle_works_after_the_thread_of_its_request_has_left(tasks):
+    async def view():
+        handle = await tasks.receipt.asubmit("background")
+        await sync_to_async(connections.close_all)()
+        return handle, contextvars.copy_context()
+
+    async def continue_in_background():
+        handle, context = await sync_to_async(async_to_sync(view), thread_sensitive=False)()
+        await asyncio.create_task(handle.result(60), context=context)
+        return await asyncio.create_task(tasks.receipt.ahandle(handle.id).state(), context=context)
+
+    assert asyncio.run(continue_in_background()) == "succeeded"
 
 
 def test_row_of_a_slow_transaction_is_delivered_after_later_rows(tasks):
@@ -492,13 +514,26 @@ def test_write_on_a_shared_thread_does_not_join_the_transaction_of_an_earlier_ca
     assert tasks.Order.objects.filter(name=f"after {how}").count() == 1
 
 
-def test_database_connection_of_a_relay_cannot_return_to_a_pool_after_a_refused_write(tasks):
-    context, database = contextvars.Context(), DjangoDatabase("default")
-    context.run(IN_RELAY.set, True)
-    context.run(database.execute, "SET default_transaction_read_only = on", {})
-    with pytest.raises(django.db.InternalError, match="read-only"):
-        context.run(database.execute, "DELETE FROM quorate_submission", {})
-    assert connection.connection.closed
+def test_caller_that_holds_a_connection_needs_no_second_one_from_the_pool(tasks, monkeypatch):
+    for relay in list_relays():
+        relay.stop()  # The next thread reads the settings again.
+    connection.ensure_connection()
+    monkeypatch.setattr(connections["default"], "settings_dict", copy.deepcopy(connection.settings_dict))
+    monkeypatch.setitem(connections.settings["default"]["OPTIONS"], "pool", {"is_unusable": True})
+    # The relay of the worker must not deliver the row instead.
+    table = next(list_relays())._table
+    monkeypatch.setattr(table, "backend", "private")
+
+    async def submit_and_wait():
+        handle = await tasks.receipt.asubmit("pool")
+        await tasks.receipt.ahandle(handle.id).info()
+        await handle.result(60)
+        return await tasks.receipt.ahandle(handle.id).cancel()
+
+    assert async_to_sync(submit_and_wait)() is False
+    undelivered = quorate.task("shop.not_deployed")(lambda: None).submit()
+    with transaction.atomic():
+        eventually(lambda: table.cancel(undelivered.id, "", 0), 60, "the row is withdrawn")
 
 
 def test_database_restart_between_the_steps_of_a_workflow_fails_none(tasks, postgres):
