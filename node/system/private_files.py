@@ -4,8 +4,10 @@ Invariants:
 - On POSIX systems, a private file has mode 0600 before its first byte is written, and a private directory has mode
   0700, whatever the umask.
 - Nothing is written through a symbolic link in the place of a file.
+- A pipe, a device or a standard stream is never replaced with a file.
 """
 
+import errno
 import os
 import stat
 import tempfile
@@ -67,7 +69,12 @@ def replace_file(path: Path, mode: int = PRIVATE_MODE) -> Iterator[IO[bytes]]:
     """Yield a new temporary file, which replaces `path` atomically and durably if the block succeeds.
 
     An existing file or symbolic link is replaced and never written to, so its mode and its readers do not matter.
+
+    Raises:
+        OSError: `path` is not a regular file, or the file cannot be written.
     """
+    if _is_special(path):
+        raise OSError(errno.EINVAL, "expected a regular file, not a pipe, a device or a standard stream", str(path))
     with tempfile.NamedTemporaryFile(dir=path.parent, prefix=f"{path.name}.", suffix=".part", delete=False) as stream:
         try:
             _set_mode(stream.fileno(), mode)
@@ -77,6 +84,17 @@ def replace_file(path: Path, mode: int = PRIVATE_MODE) -> Iterator[IO[bytes]]:
             with suppress(OSError):
                 stream.close()
             Path(stream.name).unlink(missing_ok=True)
+
+
+def _is_special(path: Path) -> bool:
+    if not path.exists():
+        return False
+    status = path.stat()
+    for descriptor in (1, 2):  # `/dev/stdout` leads to a regular file if the output is redirected.
+        with suppress(OSError):
+            if os.path.samestat(status, os.fstat(descriptor)):
+                return True
+    return not stat.S_ISREG(status.st_mode)
 
 
 def commit_file(stream: IO[bytes], path: Path) -> None:

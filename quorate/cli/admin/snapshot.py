@@ -129,6 +129,8 @@ def save(connection: CliConnection, file: Path) -> None:
     """
     from quorate.node.system.private_files import commit_file, replace_file
 
+    if str(file) == "-":
+        raise click.UsageError("FILE cannot be the standard output, because the backup is verified in a file.")
     with connection.client() as client, replace_file(file) as written:
         try:
             client.operations.backup(written.write)
@@ -209,7 +211,8 @@ def restore(backup: Path, file: Path, peer_id: str | None) -> None:
 
     FILE is the cluster file, and ID names the peer to restore the backup on. Run this command on that peer's host. Its
     data directory must be empty. The other peers start with empty data directories and vote once they have caught up.
-    Peers of the old cluster cannot join. The backup of a shard can only be restored on a peer of that shard.
+    Peers of the old cluster cannot join, and must be stopped first. The backup of a shard can only be restored on a
+    peer of that shard.
 
     For a lone peer, FILE can be its new, empty data directory, and ID is not needed.
     """
