@@ -8,10 +8,13 @@ Invariants:
 
 - Fencing tokens and key-value versions continue above those of every cluster that was created earlier and issued fewer
   than `TOKENS_PER_MS` of them per millisecond. They stay below 2**53.
-- The published values of unfinished workflows get a higher version than a reader can have seen in such a cluster, if it
-  issued less than one version per millisecond for the workflow.
+- The versions of published values follow that jump. The values of unfinished workflows, and all that are published
+  later, get a higher version than a reader can have seen in such a cluster, if it issued less than one version per
+  millisecond for the workflow.
 - No client session of the old cluster is renewed, because its owner may hold locks that the surviving data lacks.
 """
+
+from collections.abc import Mapping
 
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.commands.entry import RecoveryEntry
@@ -34,19 +37,24 @@ def token_floor(wall_ms: int) -> int:
 
 def start_recovered_cluster(store: Store, entry: RecoveryEntry) -> None:
     now = store.now
-    wall_ms = max(entry.wall_ms, wall_ms_of(now.stamp))
-    floor = token_floor(wall_ms)
+    floor = token_floor(max(entry.wall_ms, wall_ms_of(now.stamp)))
     now.fence, now.version = _jump(now.fence, floor), _jump(now.version, floor)
     now.recovered_index = now.index
-    _raise_published_versions(store, min(wall_ms, LATEST_MS))
+    _raise_published_versions(store)
 
 
-def _raise_published_versions(store: Store, floor: int) -> None:
+def next_published_version(store: Store, values: Mapping[str, VersionedValue]) -> int:
+    """Return the version for the next change to a workflow's published values."""
+    floor = store.now.version // TOKENS_PER_MS if store.now.recovered_index else 0
+    return 1 + max([floor, *[each.version for each in values.values()]])
+
+
+def _raise_published_versions(store: Store) -> None:
     for task in store.tasks.records.values():
         if task.runtime is None or not (values := task.runtime.published):
             continue
         store.tasks.touch(task.id)
-        version = max(floor, 1 + max([each.version for each in values.values()]))
+        version = next_published_version(store, values)
         task.runtime.published = {name: VersionedValue(each.value, version) for name, each in values.items()}
 
 

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from quorate.consensus.fsm.idempotency import record_duplicate
 from quorate.consensus.fsm.records.updates import UPDATE_BYTES
 from quorate.consensus.fsm.records.workflows import AbandonedChildren, WorkflowRecord
+from quorate.consensus.fsm.recovery import next_published_version
 from quorate.consensus.fsm.store import archive, journals, row_renewals, unread_signals, updates
 from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import Store
@@ -124,7 +125,7 @@ def publish(store: Store, task: Task, record: WorkflowRecord, publications: dict
     store.tasks.touch(task.id)
     runtime = runtime_of(task)
     values, moments = dict(runtime.published or {}), dict(record.published_moments or {})
-    version = 1 + max([each.version for each in values.values()], default=0)
+    version = next_published_version(store, values)
     for name, publication in sorted(publications.items()):
         if name not in values and len(values) >= MAX_PUBLISHED_NAMES:
             continue  # Only a faulty worker sends this, because the runtime raises an error in the body.

@@ -5,8 +5,10 @@ from typing import Any
 
 import pytest
 
+from quorate.consensus.fsm.recovery import start_recovered_cluster
 from quorate.consensus.fsm.store import journals
 from quorate.consensus.protocol.commands import AppendJournal, Cancel
+from quorate.consensus.protocol.commands.entry import RecoveryEntry
 from quorate.node.http.settings import HttpSettings
 from quorate.node.security.authorization import Permissions
 from quorate.scheduling.model.journal import WorkflowStatus
@@ -52,6 +54,15 @@ async def test_wait_for_one_name_outlasts_other_changes(site: Site, task: TaskId
         values = {"stage": {"value": "paid", "version": 3}}
         assert await response.json() == {"id": task, "state": "running", "version": 3, "values": values}
     assert not site.peer.reactor.waiters
+
+
+async def test_first_value_after_a_restore_is_newer_than_those_of_the_lost_cluster(site: Site, task: TaskId) -> None:
+    silent, machine = site.peer.put(handler=FLOW), site.peer.machine
+    site.peer.start(silent)
+    start_recovered_cluster(machine._store, RecoveryEntry(site.peer.wall_ms()))
+    publish(site, silent, stage=b'"new"')
+    for each in (task, silent):
+        assert (await site.get(f"/v1/tasks/{each}/published"))[1]["version"] > 10**9
 
 
 async def test_wait_that_times_out_returns_the_current_values(site: Site, task: TaskId) -> None:
