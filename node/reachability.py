@@ -69,6 +69,13 @@ class HttpProbe(msgspec.Struct, frozen=True):
     def is_superseded(self) -> bool:
         return any(check.startswith("member") and "superseded" in check for check in self.failed_checks)
 
+    @property
+    def has_quorum(self) -> bool:
+        """Whether the server is a peer whose cluster can commit writes."""
+        is_report = bool(self.peer) and (self.status == 200 or bool(self.failed_checks))
+        lacks_quorum = any(check.startswith("quorum") for check in self.failed_checks)
+        return is_report and not lacks_quorum and not self.is_superseded
+
 
 def is_local(address: Address | None) -> bool:
     """Return whether a peer's Raft address belongs to this host. A lone peer, which has none, is always local."""

@@ -80,7 +80,8 @@ def restore_from_backup(
 ) -> Iterator[list[DiskOp]]:
     """Yield the disk batches that restore a snapshot into an empty data directory.
 
-    The identity file is written last, so a peer cannot start from a partial restore.
+    The first batch begins the snapshot file, and the last one writes the identity file. A peer rejects a directory that
+    has only the former, so it cannot start from a partial restore. Restore all other files between these batches.
 
     Args:
         header: The header of the snapshot.
@@ -99,7 +100,7 @@ def restore_from_backup(
     def write(data: bytes) -> list[DiskOp]:
         return [Write(f"{name}.tmp", writer.size - len(data), data)]
 
-    yield write(writer.begin(SnapshotHeader(identity.cluster, header.index, header.term, config)))
+    yield _with_syncs(write(writer.begin(SnapshotHeader(identity.cluster, header.index, header.term, config))))
     for data in state:
         for chunk in parser.feed(data):
             yield write(writer.chunk(chunk))

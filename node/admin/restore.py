@@ -2,13 +2,17 @@
 
 Invariants:
 - All input is validated before anything is written.
+- A restore does not replace a cluster that is known to have a quorum.
+- No peer starts from an interrupted restore.
 - The new cluster gets a new ID, so it cannot be confused with any earlier cluster.
 """
 
+import errno
 import secrets
+import sqlite3
 import time
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 from typing import TypeVar, cast
@@ -22,13 +26,14 @@ from quorate.consensus.protocol.ports import Disk
 from quorate.consensus.raft.core.identity import DiskIdentity
 from quorate.consensus.replica.settings import PeerSettings
 from quorate.consensus.storage import backup_format
+from quorate.node import reachability
 from quorate.node.admin import rollback_copy
 from quorate.node.config import ClusterConfig
 from quorate.node.config.files import read_disk_identity
 from quorate.node.disk import blobs
 from quorate.node.disk.directory import LockedDirectory
 from quorate.node.history.damage import find_unreadable_row
-from quorate.node.history.database import FILE_NAME, open_for_writing
+from quorate.node.history.database import FILE_NAME, HistoryError, open_for_writing
 from quorate.node.history.writer import HistoryBatch, HistoryWriter
 from quorate.node.system.build import BUILD, RUNTIME
 from quorate.node.system.data_directory import LOCK_NAME, DirectoryReader
@@ -127,18 +132,19 @@ def restore(config: ClusterConfig, peer_id: str, file: Path) -> BackupContents:
     The other peers then join with empty directories.
 
     Raises:
-        RestoreError: The backup is from another shard, the data directory is not empty, or the clock is obviously
-            wrong.
+        RestoreError: The backup is from another shard, the cluster still has a quorum, the data directory is not
+            empty, or the clock is obviously wrong.
         DirectoryInUseError: The peer is running.
         OSError: A file cannot be read or written.
     """
     with file.open("rb") as stream:
         backup = verify_backup(stream)
     _require_same_shard(config, peer_id, backup)
+    _require_no_quorum(config, peer_id)
     data, wall_ms = config.peer(peer_id).data, _plausible_wall_ms()
     with closing(LockedDirectory(data)) as directory:
         if names := sorted(path.name for path in data.iterdir() if path.is_file() and path.name != LOCK_NAME):
-            raise RestoreError(f"{data} is not empty (found {names[0]}); move it aside or restore to another peer")
+            raise RestoreError(f"{data} is not empty (found {names[0]}); move its files aside or use another peer")
         identity = DiskIdentity(
             cluster=config.group_name(peer_id),
             peer=peer_id,
@@ -152,13 +158,32 @@ def restore(config: ClusterConfig, peer_id: str, file: Path) -> BackupContents:
             lineage=backup.header.lineage,
             writer=describe_writer(_offline_settings(config, peer_id)),
         )
-        _restore_blobs(data, file)
-        _restore_history(data, file, backup)
         peer_ids = [peer.id for peer in config.group_of(peer_id)]
         state, nonce = _read_parts(file, bytes), secrets.token_hex(16)
-        for batch in admin_restore.restore_from_backup(backup.snapshot, state, identity, peer_ids, nonce, wall_ms):
-            directory.submit(0, batch)
+        batches = admin_restore.restore_from_backup(backup.snapshot, state, identity, peer_ids, nonce, wall_ms)
+        try:
+            directory.submit(0, next(batches))  # From here on, a peer cannot take the directory for an empty one.
+            _restore_blobs(data, file)
+            _restore_history(data, file, backup)
+            for batch in batches:
+                directory.submit(0, batch)
+        except (OSError, sqlite3.Error, HistoryError) as error:
+            problem = f"the restore is incomplete ({error}); empty this directory before you repeat it"
+            raise OSError(errno.EIO, problem, str(data)) from error
     return backup
+
+
+def _require_no_quorum(config: ClusterConfig, peer_id: str) -> None:
+    """Reject a restore that would supersede a working cluster, and with it all writes since the backup."""
+    prober = reachability.Prober(config, peer_id)
+    for peer in config.group_of(peer_id):
+        with suppress(reachability.ProbeError):
+            if peer.id != peer_id and prober.probe_http(peer).has_quorum:
+                raise RestoreError(
+                    f"peer {peer.id} is running in a cluster that has a quorum, and a restore would discard all of its "
+                    f"writes since the backup. To repair only {peer_id}, start it with an empty data directory. To "
+                    "return the whole cluster to the backup, stop all peers first"
+                )
 
 
 def _require_same_shard(config: ClusterConfig, peer_id: str, backup: BackupContents) -> None:

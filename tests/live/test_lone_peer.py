@@ -174,6 +174,24 @@ def test_peer_restarts_after_sigkill_under_another_host_name_and_is_restored_fro
         assert client.task(waiting).info().state == "scheduled"
 
 
+def test_peer_does_not_start_from_an_interrupted_restore(machine: Machine) -> None:
+    machine.start("--module", "shop")
+    with machine.client() as client:
+        for value in range(20):
+            client.submit({"handler": "builtin.echo", "args": {"text": str(value) * 5_000}}).result()
+    machine.cli("snapshot", "save", "monday.backup")
+    machine.stop()
+    shutil.rmtree(machine.data)
+    machine.data.mkdir()
+    limit = "import resource; resource.setrlimit(resource.RLIMIT_FSIZE, (150_000, 150_000))"
+    command = f"{limit}; import sys; from quorate.cli import main; sys.exit(main(sys.argv[1:]))"
+    failure = machine.python("-c", command, "snapshot", "restore", "monday.backup", str(machine.data), code=1)
+    assert "the restore is incomplete" in failure
+    assert (machine.data / "history.sqlite").exists()
+    with pytest.raises(RuntimeError, match="If a restore was interrupted"):
+        machine.start("--module", "shop")
+
+
 def test_watchers_learn_that_a_backup_was_restored(machine: Machine) -> None:
     machine.start("--module", "shop")
     with machine.client() as client:

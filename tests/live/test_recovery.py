@@ -1,6 +1,7 @@
 """Real peers that meet the cluster which replaced theirs after `quorate recover` or a restore."""
 
 import shutil
+import signal
 import urllib.request
 from functools import partial
 from pathlib import Path
@@ -53,9 +54,13 @@ def _tokens(cluster: LiveCluster, *peers: str) -> list[int]:
         return [grant.fence, attempt, version]
 
 
-def _restore(cluster: LiveCluster, backup: Path) -> None:
+def _restore(cluster: LiveCluster, backup: Path, unreachable: str = "") -> None:
     shutil.rmtree(cluster.directory / "data" / "a", ignore_errors=True)
+    for peer in unreachable:
+        cluster.signal(peer, signal.SIGSTOP)
     assert main(["snapshot", "restore", str(backup), str(cluster.file), "a"]) == 0
+    for peer in unreachable:
+        cluster.signal(peer, signal.SIGCONT)
     cluster.start("a")
     cluster.wait_until_ready("a")
 
@@ -93,6 +98,27 @@ def test_old_peers_stop_serving_after_recovery_and_can_rejoin_with_their_outbox(
     eventually(lambda: cluster.request("b", "GET", path)[1]["state"] == "delivered", 30.0, "the outbox is delivered")
 
 
+def test_restore_on_one_peer_is_rejected_while_the_others_have_a_quorum(
+    cluster: LiveCluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    backup, data = tmp_path / "monday.backup", cluster.directory / "data"
+    restore = ["snapshot", "restore", str(backup), str(cluster.file), "a"]
+    assert main(["--cluster", str(cluster.file), "snapshot", "save", str(backup)]) == 0
+    cluster.kill("a")
+    shutil.rmtree(data / "a")
+    _tokens(cluster, "b")  # This waits for an election.
+    assert main(restore) == 1
+    assert "To repair only a, start it with an empty data directory" in capsys.readouterr().err
+    assert not (data / "a").exists()
+
+    # A supervisor may restart a peer with an empty directory before the operator restores the backup.
+    cluster.kill("b", "c")
+    shutil.rmtree(data / "b")
+    cluster.start("b")
+    eventually(lambda: cluster.request("b", "GET", "/readyz")[0] == 503, 30.0, "b waits for the other peers")
+    assert main(restore) == 0
+
+
 def test_restore_stops_running_old_peers_but_not_from_a_test_machine(cluster: LiveCluster, tmp_path: Path) -> None:
     backup = tmp_path / "monday.backup"
     assert main(["--cluster", str(cluster.file), "snapshot", "save", str(backup)]) == 0
@@ -115,7 +141,7 @@ def test_restore_stops_running_old_peers_but_not_from_a_test_machine(cluster: Li
         urllib.request.urlopen(cluster.url("b") + "/v1/events", timeout=30.0) as stream,
     ):
         grant = client.lock("gate").acquire()
-        _restore(cluster, backup)
+        _restore(cluster, backup, unreachable="bc")
         _wait_until_superseded(cluster, "b", "c")
         stream.read()  # This times out unless the peer ends the stream.
         eventually(lambda: grant.has_ended, 30.0, "the client loses the old cluster's lock")

@@ -118,7 +118,8 @@ def read_identity(disk: Disk, cluster: str, me: PeerId) -> DiskIdentity | None:
         data_files = [name for name in names if name.startswith(("wal-", "snapshot-"))]
         if any(any(disk.read(name)) for name in data_files):
             raise ForeignDataDirError(
-                f"the data directory contains {data_files[0]} but no {NAME!r} file; {REPLACE_ADVICE}"
+                f"the data directory contains {data_files[0]} but no {NAME!r} file. If a restore was interrupted, "
+                f"empty the directory and repeat it. Otherwise, {REPLACE_ADVICE}"
             )
         return None
     identity = decode_checked(MAGIC, disk.read(NAME), DiskIdentity)
