@@ -8,6 +8,7 @@ Invariants:
 - A task that ran during the network partition is not submitted to the cluster until its result has been uploaded.
 - This module delivers only to its own Raft group. The node delivers the entries for other shards.
 - An entry that may have reached its shard cannot be withdrawn. That is recorded on disk before the entry is sent.
+- If the cluster may have forgotten the keys of such an entry, its tasks are delivered as held tasks.
 - A corrupt entry and its large values are retained until an operator deletes the entry.
 - A full outbox rejects submissions. Entry numbers are never reused.
 """
@@ -32,7 +33,7 @@ from quorate.consensus.storage.files import decode_checked, encode_checked, read
 from quorate.conversion.blobs import BlobId, find_blobs
 from quorate.scheduling.model.hlc import to_datetime
 from quorate.scheduling.model.hooks import OutboxDelivery
-from quorate.scheduling.model.task import NewTask, TaskId
+from quorate.scheduling.model.task import IN_DOUBT, NewTask, TaskId
 from quorate.scheduling.model.types import MAX_MS
 
 PREFIX = "outbox-"
@@ -154,8 +155,11 @@ class Outbox:
         """The entries that are waiting for other shards, oldest first."""
         self.sending_remote: set[int] = set()
         """The numbers of the entries in `remote` that are being sent, and therefore cannot be deleted."""
-        self.maybe_delivered: set[int] = set()
-        """The numbers of the waiting entries that were sent with an unknown outcome, or possibly before a restart."""
+        self.maybe_delivered: dict[int, float] = {}
+        """The waiting entries that were sent with an unknown outcome, or possibly before a restart.
+
+        Each number has the monotonic time of the first such attempt. After a restart, that is the time of acceptance.
+        """
         self.tasks: dict[TaskId, NewTask] = {}
         """The tasks that are still waiting in the outbox, by ID and in arrival order."""
         self._reconciled: set[TaskId] = set()
@@ -176,7 +180,9 @@ class Outbox:
         for name in names:
             if name.startswith(PREFIX) and not name.endswith(".tmp"):
                 self._read(disk, name)
-        self.maybe_delivered.update(number for number in chain(self._waiting, self.remote) if number <= self._last_sent)
+        for number in chain(self._waiting, self.remote):
+            if number <= self._last_sent:
+                self.maybe_delivered[number] = self._estimate_accepted_at(self.entries[number])
 
     def _read(self, disk: Disk, name: str) -> None:
         data = disk.read(name)
@@ -196,13 +202,16 @@ class Outbox:
             self.remote[entry.number] = entry
             self.on_remote_entry(entry)
             return
-        age_ms = max(0, self._replica.ports.clock.wall_ms() - entry.accepted_ms)
-        self._waiting[entry.number] = self._replica.now() - age_ms / 1000
+        self._waiting[entry.number] = self._estimate_accepted_at(entry)
         self._replica.ticker.request_tick()
         self.tasks.update({task.id: task for task in entry.tasks})
 
+    def _estimate_accepted_at(self, entry: OutboxEntry) -> float:
+        age_ms = max(0, self._replica.ports.clock.wall_ms() - entry.accepted_ms)
+        return self._replica.now() - age_ms / 1000
+
     def _dequeue(self, entry: OutboxEntry) -> None:
-        self.maybe_delivered.discard(entry.number)
+        self.maybe_delivered.pop(entry.number, None)
         if self.remote.pop(entry.number, None) is not None:
             return
         del self._waiting[entry.number]
@@ -298,8 +307,13 @@ class Outbox:
         self._replica.raft.write_durably(ops, on_durable)
 
     def _record_unknown_outcome(self, number: int) -> None:
-        self.maybe_delivered.add(number)
+        self.maybe_delivered.setdefault(number, self._replica.now())
         self.record_sending(number)
+
+    def may_be_forgotten(self, number: int) -> bool:
+        """Return whether an entry may have been delivered so long ago that its idempotency keys have expired."""
+        doubt_s = self._replica.now() - self.maybe_delivered.get(number, inf)
+        return doubt_s * 1000 >= self._replica.machine.limits.history_ms
 
     def step(self, now: float) -> None:
         if self._sending or not self._waiting or now < self._pause_until:
@@ -308,14 +322,14 @@ class Outbox:
         if not self._replica.has_responsive_leader(now) or (number := next(sendable, None)) is None:
             self._pause_until = now + PAUSE_S
             return
-        entry = self.entries[number]
+        entry, sent_at = self.entries[number], now
         self._sending = number
 
         def on_outcome(outcome: Outcome, _index: int) -> None:
             self._sending = 0
             self._replica.ticker.request_tick()
             if isinstance(outcome, Unknown):
-                self.maybe_delivered.add(number)
+                self.maybe_delivered.setdefault(number, sent_at)
             reason, now = outcome.reason if isinstance(outcome, Refused) else "", self._replica.now()
             if reason in QUOTA_REJECTIONS:
                 self._full_until = {name: until for name, until in self._full_until.items() if until > now}
@@ -327,6 +341,8 @@ class Outbox:
 
         waited_ms = min(MAX_MS, round((now - self._waiting[number]) * 1000))
         tasks = tuple([msgspec.structs.replace(task, waited_ms=max(1, waited_ms)) for task in entry.tasks])
+        if self.may_be_forgotten(number):
+            tasks = tuple(map(hold_in_doubt, tasks))
         self.record_sending(
             number, lambda: self._intake.deliver(tasks, self._replica.now() + SEND_TIMEOUT_S, on_outcome)
         )
@@ -339,6 +355,7 @@ class Outbox:
     def skip_time(self, skipped_s: float) -> None:
         """Count idle time that a simulator has hidden from the monotonic clock."""
         self._waiting = {number: at - skipped_s for number, at in self._waiting.items()}
+        self.maybe_delivered = {number: at - skipped_s for number, at in self.maybe_delivered.items()}
 
     def wake_at(self) -> float:
         return self._pause_until if self._waiting and not self._sending else inf
@@ -431,6 +448,11 @@ class Outbox:
 def with_delivery_key(task: NewTask) -> NewTask:
     """Return the task with an idempotency key, so that it can be sent again after an unknown outcome."""
     return task if task.key else msgspec.structs.replace(task, key=f"outbox/{task.id}")
+
+
+def hold_in_doubt(task: NewTask) -> NewTask:
+    """Return a task that waits for an operator. Its digest is unchanged, so a retained key still finds the original."""
+    return msgspec.structs.replace(task, held=True, labels={**(task.labels or {}), IN_DOUBT: "outbox"})
 
 
 def _name(number: int) -> str:

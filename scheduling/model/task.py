@@ -145,6 +145,10 @@ class StartSignal(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
         return "update.value" if self.is_update else "signal.value"
 
 
+IN_DOUBT = "in_doubt"
+"""The `reason` of a held task that an outbox may have delivered before, and the name of the label that marks it."""
+
+
 class NewTask(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, forbid_unknown_fields=True, gc=False):
     """A validated task submission, as stored in the Raft log.
 

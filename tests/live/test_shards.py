@@ -289,6 +289,21 @@ def test_outbox_entry_that_was_sent_to_another_shard_cannot_be_withdrawn(two: Sh
     assert [two.send("b", "DELETE", entry).status_code for entry in (sent, unsent)] == [409, 204]
 
 
+def test_other_shard_holds_an_outbox_entry_that_it_may_have_forgotten(two: ShardedCluster) -> None:
+    two.start("a")
+    two.start_patched(
+        "b", "from quorate.consensus.islands.outbox import Outbox; Outbox.may_be_forgotten = lambda *_: True"
+    )
+    two.wait_until_ready()
+    two.kill("a")
+    eventually(lambda: two.send("b", "GET", "/v1/kv/k").status_code == 503, 30.0, "b notices the outage")
+    (task,) = two.send("b", "POST", "/v1/tasks?accept=local", echo("default")).json()["ids"]
+    two.start("a")
+    eventually(lambda: two.send("b", "GET", "/v1/outbox").json()["waiting"] == 0, 30.0, "the outbox is empty")
+    assert two.task("a", task).items() >= {"state": "held", "reason": "in_doubt"}.items()
+    assert "may have run and forgotten it" in two.send("a", "GET", f"/v1/tasks/{task}/why").text
+
+
 def test_stopping_peer_reports_the_forwarded_part_of_a_wait(two: ShardedCluster) -> None:
     two.start()
     two.wait_until_ready()

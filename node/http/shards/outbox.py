@@ -34,6 +34,8 @@ from quorate.scheduling.model.task import TaskId
 
 SEED_HEADER: Final = "Quorate-Outbox-Seed"
 """The value from which the recipient derives the task IDs. Only a peer may send it."""
+IN_DOUBT_HEADER: Final = "Quorate-Outbox-In-Doubt"
+"""Asks the recipient to hold the tasks that it creates. It is ignored without `SEED_HEADER`."""
 TIMEOUT_S: Final = 4.0
 BYTES_PER_S: Final = 50_000
 """The slowest link that a large submission is given time for."""
@@ -91,12 +93,13 @@ class OutboxDelivery:
             if not blocked.isdisjoint(entry.namespaces):
                 continue
             outbox.sending_remote.add(entry.number)
+            sent_at = self.peer.now()
             try:
                 outbox.settle(entry, await self._deliver(shard, entry))
                 self.gateway.wake()
             except ProblemError as problem:
                 if problem.status not in NOT_DELIVERED_STATUSES or problem.kind == "unknown":
-                    outbox.maybe_delivered.add(entry.number)
+                    outbox.maybe_delivered.setdefault(entry.number, sent_at)
                 if problem.kind == "wrong_shard":
                     self.ownership.suspect(shard)
                 elif problem.kind not in QUOTA_REJECTIONS:
@@ -112,6 +115,8 @@ class OutboxDelivery:
         assert submission is not None
         credentials = self.client.assert_principal(entry.principal)
         headers = {**credentials, "Content-Type": JSON, SEED_HEADER: submission.seed, LINKS_HEADER: "link"}
+        if self.peer.outbox.may_be_forgotten(entry.number):
+            headers[IN_DOUBT_HEADER] = "true"
         optional = {"Idempotency-Key": _quote(submission.key), "traceparent": entry.tasks[0].trace}
         request = ShardRequest(
             method=api.SUBMIT.method,

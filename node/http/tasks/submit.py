@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from quorate.api import tasks as api
 from quorate.api.endpoint import JSON, NDJSON
 from quorate.api.tasks import SubmitQuery, TaskBatchRequest, TaskInfo, TaskRequest
-from quorate.consensus.islands.outbox import with_delivery_key
+from quorate.consensus.islands.outbox import hold_in_doubt, with_delivery_key
 from quorate.node.admission.decode import count_tasks, decode, is_batch
 from quorate.node.admission.errors import ProblemError, invalid_field, too_large
 from quorate.node.admission.tasks import SubmissionContext, admit_batch, admit_task
@@ -19,7 +19,7 @@ from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
-from quorate.node.http.shards.outbox import SEED_HEADER, derive_ids
+from quorate.node.http.shards.outbox import IN_DOUBT_HEADER, SEED_HEADER, derive_ids
 from quorate.node.http.tasks import outbox
 from quorate.node.http.tasks.blobs import fetch_result, stream_task
 from quorate.node.http.tasks.large_values import admit_task_blobs, read_large_body
@@ -198,7 +198,8 @@ async def _build_tasks(
     if not (request.is_from_peer and is_task_id(seed)):
         raise invalid_field(SEED_HEADER, "this header is reserved for the peers of the cluster; remove it")
     new_id = derive_ids(TaskId(seed), service.shards.tag)  # The tasks get the IDs that their outbox has reported.
-    return [with_delivery_key(task) for task in await submission.build(requests, new_id)]
+    tasks = [with_delivery_key(task) for task in await submission.build(requests, new_id)]
+    return list(map(hold_in_doubt, tasks)) if IN_DOUBT_HEADER in request.headers else tasks
 
 
 async def _store_in_outbox(service: HttpService, request: HttpRequest, submission: Submission) -> web.StreamResponse:

@@ -3,10 +3,12 @@
 import pytest
 
 from quorate.consensus.islands.outbox import OutboxEntry
-from quorate.consensus.protocol.commands import Cancel, Done, Refused, SetNamespace
+from quorate.consensus.protocol.commands import Cancel, Done, MakeReady, Refused, SetNamespace
+from quorate.consensus.protocol.commands.cluster import Limits
+from quorate.consensus.replica.settings import PeerSettings
 from quorate.netsim.world.world import World
 from quorate.scheduling.model.task import NewTask, State
-from tests.netsim.cluster import ReplyRecorder, cluster, leader_id, others, running, wait_for_reply
+from tests.netsim.cluster import ReplyRecorder, cluster, leader_id, others, running, start_peers, submit, wait_for_reply
 
 
 def accept(world: World, peer_id: str, key: str = "", digest: bytes = b"", **fields: object) -> ReplyRecorder:
@@ -171,6 +173,38 @@ def test_entry_that_may_have_been_delivered_cannot_be_withdrawn() -> None:
     world.network.unstall(leader, site)
     assert wait_until_drained(world, site)
     assert not running(world, site).outbox.delete(sent.number)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_entry_that_the_cluster_may_have_run_and_forgotten_is_held(restarts: bool) -> None:
+    world, limits = World(1), Limits(history_ms=20_000)
+    world.settings_of = lambda peer: PeerSettings(me=peer, voters=world.ids, cluster="sim", limits=limits)
+    leader = leader_id(start_peers(world))
+    site, peer = others(world, leader)[0], running(world, leader)
+    world.run(1.0)
+    world.network.stall(leader, site)
+    sent = accept(world, site)
+    (task,) = outbox_entry(world, site, sent).ids
+    assert world.run_until(lambda: peer.find(task) is not None, 1.0)
+    with world.fault("partition", site):
+        world.run(15.0)
+        unsent = accept(world, site)
+        world.run(120.0)
+        assert wait_for_reply(world, submit(world, leader))  # An idle cluster keeps its recently ended tasks.
+        world.run(1.0)
+        assert peer.find(task) is None
+        if restarts:
+            world.lose_power(site)
+            world.start(site)
+    world.network.unstall(leader, site)
+    assert wait_until_drained(world, site)
+    assert succeeds(world, site, unsent)
+    held = peer.machine.tasks[task]
+    assert (held.state, held.reason, peer.machine.count_parked(["default"]).total()) == (State.HELD, "in_doubt", 1)
+    peer.propose(MakeReady(task), peer.now() + 10.0, ReplyRecorder())
+    world.wake(leader)
+    assert succeeds(world, site, sent)
+    assert not peer.machine.count_parked(["default"]).total()
 
 
 def test_outbox_sequence_numbers_are_not_reused_after_restart() -> None:
