@@ -209,9 +209,9 @@ class ClientCore:
         """Wait for the task of a `run` call. No error may suggest that the call had no effect."""
         try:
             return await load_result(self.transport, submission.ended or await self.wait(submission.id))
+        except NotFoundError:
+            raise
         except (ConnectError, RequestRejectedError) as error:
-            if is_permanent(error):
-                raise
             raise OutcomeUnknownError(
                 f"task {submission.id} was submitted, but its result could not be read ({error}); pass the ID to "
                 "`client.task` to wait again"

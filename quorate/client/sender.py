@@ -32,7 +32,7 @@ from quorate.client.protocol.failover import (
     MIN_ATTEMPT_S,
     TRANSIENT_STATUSES,
     UNKNOWN_STATUSES,
-    UNSUPPORTED_KINDS,
+    ignores_earlier_attempts,
 )
 from quorate.client.protocol.messages import ClientRequest, build_request, namespace_of
 from quorate.client.protocol.responses import decode_submit_line, decode_wait_line, line_error
@@ -84,7 +84,7 @@ class Submission:
             return
         if self.id:
             self.error = None
-        elif self.is_in_doubt and isinstance(error, RequestRejectedError) and error.kind in UNSUPPORTED_KINDS:
+        elif self.is_in_doubt and isinstance(error, RequestRejectedError) and ignores_earlier_attempts(error):
             self.error = OutcomeUnknownError(f"an earlier attempt may have succeeded; the retry was rejected: {error}")
         elif isinstance(error, OutcomeUnknownError) or (error and (is_permanent(error) or not self.is_in_doubt)):
             self.error = copy.copy(error)  # Each caller adds its own traceback.

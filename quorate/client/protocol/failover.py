@@ -48,6 +48,8 @@ TRANSIENT_STATUSES = frozenset({408, 429, 503})
 """HTTP statuses which mean that the request had no effect, and may succeed later or on another peer."""
 UNSUPPORTED_KINDS = frozenset({"bad_field", "unknown_endpoint", "method_not_allowed"})
 """The problems with which an older peer rejects a request that a newer peer may have applied."""
+ACCESS_STATUSES = frozenset({401, 403, 413, 421, 431})
+"""HTTP statuses with which a peer rejects the credentials, the host name or the size of a request."""
 WRONG_CLUSTER = "wrong_cluster"
 """The problem with which a peer of another cluster rejects a request, after it has taken over a discovered address."""
 UNKNOWN_STATUSES = frozenset({500, 504})
@@ -76,6 +78,14 @@ def is_outage(error: QuorateError) -> bool:
         is_unavailable = error.status in (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.SERVICE_UNAVAILABLE)
         return is_unavailable or error.kind == WRONG_CLUSTER
     return error.status not in PERMANENT_PROXY_STATUSES
+
+
+def ignores_earlier_attempts(error: RequestRejectedError) -> bool:
+    """Return whether a rejection precedes the lookup of the idempotency key, and so says nothing about other attempts.
+
+    For example, the token may have been revoked after a peer had accepted the first attempt.
+    """
+    return error.status in ACCESS_STATUSES or error.kind in UNSUPPORTED_KINDS
 
 
 class EndpointPool:
@@ -259,7 +269,7 @@ class Failover:
         if may_follow_success and self.in_doubt and self.request.retry is RetrySafety.NOT_IDEMPOTENT:
             raise self._rejected_retry_error(response)
         error = response.to_error()
-        if self.in_doubt and error.kind in UNSUPPORTED_KINDS:
+        if self.in_doubt and ignores_earlier_attempts(error):
             raise self._rejected_retry_error(response)
         raise error
 

@@ -17,7 +17,7 @@ from quorate import (
 from quorate.client.sync import Client
 from quorate.client.transport.blocking_backend import BlockingBackend
 from quorate.connections import UnreachableError
-from tests.quorate.fake_cluster import NO_QUORUM, UNKNOWN, FakeCluster, slow_down
+from tests.quorate.fake_cluster import NO_QUORUM, UNKNOWN, FakeCluster, ScriptedResponse, slow_down
 
 UNREACHABLE = "127.0.0.1:9"
 
@@ -244,3 +244,34 @@ def test_connection_error_explains_how_to_replace_the_default_addresses(
         with Client(endpoints) as client, pytest.raises(ConnectError) as raised:
             client.submit("builtin.noop")
         assert ("quorate.configure" in str(raised.value)) is (endpoints is None)
+
+
+REVOKED: ScriptedResponse = (401, {}, {"type": "urn:quorate:problem:unauthenticated", "detail": "the token is revoked"})
+
+
+@pytest.mark.parametrize("status", [401, 403, 413, 421, 431])
+def test_denied_retry_does_not_hide_an_unanswered_attempt(cluster: FakeCluster, status: int) -> None:
+    denial: ScriptedResponse = (status, {}, {"type": "urn:quorate:problem:denied", "detail": "access has changed"})
+    cluster.peers[0].script.extend([denial, "drop-after", denial])
+    with Client(cluster.endpoints[:1]) as client:
+        with pytest.raises(RequestRejectedError):
+            client.submit("builtin.noop")
+        with pytest.raises(OutcomeUnknownError, match="access has changed"):
+            client.submit("builtin.noop")
+    assert len(cluster.tasks) == 1
+
+
+def test_revocation_does_not_hide_an_unanswered_line(cluster: FakeCluster) -> None:
+    cluster.line_script.append({"status": 504, "type": "urn:quorate:problem:unknown", "detail": "no answer"})
+    cluster.peers[0].script.extend(["", REVOKED])
+    with Client(cluster.endpoints[:1]) as client, pytest.raises(OutcomeUnknownError, match="revoked"):
+        client.map("builtin.echo", [1])
+
+
+def test_revocation_during_run_reports_the_accepted_task(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("quorate.client.sender.LONG_POLL_S", 0.01)
+    cluster.peers[0].script.extend(["", REVOKED])
+    with Client(cluster.endpoints[:1]) as client, pytest.raises(OutcomeUnknownError) as raised:
+        client.run("builtin.sleep", seconds=1)
+    (task,) = cluster.tasks
+    assert f"task {task} was submitted" in str(raised.value)
