@@ -94,6 +94,8 @@ class ClientCore:
         self.sender = Sender(self.transport)
         self.sessions = SessionPool(self.transport)
         self._direct_waits = 0
+        self.futures_with_callbacks: set[Future[TaskInfo]] = set()
+        """The unfinished futures that must complete even if the application keeps no reference to them."""
 
     def detect_fork(self) -> None:
         """In a forked child, start afresh without any effect on the parent's connections, sessions and locks.

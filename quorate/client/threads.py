@@ -78,7 +78,9 @@ def follow(source: Future[T]) -> "asyncio.Future[T]":
     def copy() -> None:
         if future.done():
             return
-        if (error := source.exception()) is None:
+        if source.cancelled():
+            future.cancel()
+        elif (error := source.exception()) is None:
             future.set_result(source.result())
         else:
             future.set_exception(error)
@@ -89,5 +91,6 @@ def follow(source: Future[T]) -> "asyncio.Future[T]":
             loop.call_soon_threadsafe(copy)
 
     future.add_done_callback(lambda _: source)
-    source.add_done_callback(notify)
+    # Unlike an application's callback, this one must not keep the client polling after the caller has stopped waiting.
+    Future.add_done_callback(source, notify)
     return future

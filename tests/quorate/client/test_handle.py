@@ -1,10 +1,13 @@
 """Tests for waiting on task handles across threads, processes and peers."""
 
+import asyncio
+import gc
 import json
 import os
 import subprocess
 import sys
 import threading
+import weakref
 from pathlib import Path
 
 import pytest
@@ -198,3 +201,32 @@ def test_client_stops_polling_for_dropped_handles(
     eventually(lambda: len(cluster.awaited) == 2, within_s=5)
     both.clear()
     eventually(lambda: cluster.awaited == [retained.id], within_s=5)
+
+
+def test_future_keeps_a_discarded_client_open(cluster: FakeCluster) -> None:
+    client = Client(cluster.endpoints)
+    runner, future = weakref.ref(client._runner), client.submit("builtin.sleep", seconds=1).future()
+    del client
+    gc.collect()
+    assert runner() is not None
+    cluster.finish(*cluster.tasks, result=7)
+    assert future.result(30).result == 7
+
+
+def test_callback_of_a_discarded_future_runs_and_then_releases_the_client(cluster: FakeCluster) -> None:
+    client, called = Client(cluster.endpoints), threading.Event()
+    runner = weakref.ref(client._runner)
+    client.submit("builtin.sleep", seconds=1).future().add_done_callback(lambda _: called.set())
+    del client
+    gc.collect()
+    cluster.finish(*cluster.tasks)
+    assert called.wait(10)
+    eventually(lambda: gc.collect() >= 0 and runner() is None, within_s=10)
+
+
+async def test_await_that_times_out_does_not_keep_the_future(client: Client) -> None:
+    handle = client.submit("builtin.sleep", seconds=1)
+    with pytest.raises(TimeoutError):
+        async with asyncio.timeout(0.01):
+            await handle
+    assert not client._core.futures_with_callbacks
