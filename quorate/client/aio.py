@@ -1,6 +1,7 @@
 """The asyncio client."""
 
 import operator
+import weakref
 from collections.abc import AsyncIterator, Coroutine, Iterable, Mapping
 from typing import Any, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
@@ -156,7 +157,11 @@ class AsyncClient(
     """
 
     def _start(self, timeout_s: float, connect_s: float) -> None:
-        AsyncResources.__init__(self, ClientCore(AsyncioBackend(self._settings), self._settings, timeout_s, connect_s))
+        backend = AsyncioBackend(self._settings)
+        core = ClientCore(backend, self._settings, timeout_s, connect_s)
+        # Discovery would otherwise keep the connections of a discarded client open for as long as the loop runs.
+        weakref.finalize(core, setattr, backend, "is_abandoned", True)
+        AsyncResources.__init__(self, core)
         AsyncSubmitter.__init__(self, self, {})
 
     def options(self, **options: Unpack[TaskOptions]) -> AsyncSubmitter:

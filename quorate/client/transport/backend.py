@@ -76,10 +76,12 @@ class Backend(ABC):
 
     Attributes:
         is_closed: Whether the client must not send any more requests.
+        is_abandoned: Whether the application has discarded the client without closing it.
         has_channels: Whether the client may use `connect`. A simulated network carries only HTTP requests.
     """
 
     is_closed = False
+    is_abandoned = False
     has_channels = True
 
     def now(self) -> float:

@@ -84,7 +84,7 @@ class EndpointDiscovery:
         pause_s = DEBOUNCE_S
         if not self.is_first_refresh_urgent:
             await self._backend.sleep(DEBOUNCE_S)
-        while True:
+        while not self._backend.is_abandoned:
             self._refresh_requested.clear()
             pause_s = REFRESH_INTERVAL_S if await self._refresh() else min(2 * pause_s, REFRESH_INTERVAL_S)
             await self._backend.wait(self._refresh_requested, pause_s)

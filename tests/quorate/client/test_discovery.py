@@ -1,6 +1,7 @@
 """Tests for endpoint discovery."""
 
 import asyncio
+import gc
 from typing import Any
 
 import msgspec
@@ -15,7 +16,7 @@ from quorate.client.transport import discovery
 from quorate.client.transport.asyncio_backend import AsyncioBackend
 from quorate.client.transport.discovery import EndpointDiscovery
 from quorate.errors import ConnectError
-from tests.polling import eventually, eventually_async
+from tests.polling import eventually, eventually_async, wait_until
 from tests.quorate.fake_cluster import NO_QUORUM, FakeCluster, fake_cluster
 
 A, B, D = "https://10.0.0.1:1", "https://10.0.0.2:1", "https://10.0.0.4:1"
@@ -50,6 +51,19 @@ async def test_idle_async_client_discovers_replacement_peers() -> None:
                 await asyncio.to_thread(cluster.replace, old, new)
                 await eventually_async(lambda: knows_all_peers(client, cluster), 10.0, "discovery of the new peer")
             assert await client.run("builtin.echo", n=3) == {"n": 3}
+
+
+async def test_discovery_ends_when_an_async_client_is_discarded(cluster: FakeCluster) -> None:
+    client = AsyncClient(cluster.endpoints)
+    transport = client._core.transport
+    try:
+        await client.submit("builtin.noop")
+        task = transport.router._discovery._task
+        assert isinstance(task, asyncio.Task)
+        del client
+        await wait_until(lambda: gc.collect() >= 0 and task.done())
+    finally:
+        await transport.close()
 
 
 @pytest.mark.parametrize(("endpoints", "is_started"), [(1, False), (2, True)])
