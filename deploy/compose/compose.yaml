@@ -28,7 +28,9 @@ x-peer: &peer
       - |
         import ssl, urllib.request
         tls = ssl.create_default_context(cafile="/etc/quorate/secrets/ca.pem")
-        urllib.request.urlopen("https://localhost:8101/readyz", context=tls, timeout=3)
+        no_proxy = urllib.request.ProxyHandler({})  # Docker may set HTTPS_PROXY in every container.
+        opener = urllib.request.build_opener(no_proxy, urllib.request.HTTPSHandler(context=tls))
+        opener.open("https://localhost:8101/readyz", timeout=3)
     interval: 10s
     timeout: 5s
     start_period: 60s

@@ -79,7 +79,9 @@ def test_compose_services_form_a_cluster(network: Network, tmp_path: Path) -> No
         )  # Create the mount points before two commands race to do so.
         host.start(compose_script(SERVICES[name], volumes, [*ENTRYPOINT, *SERVICES[name]["command"]]))
     for name, host in hosts.items():
-        host.wait_for(compose_script(SERVICES[name], volumes, SERVICES[name]["healthcheck"]["test"][1:]))
+        with_proxy = ["env", "https_proxy=http://127.0.0.1:9", "no_proxy="]
+        health_check = [*with_proxy, *SERVICES[name]["healthcheck"]["test"][1:]]
+        host.wait_for(compose_script(SERVICES[name], volumes, health_check))
         assert [key.name for key in volumes.glob(f"{name}-secrets/*.key")] == [f"{name}.key"]
         assert "config_warning" not in host.log()
 
