@@ -58,14 +58,21 @@ def run_nginx(program: str, urls: Mapping[str, str]) -> Iterator[dict[str, str]]
     servers = [
         f"server {{ listen 127.0.0.1:{ports[peer]}; location / {{ proxy_pass {url}; }} }}" for peer, url in urls.items()
     ]
+    with serve_nginx(program, "\n".join(servers)):
+        yield {peer: f"http://127.0.0.1:{port}" for peer, port in ports.items()}
+
+
+@contextmanager
+def serve_nginx(program: str, servers: str) -> Iterator[None]:
+    """Run nginx with the given directives in its `http` block."""
     paths = [f"{kind}_temp_path {kind};" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")]
     with tempfile.TemporaryDirectory(prefix="quorate-nginx-") as directory:
-        configuration = NGINX_CONFIGURATION.format(temporary_paths=" ".join(paths), servers="\n".join(servers))
+        configuration = NGINX_CONFIGURATION.format(temporary_paths=" ".join(paths), servers=servers)
         Path(directory, "nginx.conf").write_text(f"error_log stderr crit;{configuration}")
         with subprocess.Popen([program, "-p", directory, "-c", "nginx.conf", "-e", "stderr"]) as process:
             try:
                 eventually(Path(directory, "nginx.pid").exists, 30.0, "nginx is listening")
-                yield {peer: f"http://127.0.0.1:{port}" for peer, port in ports.items()}
+                yield
             finally:
                 process.terminate()
 

@@ -14,7 +14,8 @@ import pytest
 
 from quorate import AsyncClient, Client
 from quorate.netsim.live.harness import LiveRunSettings
-from tests.live.channel_chaos import run_chaos
+from quorate.netsim.live.network.ports import free_ports
+from tests.live.channel_chaos import run_chaos, serve_nginx
 from tests.live.processes import LiveCluster
 
 pytestmark = pytest.mark.slow
@@ -96,10 +97,33 @@ def test_no_task_is_lost_or_repeated_when_the_leader_freezes_and_dies(cluster: L
         assert len(list(client.tasks())) == 120
 
 
-def test_chaos_behind_nginx_that_drops_idle_channels(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    nginx = os.environ.get("QUORATE_TEST_NGINX") or shutil.which("nginx")
-    if not nginx:
+@pytest.fixture
+def nginx() -> str:
+    program = os.environ.get("QUORATE_TEST_NGINX") or shutil.which("nginx")
+    if not program:
         pytest.skip("nginx is not installed; `.ci/run` installs it")
+    return program
+
+
+def test_documented_nginx_configuration_preserves_encoded_names(nginx: str, shared: LiveCluster) -> None:
+    guide = (Path(__file__).parents[2] / "docs" / "guide" / "client.md").read_text("utf-8")
+    (location,) = re.findall(r"^    location /quorate/ \{.*?^    \}", guide, re.DOTALL | re.MULTILINE)
+    (port,) = free_ports(1)
+    upstream = f"upstream quorate {{ server {shared.url('a').removeprefix('http://')}; }}"
+    with (
+        serve_nginx(nginx, f"{upstream} server {{ listen 127.0.0.1:{port}; {location} }}"),
+        Client(f"http://127.0.0.1:{port}/quorate") as proxied,
+        Client(shared.url("a")) as direct,
+    ):
+        proxied.kv.put("invoices:2027", 1)
+        assert direct.kv.get("invoices:2027").value == 1
+        with proxied.lock("invoices/2027"):
+            assert direct.lock("invoices/2027").info().holders
+
+
+def test_chaos_behind_nginx_that_drops_idle_channels(
+    nginx: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     monkeypatch.chdir(tmp_path)
     result, responses = run_chaos(LiveRunSettings(10.0, 1, 20.0, ["kill", "freeze"]), nginx)
     assert [violation for verdict in result.verdicts for violation in verdict.violations] == []
