@@ -2,8 +2,8 @@
 
 Invariants:
 - A startup failure produces a readable error and leaves the data unchanged.
-- The first SIGTERM or SIGINT causes a graceful shutdown with exit code 0, even during startup. A second signal
-  terminates the process immediately, and so does one that arrives before the peer has opened or started anything.
+- SIGTERM, SIGINT and SIGHUP cause a graceful shutdown, even during startup. A further SIGINT terminates the process
+  immediately, and so does any of these signals before the peer has opened or started anything.
 """
 
 import asyncio
@@ -34,7 +34,7 @@ from quorate.node.settings import file_budget
 from quorate.node.system.logs import DEFAULT_LOGGING, LogSettings
 from quorate.node.system.plugins import PluginError
 from quorate.node.system.tuning import collect_replaced_state, start_heap_trimmer, tune_gc
-from quorate.termination import ensure_sigterm_exits
+from quorate.termination import SIGNAL_EXIT_BASE, ensure_sigterm_exits, list_stop_signals
 
 EXIT_FATAL = 70
 """Exit code (EX_SOFTWARE) after a fatal error. The first error in the log is the cause."""
@@ -114,27 +114,32 @@ async def _run(create_node: Callable[[], Node], on_loaded: Callable[[], None], *
     await asyncio.wait([starting, stop_requested], return_when=FIRST_COMPLETED)
     if stop_requested.done() and starting.cancel():
         await asyncio.wait([starting])
-        return 0
+        return stop_requested.result()
     await starting
     start_heap_trimmer()
     failed = asyncio.ensure_future(node.wait_for_failure())
     await asyncio.wait([failed, stop_requested], return_when=FIRST_COMPLETED)
     stop_requested.cancel()
     await node.stop()
-    return EXIT_FATAL if failed.done() else 0
+    return EXIT_FATAL if failed.done() else stop_requested.result()
 
 
-async def _wait_for_stop_signal() -> None:
+async def _wait_for_stop_signal() -> int:
+    """Wait for the first signal to stop, and return the exit code that it calls for."""
     loop = asyncio.get_running_loop()
-    stop_requested = asyncio.Event()
-    signals = (signal.SIGTERM, signal.SIGINT)
-    for signum in signals:
-        loop.add_signal_handler(signum, stop_requested.set)
-    await stop_requested.wait()
-    for signum in signals:
-        loop.remove_signal_handler(signum)
-    ensure_sigterm_exits()
-    log.info("stopping", hint="send the signal again to exit immediately; acknowledged writes are safe")
+    first: asyncio.Future[signal.Signals] = loop.create_future()
+
+    def on_signal(number: signal.Signals) -> None:
+        if not first.done():
+            first.set_result(number)
+
+    for number in list_stop_signals():
+        loop.add_signal_handler(number, on_signal, number)
+    received = await first
+    loop.remove_signal_handler(signal.SIGINT)
+    log.info("stopping", signal=received.name, hint="press Ctrl-C to exit immediately; acknowledged writes are safe")
+    # The sender of SIGHUP often means a reload, and many process managers restart only a process that has failed.
+    return SIGNAL_EXIT_BASE + received if received == signal.SIGHUP else 0
 
 
 def _raise_open_file_limit(config: ClusterConfig, peer_id: str) -> None:

@@ -5,7 +5,7 @@ Usage: python -P -m quorate.node.workers.child SOCKET_FD MEMORY_FD
 Invariants:
 - This command line, that of the reaper and the greeting never change, because a running peer starts its workers from
   whichever release is installed at that time.
-- SIGTERM and SIGINT do not interrupt handlers. The peer decides when the worker stops.
+- SIGTERM, SIGINT and SIGHUP do not interrupt handlers. The peer decides when the worker stops.
 - A process that a handler forks or starts inherits neither the connection to the peer nor these signal handlers.
 """
 
@@ -133,7 +133,7 @@ class PeerConnection:
 
 
 class StopSignals:
-    """Handles SIGTERM and SIGINT in the worker, and restores their default behavior in forked children."""
+    """Handles the signals to stop in the worker, and restores their default behavior in forked children."""
 
     def __init__(self) -> None:
         self.received = False
@@ -156,9 +156,9 @@ class StopSignals:
         signal.pthread_sigmask(signal.SIG_SETMASK, self._saved.mask)
 
     def _restore_defaults(self) -> None:
-        for signum, default in ((signal.SIGTERM, signal.SIG_DFL), (signal.SIGINT, signal.default_int_handler)):
+        for signum in STOP_SIGNALS:
             if signal.getsignal(signum) == self._handle:
-                signal.signal(signum, default)
+                signal.signal(signum, signal.default_int_handler if signum == signal.SIGINT else signal.SIG_DFL)
         self._unblock()
 
 

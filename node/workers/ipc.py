@@ -211,7 +211,7 @@ class AttemptFinished(_Message):
     """The outcome of an attempt, and the elapsed and CPU time that a synchronous handler took.
 
     For a workflow of either kind, these are the times of its steps, per journal write.
-    `signalled` is true if the worker has received SIGTERM or SIGINT, which may also have ended the handler's children.
+    `signalled` is true if the worker has received a signal to stop, which may also have ended the handler's children.
     """
 
     slot: int

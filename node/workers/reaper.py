@@ -21,7 +21,9 @@ import sys
 KILL_SIGNAL = 26
 """SIGVTALRM, which Linux and macOS both have, and which no service manager sends."""
 SIGNAL_EXIT_BASE = 128
-STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
+HANGUP_SIGNAL = 1
+"""SIGHUP, whose name Windows lacks."""
+STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, HANGUP_SIGNAL)
 """The worker starts with these signals blocked, and unblocks them when it can handle them."""
 PR_SET_PDEATHSIG = 1
 PR_SET_CHILD_SUBREAPER = 36

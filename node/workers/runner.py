@@ -331,7 +331,7 @@ class AttemptRunner:
     isolated: bool = False
     """Whether synchronous handlers run on the thread that calls `serve`."""
     signals: "StopSignals | None" = None
-    """The handler of SIGTERM and SIGINT, if the worker has a process of its own."""
+    """The handler of the signals to stop, if the worker has a process of its own."""
 
     def __post_init__(self) -> None:
         track_handler_threads()

@@ -57,15 +57,15 @@ def test_signal_stops_a_peer_that_waits_for_its_worker(cluster: LiveCluster, num
     assert cluster.wait_for_exit("a") == 0
 
 
-def test_second_sigterm_ends_a_draining_peer(cluster: LiveCluster) -> None:
+def test_sigint_ends_a_draining_peer(cluster: LiveCluster) -> None:
     pid = start(cluster, cluster.command("a"), "started")
     cluster.wait_until_ready()
     cluster.submit("a", gated_handlers.blocking.name, args=[str(cluster.directory / "starts")])
     eventually((cluster.directory / "starts").exists, 60, "the handler runs")
     os.kill(pid, signal.SIGTERM)
     eventually(lambda: "stopping" in cluster.log("a"), 60, "the peer drains")
-    os.kill(pid, signal.SIGTERM)
-    assert cluster.wait_for_exit("a") == TERMINATED
+    os.kill(pid, signal.SIGINT)
+    assert cluster.wait_for_exit("a") == 128 + signal.SIGINT
 
 
 def test_importing_quorate_leaves_the_signals_of_an_application_alone(cluster: LiveCluster) -> None:

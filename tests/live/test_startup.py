@@ -211,19 +211,21 @@ def test_sigterm_during_startup_exits_cleanly(single_peer: LiveCluster) -> None:
     assert "started" not in single_peer.log("a")
 
 
-def test_second_sigterm_terminates_immediately(single_peer: LiveCluster) -> None:
+def test_only_sigint_cuts_a_shutdown_short(single_peer: LiveCluster) -> None:
     flag = single_peer.directory / "started"
-    single_peer.write_file("modules: [tests.live.ordinary_handlers]\n")
+    single_peer.write_file("modules: [tests.live.ordinary_handlers]\ntimeouts: {shutdown_s: 600}\n")
     single_peer.start()
     single_peer.wait_until_ready()
-    single_peer.submit("a", "o.slow", args={"path": str(flag), "seconds": 60})
+    single_peer.submit("a", "o.slow", args={"path": str(flag), "seconds": 600})
     eventually(flag.exists, TIMEOUT_S, "the handler is running")
     single_peer.signal("a", signal.SIGTERM)
     eventually(lambda: "stopping" in single_peer.log("a"), TIMEOUT_S, "the peer is stopping")
+    single_peer.signal("a", signal.SIGTERM)
+    single_peer.signal("a", signal.SIGHUP)
     with pytest.raises(subprocess.TimeoutExpired):
         single_peer.wait_for_exit("a", within_s=0.5)
-    single_peer.signal("a", signal.SIGTERM)
-    assert single_peer.wait_for_exit("a", within_s=3.0) == -signal.SIGTERM
+    single_peer.signal("a", signal.SIGINT)
+    assert single_peer.wait_for_exit("a") == 128 + signal.SIGINT
 
 
 def test_json_log_warns_about_insecure_mode_at_every_start(single_peer: LiveCluster) -> None:

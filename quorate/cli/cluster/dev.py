@@ -10,7 +10,6 @@ import contextlib
 import importlib.machinery
 import importlib.util
 import os
-import signal
 import socket
 import subprocess
 import sys
@@ -29,6 +28,7 @@ from quorate.node.workers.import_log import IMPORT_LOG_VARIABLE, ImportLog
 from quorate.platforms import require_posix
 from quorate.platforms.launcher import ProcessLauncher
 from quorate.platforms.streams import relay_standard_streams
+from quorate.termination import interrupt_on_stop_signal
 
 HOST = "127.0.0.1"
 DEFAULT_PORT = urlsplit(DEFAULT_ENDPOINTS[0]).port
@@ -54,11 +54,7 @@ class DevServer:
 
     def run(self, watched: Sequence[Path]) -> None:
         """Watch the directories until a signal arrives."""
-        # A shell starts background commands with SIGINT ignored, so that handler must be installed too.
-        for number in (signal.SIGINT, signal.SIGTERM):
-            signal.signal(number, signal.default_int_handler)
-        if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # Respect `nohup`.
-            signal.signal(signal.SIGHUP, signal.default_int_handler)
+        interrupt_on_stop_signal()
         with self._processes:
             with contextlib.suppress(KeyboardInterrupt):
                 self._supervise(_watch(watched))

@@ -1,12 +1,11 @@
 """The `quorate up` command, which runs all peers of a cluster file as child processes.
 
-Each output line is prefixed with the peer's ID. Ctrl-C or SIGTERM stops the peers gracefully, and a second signal kills
-them. No peer outlives this process.
+Each output line is prefixed with the peer's ID. Ctrl-C, SIGTERM or SIGHUP stops the peers gracefully, and a further
+Ctrl-C kills them. No peer outlives this process.
 """
 
 import contextlib
 import queue
-import signal
 import subprocess
 import threading
 import time
@@ -25,6 +24,7 @@ from quorate.node.config import ClusterConfig, load
 from quorate.platforms import require_posix
 from quorate.platforms.launcher import ProcessLauncher, peer_command
 from quorate.platforms.streams import EXIT_STALL_S, relay_standard_streams
+from quorate.termination import interrupt_on_stop_signal
 
 COLOURS = ("cyan", "magenta", "yellow", "green", "blue", "red")
 KILL_AFTER_S = 8.0
@@ -53,7 +53,7 @@ class PeerSupervisor:
 
     def run(self) -> int:
         """Run until all peers have exited, and return the exit code."""
-        signal.signal(signal.SIGTERM, signal.default_int_handler)
+        interrupt_on_stop_signal()
         try:
             for number, peer in enumerate(self._config.peers):
                 self._start(peer.id, COLOURS[number % len(COLOURS)])
