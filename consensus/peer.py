@@ -352,7 +352,7 @@ class Peer:
 
     def stop(self, deadline: float, reply: Reply) -> None:
         """Stop claiming tasks and close the session, which requeues the attempts that this peer still holds."""
-        self.replica.stopping = True
+        self.replica.stopping = self.replica.closing = True
         self.proctor.close(deadline, reply)
 
     # --- client requests

@@ -95,6 +95,9 @@ class Replica:
         self.undecodable = ""
         """The explanation if this peer is stuck at a log entry that it cannot decode, and otherwise empty."""
         self.stopping = False
+        """Whether this peer is shutting down, and therefore starts no attempts."""
+        self.closing = False
+        """Whether the shutdown has finished waiting for the running attempts."""
         self.retirement: Refused | None = None
         """The answer to all requests once this peer's cluster was superseded or it was quarantined."""
         self.has_left = False
@@ -237,13 +240,14 @@ class Replica:
     def reject_if_unavailable(self, reply: Reply, *, needs_space: bool = False) -> bool:
         """Reply with a rejection and return True if this peer is superseded, diverged, stopping or stalled.
 
-        With `needs_space`, the same applies if its disk is nearly full.
+        With `needs_space`, the same applies if its disk is nearly full. A stopping peer that is the only member accepts
+        requests until its attempts have ended, because its clients have no other peer to turn to.
         """
         if self.retirement:
             reply(self.retirement, 0)
         elif self.divergence.quarantined:
             reply(Refused("quarantined", self.divergence.quarantined), 0)
-        elif self.stopping:
+        elif self.closing or (self.stopping and self.raft.config.members.keys() != {self.settings.me}):
             reply(Refused("stopping", "this peer is shutting down; use another peer"), 0)
         elif self.is_stalled_follower:
             reply(DISK_HUNG, 0)

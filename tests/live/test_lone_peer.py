@@ -21,6 +21,7 @@ from quorate.api.events import LAST_EVENT_OF_ENTRY
 from quorate.connections.unix import locate_peer
 from quorate.netsim.live.network.ports import free_ports
 from quorate.platforms.launcher import ProcessLauncher
+from tests.live import gated_handlers
 from tests.live.processes import ROOT, START_TIMEOUT_S, LiveCluster
 from tests.polling import eventually
 
@@ -277,3 +278,21 @@ def test_data_directory_becomes_a_member_and_then_refuses_to_run_alone(machine: 
         with quorate.Client(cluster.url("b")) as client:
             assert client.kv.get("colour").value == "red"
     assert "a cluster with other voters (b)" in machine.cli("peer", code=1)
+
+
+def test_lone_peer_accepts_writes_while_its_shutdown_waits_for_a_handler(machine: Machine) -> None:
+    options = ("-m", "shop", "-m", gated_handlers.__name__, "--set", "timeouts.shutdown_s=600")
+    starts = machine.directory / "starts"
+    machine.start(*options)
+    with machine.client() as client:
+        running = client.submit(gated_handlers.blocking, str(starts))
+        eventually(starts.exists, START_TIMEOUT_S, "the handler runs")
+        machine.processes["peer"].send_signal(signal.SIGTERM)
+        eventually(lambda: " stopping " in machine.log(), START_TIMEOUT_S, "the peer is stopping")
+        submitted = client.submit("shop.double", value=21)
+        assert (submitted.info().state, submitted.info().attempt) == ("ready", 0)
+        assert running.cancel()
+        assert machine.processes.wait("peer", START_TIMEOUT_S) == 0
+        machine.start(*options)
+        assert submitted.result(START_TIMEOUT_S) == 42
+        assert running.info().state == "cancelled"
