@@ -172,7 +172,7 @@ timeouts:
   #attempt_s: 300               # Default timeout of one attempt. 0 disables it.
   #attempt_grace_s: 5           # The cluster revokes an attempt this long after its timeout.
   #request_s: 10                # Timeout of HTTP requests without a `Quorate-Timeout` header.
-  #shutdown_s: 10               # Time for running handlers to finish at shutdown. Unfinished tasks are requeued.
+  #shutdown_s: 7                # Time for running handlers to finish at shutdown. Unfinished tasks are requeued.
 
 # Further names under which clients reach any peer, such as a load balancer's. Peers accept them in the Host header,
 # and `quorate certs` adds them to the peers' certificates.

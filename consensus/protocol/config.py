@@ -153,7 +153,8 @@ class TimeoutsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, di
     """Extra seconds that a peer has to report a timed-out attempt before the cluster ends the attempt itself."""
     request_s: Seconds = 10.0
     """Timeout in seconds for HTTP requests without a `Quorate-Timeout` header."""
-    shutdown_s: Seconds = 10.0
+    # Docker and supervisord kill a process after ten seconds, and the remaining tasks must be requeued before that.
+    shutdown_s: Seconds = 7.0
     """Seconds that running handlers get to finish at shutdown. The peer exits at most five seconds after that."""
 
     @cached_property

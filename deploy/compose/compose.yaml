@@ -16,7 +16,7 @@ x-peer: &peer
     setup: {condition: service_completed_successfully}
   init: true
   restart: unless-stopped
-  # Shutdown takes at most `timeouts.shutdown_s` (10 s) plus 5 s, and Docker's default is 10 s.
+  # Shutdown takes at most `timeouts.shutdown_s` (7 s) plus 5 s, and Docker's default is 10 s.
   stop_grace_period: 60s
   ulimits:
     nofile: 65536

@@ -27,7 +27,7 @@ services:
     volumes:
       - data:/var/lib/quorate
       - socket:/run/quorate
-    # Shutdown takes at most `timeouts.shutdown_s` (10 s) plus 5 s, and Docker's default is 10 s.
+    # Shutdown takes at most `timeouts.shutdown_s` (7 s) plus 5 s, and Docker's default is 10 s.
     stop_grace_period: 60s
     ulimits:
       nofile: 65536

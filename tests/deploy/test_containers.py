@@ -11,7 +11,9 @@ from typing import Any
 import pytest
 import yaml
 
+from quorate.consensus.protocol.config import TimeoutsConfig
 from quorate.node.config import load
+from quorate.node.workers.pool import CANCEL_GRACE_S
 from tests.deploy.hosts import DEPLOY, Host, Network, confine
 
 DOCKERFILE = (DEPLOY / "docker" / "Dockerfile").read_text("utf-8")
@@ -36,6 +38,11 @@ def test_stateful_set_can_bootstrap_with_its_cluster_file() -> None:
     assert spec["podManagementPolicy"] == "Parallel"
     assert services[spec["serviceName"]]["publishNotReadyAddresses"]
     assert POD["terminationGracePeriodSeconds"] > config.timeouts.shutdown_s + 5
+
+
+def test_default_shutdown_requeues_tasks_before_docker_kills_the_peer() -> None:
+    docker_stop_timeout_s = 10
+    assert TimeoutsConfig().shutdown_s + CANCEL_GRACE_S < docker_stop_timeout_s
 
 
 def test_kubernetes_volume_holds_all_that_the_limits_allow_without_an_alert() -> None:
