@@ -20,6 +20,7 @@ from quorate.node.system.data_directory import DirectoryReader
 
 EXPIRY_WARNING_DAYS = 30
 """Warn when a certificate expires in fewer days than this."""
+RELEASE_LINK = "current"
 
 
 def check_files(config: ClusterConfig, peer_id: str) -> tuple[list[ConfigProblem], list[ConfigProblem]]:
@@ -91,10 +92,10 @@ def _check_switched_links(config: ClusterConfig, peer_id: str) -> Iterator[Findi
     peer = config.peer(peer_id)
     if _has_identity(peer.data, config, peer_id):
         return
-    path = _restore_links(peer.data.absolute())
-    for link in filter(os.path.islink, path.parents):
+    for link, rest in _find_links(peer.data.absolute()):
+        path = link / rest
         for release in _list_directory(Path(os.path.realpath(link)).parent):
-            if _has_identity(earlier := release / path.relative_to(link), config, peer_id):
+            if _has_identity(earlier := release / rest, config, peer_id):
                 message = (
                     f"{path} has no data, because the link {link} no longer leads to this peer's data in {earlier}"
                 )
@@ -103,6 +104,17 @@ def _check_switched_links(config: ClusterConfig, peer_id: str) -> Iterator[Findi
                     "directory; to start without its tasks, rename it instead"
                 )
                 yield f"peers[{config.peers.index(peer)}].data", message, fix
+
+
+def _find_links(path: Path) -> list[tuple[Path, Path]]:
+    """Return the links through which a directory is reached, each with the rest of the path."""
+    spelled = _restore_links(path)
+    links = {link: spelled.relative_to(link) for link in spelled.parents if os.path.islink(link)}
+    # A working directory that was set without a shell shows no links, so look for the one that deployment tools create.
+    for link in (parent / RELEASE_LINK for parent in path.parents):
+        if os.path.islink(link) and (release := Path(os.path.realpath(link))) in path.parents:
+            links.setdefault(link, path.relative_to(release))
+    return list(links.items())
 
 
 def _restore_links(path: Path) -> Path:

@@ -318,15 +318,17 @@ def current(tmp_path: Path) -> Path:
     return link
 
 
-@pytest.mark.parametrize("is_entered", [False, True])
+@pytest.mark.parametrize("entered_by", [None, "shell", "systemd"])
 def test_peer_does_not_start_empty_if_its_data_is_in_another_release(
-    current: Path, monkeypatch: pytest.MonkeyPatch, is_entered: bool
+    current: Path, monkeypatch: pytest.MonkeyPatch, entered_by: str | None
 ) -> None:
     earlier = create_data_directory(current.parent / "releases/1/data/a", "shop", "a")
-    if is_entered:
-        monkeypatch.chdir(current)
+    if entered_by == "shell":
+        current = current.rename(current.with_name("live"))
         monkeypatch.setenv("PWD", str(current))
-    problem = problem_of((Path.cwd() if is_entered else current) / "cluster.yaml")
+    if entered_by:
+        monkeypatch.chdir(current)
+    problem = problem_of((Path.cwd() if entered_by else current) / "cluster.yaml")
     assert problem.key == "peers[0].data"
     assert f"the link {current} no longer leads to this peer's data in {earlier}" in problem.message
 
