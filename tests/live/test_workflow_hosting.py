@@ -78,7 +78,8 @@ def wait_until_parked(handles: Sequence[quorate.Handle[Any]]) -> None:
 
 @contextmanager
 def run_peer(directory: Path, workers: str = "processes: 1", module: str = flows.__name__) -> Iterator[Site]:
-    cluster = LiveCluster(directory, "a", f"modules: [{module}]\nworkers: {{{workers}}}\n")
+    settings = f"modules: [{module}]\nworkers: {{{workers}}}\ntimeouts: {{shutdown_s: 10}}\n"
+    cluster = LiveCluster(directory, "a", settings)
     with cluster.running(), quorate.Client(cluster.url("a")) as client:
         yield Site(cluster, client)
     assert "Exception in thread" not in cluster.log("a")
