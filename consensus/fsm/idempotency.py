@@ -100,7 +100,9 @@ def record_duplicate(store: Store, duplicate: NewTask, existing: TaskId) -> None
 def find_key_use(store: Store, namespace: str, key: str) -> KeyUse | None:
     """Return the task that a pending update with start or a recent duplicate with this key has reached, or None."""
     pending = updates.find_pending_start(store, namespace, key)
-    return pending or read_key_use(archive.find_recent(store, name_submission(namespace, key)))
+    if pending is not None or not store.recent_names:  # Every submission has a key, and building a name is expensive.
+        return pending
+    return read_key_use(archive.find_recent(store, name_submission(namespace, key)))
 
 
 def _put_key(store: Store, name: str, namespace: str, record: KeyRecord, is_workflow_call: bool) -> None:

@@ -31,6 +31,7 @@ TAG: Final = "$quorate"
 """The key that names the type of a value that has no annotation and is not plain JSON."""
 _ADVICE: Final = "convert it first, for example with msgspec.to_builtins"
 _STRINGS: Final = frozenset({str})
+_OBJECTS: Final = frozenset({dict})
 _DOLLAR: Final = ord("$")
 
 Tagger = Callable[[Any, bool], Any]
@@ -111,15 +112,17 @@ def to_plain(value: Any, references: bool = False, tag: Tagger | None = None) ->
     With `references`, it may contain handles. Without `tag`, it must be plain JSON.
     """
     kind = type(value)
+    if kind is dict:
+        return _to_plain_object(value, references, tag)
+    if kind is list:
+        if SCALARS.issuperset(map(type, value)):
+            return value.copy()
+        is_table = _OBJECTS.issuperset(map(type, value))
+        return convert_items(_to_plain_object if is_table else to_plain, value, references, tag)
     if kind in SCALARS or kind is msgspec.Raw:
         return value
     if kind is float:
         return check_finite(value)
-    if kind is dict:
-        return _to_plain_object(value, references, tag)
-    if kind is list:
-        is_flat = SCALARS.issuperset(map(type, value))
-        return value.copy() if is_flat else convert_items(to_plain, value, references, tag)
     if isinstance(value, Placeholder | Reference):
         if not references:
             raise ConversionError("a handle can only be an argument of a task; use its `id` or its result instead")
@@ -132,18 +135,26 @@ def to_plain(value: Any, references: bool = False, tag: Tagger | None = None) ->
 
 
 def _to_plain_object(value: dict[Any, Any], references: bool, tag: Tagger | None) -> Any:
-    if tag is not None and (TAG in value or not _STRINGS.issuperset(map(type, value))):
+    has_string_keys = _STRINGS.issuperset(map(type, value))
+    if tag is not None and (TAG in value or not has_string_keys):
         return tag(value, references)
-    data = {}
-    for key, item in value.items():
-        name = key if type(key) is str else unwrap_numpy(key)
-        if type(name) is not str:
-            raise UntypedValueError(f"a key of type {type(key).__name__} is not plain JSON and would become a string")
+    data = value.copy() if has_string_keys else {_to_plain_key(key): item for key, item in value.items()}
+    for name, item in data.items():
+        kind = type(item)
+        if kind in SCALARS or (kind is float and math.isfinite(item)):
+            continue
         try:
-            data[name] = item if type(item) in SCALARS else to_plain(item, references, tag)
+            data[name] = to_plain(item, references, tag)
         except ConversionError as error:
             raise error.inside(name) from None
     return data
+
+
+def _to_plain_key(key: object) -> str:
+    name = unwrap_numpy(key)
+    if type(name) is not str:
+        raise UntypedValueError(f"a key of type {type(key).__name__} is not plain JSON and would become a string")
+    return name
 
 
 def convert_items(convert: Callable[..., Any], items: Iterable[Any], *args: object) -> list[Any]:

@@ -343,7 +343,7 @@ class Task(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True
     @property
     def current_handler(self) -> str:
         """The handler of the current or next attempt. After the task has failed, this is its failure handler."""
-        if self.runtime is None:
+        if self.runtime is None or not self.runtime.failing:
             return self.handler
         call = self._active_failure_handler
         return self.handler if call is None else call.handler

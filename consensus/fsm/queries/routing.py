@@ -20,9 +20,11 @@ from quorate.consensus.fsm.store.versions import (
     allowed_versions,
     handler_rollout,
     has_version,
+    pinned_version,
     runnable_keys,
     sample_keys,
     version_for,
+    versions_of,
 )
 from quorate.scheduling.model.declaration import Declaration, Signature, accepts_arguments, find_json_mismatch
 from quorate.scheduling.model.rollout import active_variants
@@ -107,6 +109,9 @@ class ArgumentRouter:
             return {peer: sessions[peer] for peer in route}
         if task.current_handler not in store.rollouts.records and task.id not in store.workflows.records:
             return sessions
+        if pinned := pinned_version(store, task):  # It is the same for all peers.
+            handler = task.current_handler
+            return {peer: session for peer, session in sessions.items() if pinned in versions_of(session.info, handler)}
         return {peer: session for peer, session in sessions.items() if has_version(store, session, task)}
 
     def runnable_keys(self, session: PeerSession, keys: SortedInts) -> Iterable[int]:

@@ -85,10 +85,13 @@ def _existing(store: Store, name: str) -> RolloutRecord:
 
 def assign_variants(store: Store, task: Task) -> None:
     """Record which handler version a starting attempt uses, and which rollouts give it their new variant."""
-    version = version_for(store, task, task.peer)
-    if task.runtime is not None and pinned_version(store, task):
-        task.runtime.version = version  # A workflow also keeps its feature flags, or its replay would diverge.
+    if task.runtime is not None and (pinned := pinned_version(store, task)):
+        task.runtime.version = pinned  # A workflow also keeps its feature flags, or its replay would diverge.
         return
+    if task.runtime is not None and not store.rollouts.records:
+        task.runtime.version, task.runtime.rollouts = "", ()
+        return
+    version = version_for(store, task, task.peer)
     names = [
         rollout.name
         for rollout in store.rollouts.records.values()

@@ -119,8 +119,9 @@ def current_age(store: Store) -> int:
 
 def find_floor(store: Store, age: int) -> RetentionFloor:
     """Return the floor at an age of the cluster from which the revoked downtime has been subtracted."""
-    ages = [max(age - retention_ms(store, pool), _kept_from(store, pool) - 1) for pool in (False, True)]
-    return RetentionFloor(ages[0], ages[1], store.history_index.floors)
+    history_age = max(age - store.bounds.history_ms, store.now.history_kept_from - 1)
+    failure_age = max(age - retention_ms(store, True), store.now.failures_kept_from - 1)
+    return RetentionFloor(history_age, failure_age, store.history_index.floors)
 
 
 def _kept_from(store: Store, is_failure: bool) -> int:
@@ -205,10 +206,12 @@ def _open_block(store: Store, footprint: Footprint, age: int) -> HistoryShare:
 
 def _add_usage(store: Store, share: HistoryShare, block: HistoryBlock, footprint: Footprint, change: int) -> None:
     """Change the sizes of a block, its share and its pool. This avoids `edit`, because every task needs it."""
-    size_bytes = max(change * footprint.size_bytes, -block.size_bytes)
-    tasks = max(change * footprint.tasks, -block.tasks)
-    block.named_records = max(0, block.named_records + change * footprint.named_records)
-    block.dropped_signals = max(0, block.dropped_signals + change * footprint.dropped_signals)
+    size_bytes, tasks = footprint.size_bytes, footprint.tasks
+    if change < 0:
+        size_bytes, tasks = -min(size_bytes, block.size_bytes), -min(tasks, block.tasks)
+    if footprint.named_records or footprint.dropped_signals:
+        block.named_records = max(0, block.named_records + change * footprint.named_records)
+        block.dropped_signals = max(0, block.dropped_signals + change * footprint.dropped_signals)
     pool = store.history_index.pool_of(share.is_failure)
     for usage in (block, share, pool):
         usage.size_bytes += size_bytes
