@@ -178,13 +178,14 @@ class Batch:
         self._running: dict[str, list[Submission]] = {}
         body = b"\n".join([submission.body for submission in sent]) + b"\n"
         request = build_submission(body, sent[0].namespace, self.wait_s, NDJSON)._replace(deadline=deadline)
+        response = await self.transport.send(request, is_streamed=self.wait_s > 0)
+        for submission in sent:  # This must precede the lines, because a rejection settles its task at once.
+            submission.is_in_doubt |= response.follows_unanswered
         if self.wait_s:
-            response = await self.transport.long_poll(request, self._on_lines)
+            await self.transport.read_lines(request, response, self._on_lines)
         else:
-            response = await self.transport.send(request)
             self._on_lines([line for line in response.body.split(b"\n") if line])
         for submission in sent:
-            submission.is_in_doubt |= response.follows_unanswered
             if submission.id:
                 submission.settle()
         for submission in self._unanswered.values():

@@ -163,16 +163,19 @@ class HttpTransport:
             if not (cursor := page.cursor):
                 return
 
-    async def long_poll(self, request: ClientRequest, on_lines: Callable[[list[bytes]], None]) -> ClientResponse:
-        """Pass the lines of a response to `on_lines` as they arrive.
+    async def long_poll(self, request: ClientRequest, on_lines: Callable[[list[bytes]], None]) -> None:
+        """Send a request and call `read_lines`. Raise a `QuorateError` if no peer starts a response."""
+        await self.read_lines(request, await self.send(request, is_streamed=True), on_lines)
 
-        Returns the response without its body when it ends, breaks off or times out. In the last two cases, the next
-        request goes to another peer.
+    async def read_lines(
+        self, request: ClientRequest, head: ClientResponse, on_lines: Callable[[list[bytes]], None]
+    ) -> None:
+        """Pass the lines of a streamed response to `on_lines` as they arrive.
 
-        Raises:
-            QuorateError: No peer started a response.
+        Returns when the response ends, breaks off or times out. In the last two cases, the next request goes to
+        another peer.
         """
-        head, rest = await self.send(request, is_streamed=True), b""
+        rest = b""
         limit_s = request.wait_s + (request.peer_timeout_s or PEER_TIMEOUT_S)
         with suppress(OSError):
             async with aclosing(self.read(request, head, limit_s)) as chunks:
@@ -182,7 +185,6 @@ class HttpTransport:
                         raise _oversized_error("response line", head.endpoint, MAX_LINE_BYTES)
                     if lines := [line for line in lines if line.strip()]:  # A blank line is a keepalive.
                         on_lines(lines)
-        return head
 
     async def read(
         self, request: ClientRequest, head: ClientResponse, limit_s: float = math.inf

@@ -275,3 +275,10 @@ def test_revocation_during_run_reports_the_accepted_task(cluster: FakeCluster, m
         client.run("builtin.sleep", seconds=1)
     (task,) = cluster.tasks
     assert f"task {task} was submitted" in str(raised.value)
+
+
+def test_denied_line_does_not_hide_an_unanswered_request(cluster: FakeCluster) -> None:
+    cluster.peers[0].script.append("drop-after")
+    cluster.line_script.extend(2 * [{"status": 403, "type": "urn:quorate:problem:forbidden", "detail": "no access"}])
+    with Client(cluster.endpoints[:1]) as client, pytest.raises(OutcomeUnknownError, match="no access"):
+        client.map("builtin.echo", [1])
