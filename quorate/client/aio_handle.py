@@ -3,7 +3,9 @@
 import asyncio
 import os
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
-from typing import Any, TypeVar, cast, overload
+from contextvars import Context, copy_context
+from functools import partial
+from typing import Any, Self, TypeVar, cast, overload
 
 from quorate.api.tasks import GET, TaskInfo
 from quorate.client.base import HandleBase
@@ -22,6 +24,29 @@ from quorate.scheduling.model.task import State
 
 R = TypeVar("R")
 T = TypeVar("T")
+
+
+class _InfoFuture(asyncio.Future[TaskInfo]):
+    """The future of a handle. The client keeps it alive while it has a callback, such as that of a waiting task."""
+
+    def __init__(self, core: ClientCore) -> None:
+        super().__init__()
+        self._futures = core.futures_with_callbacks
+        self._callback_count = 0
+        super().add_done_callback(self._futures.discard)
+
+    def add_done_callback(self, fn: Callable[[Self], object], /, *, context: Context | None = None) -> None:
+        super().add_done_callback(fn, context=context or copy_context())
+        self._callback_count += 1
+        if not self.done():
+            self._futures.add(self)
+
+    def remove_done_callback(self, fn: Callable[[Self], object], /) -> int:
+        removed = super().remove_done_callback(fn)
+        self._callback_count -= removed
+        if not self._callback_count:
+            self._futures.discard(self)
+        return removed
 
 
 class AsyncHandle(HandleBase[R]):
@@ -159,7 +184,7 @@ class AsyncHandle(HandleBase[R]):
 
     def _watch(self) -> None:
         task, ended = self.id, self._find_details(self._core)
-        self._future, self._pid = asyncio.get_running_loop().create_future(), os.getpid()
+        self._future, self._pid = _InfoFuture(self._core), os.getpid()
         if ended is None:
             self._core.watch(task, FutureListener(self._future, is_own=bool(self.key)))
         else:
@@ -195,16 +220,25 @@ async def as_completed(
     timeout = to_seconds(timeout)
     pending, deadline = await _start_waiting(handles, timeout)
     done: asyncio.Queue[AsyncHandle[R]] = asyncio.Queue(maxsize=len(pending) or 1)
-    for handle in pending:
-        handle.future().add_done_callback(lambda _, handle=handle: done.put_nowait(handle))  # type: ignore[misc]
-    for left in range(len(pending), 0, -1):
-        try:
-            async with asyncio.timeout_at(deadline):
-                handle = await done.get()
-        except TimeoutError:
-            raise TimeoutError(f"{left} of {len(pending)} tasks did not finish within {timeout} s") from None
-        handle.future().result()
-        yield handle
+
+    def on_done(handle: AsyncHandle[R], _future: object) -> None:
+        done.put_nowait(handle)
+
+    callbacks = [(handle.future(), partial(on_done, handle)) for handle in pending]
+    for future, callback in callbacks:
+        future.add_done_callback(callback)
+    try:
+        for left in range(len(pending), 0, -1):
+            try:
+                async with asyncio.timeout_at(deadline):
+                    handle = await done.get()
+            except TimeoutError:
+                raise TimeoutError(f"{left} of {len(pending)} tasks did not finish within {timeout} s") from None
+            handle.future().result()
+            yield handle
+    finally:
+        for future, callback in callbacks:  # A callback would keep the client polling.
+            future.remove_done_callback(callback)
 
 
 async def gather(handles: Iterable[AsyncHandle[R]], timeout: Duration | None = None) -> list[R]:  # noqa: ASYNC109

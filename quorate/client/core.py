@@ -94,7 +94,7 @@ class ClientCore:
         self.sender = Sender(self.transport)
         self.sessions = SessionPool(self.transport)
         self._direct_waits = 0
-        self.futures_with_callbacks: set[Future[TaskInfo]] = set()
+        self.futures_with_callbacks: set[AnyFuture] = set()
         """The unfinished futures that must complete even if the application keeps no reference to them."""
 
     def detect_fork(self) -> None:

@@ -15,6 +15,8 @@ import pytest
 import quorate
 import quorate.client.handle
 from quorate import NotFoundError, State, TaskCancelledError, TaskFailedError
+from quorate.client import aio_handle
+from quorate.client.aio import AsyncClient
 from quorate.client.sync import Client
 from tests.polling import eventually
 from tests.quorate.fake_cluster import FakeCluster
@@ -230,3 +232,32 @@ async def test_await_that_times_out_does_not_keep_the_future(client: Client) -> 
         async with asyncio.timeout(0.01):
             await handle
     assert not client._core.futures_with_callbacks
+
+
+async def test_async_callback_and_waiter_of_discarded_handles_run(cluster: FakeCluster) -> None:
+    ended: asyncio.Queue[str] = asyncio.Queue()
+
+    async def wait_for(handle: aio_handle.AsyncHandle[object]) -> None:
+        await handle.future()
+        ended.put_nowait("waiter")
+
+    async with AsyncClient(cluster.endpoints) as client:
+        first, second = [await client.submit("builtin.sleep", seconds=1) for _ in range(2)]
+        first.future().add_done_callback(lambda _: ended.put_nowait("callback"))
+        asyncio.create_task(wait_for(second))  # noqa: RUF006 - the test discards the task on purpose
+        await asyncio.sleep(0)
+        del first, second
+        gc.collect()
+        for task in cluster.tasks:
+            cluster.finish(task)
+        async with asyncio.timeout(30):
+            assert {await ended.get(), await ended.get()} == {"callback", "waiter"}
+        assert not client._core.futures_with_callbacks
+
+
+async def test_async_iteration_that_times_out_does_not_keep_the_futures(cluster: FakeCluster) -> None:
+    async with AsyncClient(cluster.endpoints) as client:
+        handle = await client.submit("builtin.sleep", seconds=1)
+        with pytest.raises(TimeoutError):
+            await anext(aio_handle.as_completed([handle], timeout=0.01))
+        assert not client._core.futures_with_callbacks
