@@ -36,7 +36,7 @@ class _InfoFuture(asyncio.Future[TaskInfo]):
         super().add_done_callback(self._futures.discard)
 
     def add_done_callback(self, fn: Callable[[Self], object], /, *, context: Context | None = None) -> None:
-        super().add_done_callback(fn, context=context or copy_context())
+        super().add_done_callback(fn, context=copy_context() if context is None else context)  # An empty one is false.
         self._callback_count += 1
         if not self.done():
             self._futures.add(self)
@@ -175,8 +175,13 @@ class AsyncHandle(HandleBase[R]):
                 await self._await_id()
                 if self._can_wait_directly(timeout):
                     self._info = await self._core.wait_directly(self.id, None, is_own=bool(self.key))
-                # The future is shared, so one caller's cancellation must not affect the others.
-                return self._info or await asyncio.shield(self.future())
+                if self._info:
+                    return self._info
+                # The future is shared, so one caller's cancellation must not affect the others. Newer versions of
+                # `shield` would leave a callback behind, which keeps the client polling.
+                if not (future := self.future()).done():
+                    await asyncio.wait([future])
+                return future.result()
         except TimeoutError:
             if not limit.expired():
                 raise

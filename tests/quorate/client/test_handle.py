@@ -1,6 +1,7 @@
 """Tests for waiting on task handles across threads, processes and peers."""
 
 import asyncio
+import contextvars
 import gc
 import json
 import os
@@ -15,6 +16,7 @@ import pytest
 import quorate
 import quorate.client.handle
 from quorate import NotFoundError, State, TaskCancelledError, TaskFailedError
+from quorate.api.tasks import TaskInfo
 from quorate.client import aio_handle
 from quorate.client.aio import AsyncClient
 from quorate.client.sync import Client
@@ -261,3 +263,30 @@ async def test_async_iteration_that_times_out_does_not_keep_the_futures(cluster:
         with pytest.raises(TimeoutError):
             await anext(aio_handle.as_completed([handle], timeout=0.01))
         assert not client._core.futures_with_callbacks
+
+
+async def test_task_that_awaits_the_future_keeps_its_context(cluster: FakeCluster) -> None:
+    variable = contextvars.ContextVar("variable", default="lost")
+
+    async def set_after_waiting(future: asyncio.Future[TaskInfo]) -> str:
+        await future
+        variable.set("kept")
+        await asyncio.sleep(0)
+        return variable.get()
+
+    async with AsyncClient(cluster.endpoints) as client:
+        handle = await client.submit("builtin.sleep", seconds=1)
+        waiter = asyncio.create_task(set_after_waiting(handle.future()), context=contextvars.Context())
+        await asyncio.sleep(0)
+        cluster.finish(handle.id)
+        assert await waiter == "kept"
+
+
+async def test_async_result_that_times_out_does_not_keep_the_future(cluster: FakeCluster) -> None:
+    async with AsyncClient(cluster.endpoints) as client:
+        handle = await client.submit("builtin.sleep", seconds=1)
+        future = handle.future()
+        with pytest.raises(TimeoutError):
+            await handle.result(timeout=0.01)
+        assert not client._core.futures_with_callbacks
+        assert not future.done()
