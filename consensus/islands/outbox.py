@@ -8,7 +8,7 @@ Invariants:
 - A task that ran during the network partition is not submitted to the cluster until its result has been uploaded.
 - This module delivers only to its own Raft group. The node delivers the entries for other shards.
 - An entry that may have reached its shard cannot be withdrawn. That is recorded on disk before the entry is sent.
-- If the cluster may have forgotten the keys of such an entry, its tasks are delivered as held tasks.
+- If the cluster may have forgotten the keys of such an entry, its tasks are held, unless they have a unique key.
 - A corrupt entry and its large values are retained until an operator deletes the entry.
 - A full outbox rejects submissions. Entry numbers are never reused.
 """
@@ -33,7 +33,7 @@ from quorate.consensus.storage.files import decode_checked, encode_checked, read
 from quorate.conversion.blobs import BlobId, find_blobs
 from quorate.scheduling.model.hlc import to_datetime
 from quorate.scheduling.model.hooks import OutboxDelivery
-from quorate.scheduling.model.task import IN_DOUBT, NewTask, TaskId
+from quorate.scheduling.model.task import IN_DOUBT, NewTask, TaskId, unique_key_of
 from quorate.scheduling.model.types import MAX_MS
 
 PREFIX = "outbox-"
@@ -451,7 +451,12 @@ def with_delivery_key(task: NewTask) -> NewTask:
 
 
 def hold_in_doubt(task: NewTask) -> NewTask:
-    """Return a task that waits for an operator. Its digest is unchanged, so a retained key still finds the original."""
+    """Return a task that waits for an operator. Its digest is unchanged, so a retained key still finds the original.
+
+    A task with a unique key is not held, because it would absorb or block all later submissions with that key.
+    """
+    if unique_key_of(task) is not None:
+        return task
     return msgspec.structs.replace(task, held=True, labels={**(task.labels or {}), IN_DOUBT: "outbox"})
 
 

@@ -2,12 +2,12 @@
 
 import pytest
 
-from quorate.consensus.islands.outbox import OutboxEntry
+from quorate.consensus.islands.outbox import Outbox, OutboxEntry
 from quorate.consensus.protocol.commands import Cancel, Done, MakeReady, Refused, SetNamespace
 from quorate.consensus.protocol.commands.cluster import Limits
 from quorate.consensus.replica.settings import PeerSettings
 from quorate.netsim.world.world import World
-from quorate.scheduling.model.task import NewTask, State
+from quorate.scheduling.model.task import NewTask, State, TaskOptions
 from tests.netsim.cluster import ReplyRecorder, cluster, leader_id, others, running, start_peers, submit, wait_for_reply
 
 
@@ -173,6 +173,15 @@ def test_entry_that_may_have_been_delivered_cannot_be_withdrawn() -> None:
     world.network.unstall(leader, site)
     assert wait_until_drained(world, site)
     assert not running(world, site).outbox.delete(sent.number)
+
+
+def test_entry_in_doubt_does_not_stop_later_tasks_with_its_unique_key(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Outbox, "may_be_forgotten", lambda *_: True)
+    world = cluster()
+    site = others(world, leader_id(world))[0]
+    replies = [accept(world, site, options=TaskOptions(unique_key="refresh")) for _ in range(2)]
+    assert wait_until_drained(world, site)
+    assert all(succeeds(world, site, reply) for reply in replies)
 
 
 @pytest.mark.parametrize("restarts", [False, True])
