@@ -124,10 +124,6 @@ def find_floor(store: Store, age: int) -> RetentionFloor:
     return RetentionFloor(history_age, failure_age, store.history_index.floors)
 
 
-def _kept_from(store: Store, is_failure: bool) -> int:
-    return store.now.failures_kept_from if is_failure else store.now.history_kept_from
-
-
 def record_floor(store: Store) -> None:
     """Make the expiry of rows final before the limits change, because some peers may have deleted them already."""
     clocks = store.now.adjustments
@@ -137,7 +133,7 @@ def record_floor(store: Store) -> None:
 
 def deletion_time(store: Store, ended_age: int, is_failure: bool) -> int:
     """Return the cluster monotonic time from which no clock correction can bring an expired row back."""
-    if ended_age < _kept_from(store, is_failure):
+    if ended_age < (store.now.failures_kept_from if is_failure else store.now.history_kept_from):
         return 0
     clocks = store.now.adjustments
     offset_ms = clocks.revoked_ms + clocks.unconfirmed_ms - clocks.downtime_ms
