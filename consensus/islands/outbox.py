@@ -310,6 +310,11 @@ class Outbox:
         self.maybe_delivered.setdefault(number, self._replica.now())
         self.record_sending(number)
 
+    def measure_wait_ms(self, entry: OutboxEntry) -> int:
+        """Return for how long an entry has waited. The result is positive, which marks a task from an outbox."""
+        accepted_at = self._estimate_accepted_at(entry) if entry.remote else self._waiting[entry.number]
+        return max(1, min(MAX_MS, round((self._replica.now() - accepted_at) * 1000)))
+
     def may_be_forgotten(self, number: int) -> bool:
         """Return whether an entry may have been delivered so long ago that its idempotency keys have expired."""
         doubt_s = self._replica.now() - self.maybe_delivered.get(number, inf)
@@ -339,8 +344,8 @@ class Outbox:
             else:
                 self.settle(entry, outcome)
 
-        waited_ms = min(MAX_MS, round((now - self._waiting[number]) * 1000))
-        tasks = tuple([msgspec.structs.replace(task, waited_ms=max(1, waited_ms)) for task in entry.tasks])
+        waited_ms = self.measure_wait_ms(entry)
+        tasks = tuple([msgspec.structs.replace(task, waited_ms=waited_ms) for task in entry.tasks])
         if self.may_be_forgotten(number):
             tasks = tuple(map(hold_in_doubt, tasks))
         self.record_sending(

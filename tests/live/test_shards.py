@@ -304,6 +304,24 @@ def test_other_shard_holds_an_outbox_entry_that_it_may_have_forgotten(two: Shard
     assert "may have run and forgotten it" in two.send("a", "GET", f"/v1/tasks/{task}/why").text
 
 
+def test_time_in_the_outbox_counts_towards_the_expiry_in_another_shard(two: ShardedCluster) -> None:
+    two.start("a")
+    two.start_patched(
+        "b",
+        "from quorate.consensus.islands.outbox import Outbox; "
+        "Outbox._estimate_accepted_at = lambda outbox, _: outbox._replica.now() - 7200",
+    )
+    two.wait_until_ready()
+    two.kill("a")
+    eventually(lambda: two.send("b", "GET", "/v1/kv/k").status_code == 503, 30.0, "b notices the outage")
+    requests = [echo("default") | {"expires": hours * 3600} for hours in (1, 3)]
+    late, timely = [two.send("b", "POST", "/v1/tasks?accept=local", each).json()["ids"][0] for each in requests]
+    two.start("a")
+    eventually(lambda: two.send("b", "GET", "/v1/outbox").json()["waiting"] == 0, 30.0, "the outbox is empty")
+    eventually(lambda: two.task("a", timely)["state"] == "succeeded", 30.0, "the timely task has run")
+    assert two.task("a", late).items() >= {"state": "cancelled", "reason": "expired"}.items()
+
+
 def test_stopping_peer_reports_the_forwarded_part_of_a_wait(two: ShardedCluster) -> None:
     two.start()
     two.wait_until_ready()

@@ -34,6 +34,8 @@ from quorate.scheduling.model.task import TaskId
 
 SEED_HEADER: Final = "Quorate-Outbox-Seed"
 """The value from which the recipient derives the task IDs. Only a peer may send it."""
+WAITED_HEADER: Final = "Quorate-Outbox-Waited"
+"""The value for `NewTask.waited_ms`. It is ignored without `SEED_HEADER`."""
 IN_DOUBT_HEADER: Final = "Quorate-Outbox-In-Doubt"
 """Asks the recipient to hold the tasks that it creates. It is ignored without `SEED_HEADER`."""
 TIMEOUT_S: Final = 4.0
@@ -115,6 +117,7 @@ class OutboxDelivery:
         assert submission is not None
         credentials = self.client.assert_principal(entry.principal)
         headers = {**credentials, "Content-Type": JSON, SEED_HEADER: submission.seed, LINKS_HEADER: "link"}
+        headers[WAITED_HEADER] = str(self.peer.outbox.measure_wait_ms(entry))
         if self.peer.outbox.may_be_forgotten(entry.number):
             headers[IN_DOUBT_HEADER] = "true"
         optional = {"Idempotency-Key": _quote(submission.key), "traceparent": entry.tasks[0].trace}

@@ -4,6 +4,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
+import msgspec
 from aiohttp import web
 from msgspec.structs import replace
 
@@ -19,7 +20,7 @@ from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
-from quorate.node.http.shards.outbox import IN_DOUBT_HEADER, SEED_HEADER, derive_ids
+from quorate.node.http.shards.outbox import IN_DOUBT_HEADER, SEED_HEADER, WAITED_HEADER, derive_ids
 from quorate.node.http.tasks import outbox
 from quorate.node.http.tasks.blobs import fetch_result, stream_task
 from quorate.node.http.tasks.large_values import admit_task_blobs, read_large_body
@@ -27,6 +28,7 @@ from quorate.node.http.tasks.ndjson import post_stream
 from quorate.node.http.tasks.signal_admission import admit_start_signals
 from quorate.node.http.tasks.validation import check_handlers, refresh_configs, require_valid_tasks
 from quorate.scheduling.model.task import NewTask, State, Task, TaskId
+from quorate.scheduling.model.types import Ms
 from quorate.scheduling.model.ulid import is_task_id
 
 YIELD_EVERY: Final = 200
@@ -198,7 +200,12 @@ async def _build_tasks(
     if not (request.is_from_peer and is_task_id(seed)):
         raise invalid_field(SEED_HEADER, "this header is reserved for the peers of the cluster; remove it")
     new_id = derive_ids(TaskId(seed), service.shards.tag)  # The tasks get the IDs that their outbox has reported.
-    tasks = [with_delivery_key(task) for task in await submission.build(requests, new_id)]
+    try:
+        waited_ms = msgspec.json.decode(request.headers.get(WAITED_HEADER, "0"), type=Ms)
+    except msgspec.DecodeError:
+        raise invalid_field(WAITED_HEADER, "expected a number of milliseconds") from None
+    built = await submission.build(requests, new_id)
+    tasks = [with_delivery_key(replace(task, waited_ms=waited_ms)) for task in built]
     return list(map(hold_in_doubt, tasks)) if IN_DOUBT_HEADER in request.headers else tasks
 
 
