@@ -173,11 +173,11 @@ class RetentionKept(LedgerChecker):
 
     def _check_reruns(self, peer: Peer, original: Task) -> None:
         run = find_latest_run(peer.replica, original)
-        ended = None if run.id == original.id else self._ended.get(run.id)
-        if ended is not None and original.ended_age < ended.age:
+        # The age of a log entry would not be comparable, because it includes the downtime that was revoked.
+        if run.state in TERMINAL_STATES and original.ended_age < run.ended_age:
             raise self.violation(
                 f"peer {peer.id} counts the retention of workflow {original.id} and its idempotency key from "
-                f"{ended.age - original.ended_age} ms before the end of its rerun {run.id}"
+                f"{run.ended_age - original.ended_age} ms before that of its rerun {run.id}"
             )
 
     def _check_children(self, peer: Peer, workflow: Task) -> None:
