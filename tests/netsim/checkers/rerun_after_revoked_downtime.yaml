@@ -1,0 +1,171 @@
+# A rerun ends after a jump of the wall clock has revoked some downtime.
+name: all-faults 665
+seed: 665
+seconds: 4.725
+conditions: {peers: 4, step_delay_s: 0.00352, snapshot_entries: 338, keep_entries: 61, segment_bytes: 49865, workflows: true, large_share: 0.2}
+faults:
+  - {at: 1.9493, do: disk_error, on: [d], for_s: 1.763}
+  - {at: 1.9843, do: kill_at, on: [a], for_s: 2.208, amount: disk.write}
+  - {at: 2.3352, do: disk_hang, on: [c], for_s: 1.467, amount: history}
+  - {at: 2.7224, do: clock_jump, on: [d], for_s: 1.827, amount: -1793.0}
+  - {at: 2.9611, do: power, on: [leader], for_s: 0.944}
+  - {at: 3.388, do: partial, on: [c], to: [a], for_s: 1.885}
+  - {at: 3.9551, do: clock_jump, on: [a], for_s: 4.072, amount: -3167.7}
+  - {at: 3.9987, do: power_at, on: [b], for_s: 1.97, amount: backfill.request}
+  - {at: 4.456, do: power_at, on: [b], for_s: 1.96, amount: compaction.trim}
+operations:
+  - {at: 0.2081, do: submit, via: c, key: k1, flow: {type: task, run_s: 0.1801, priority: 10}}
+  - {at: 0.2081, do: submit, via: b, key: k1, flow: {type: task, run_s: 0.1801, priority: 10}}
+  - {at: 0.2128, do: cancel, via: c, key: k1}
+  - {at: 0.2131, do: submit, via: c, key: k2, flow: {type: task, run_s: 0.0507, namespace: tenant-2}}
+  - {at: 0.2178, do: get, via: a, key: k2}
+  - {at: 0.2765, do: cancel, via: b, key: k2}
+  - {at: 0.2836, do: submit, via: b, key: k3, flow: {type: task, run_s: 0.0552, needs_success: true, namespace: tenant-3}}
+  - {at: 0.2912, do: submit, via: d, key: k4, flow: {type: task, run_s: 0.1227}}
+  - {at: 0.2957, do: read, via: a}
+  - {at: 0.3354, do: get, via: c, key: k4}
+  - {at: 0.4007, do: submit, via: d, key: k5, flow: {type: task, run_s: 0.0711, needs_success: true, namespace: tenant-1}}
+  - {at: 0.4379, do: cancel, via: b, key: k4}
+  - {at: 0.4726, do: submit, via: d, key: k6, flow: {type: task, run_s: 0.1712}}
+  - {at: 0.5188, do: get, via: d, key: k4}
+  - {at: 0.5777, do: get, via: c, key: k5}
+  - {at: 0.6256, do: submit, via: c, key: k7, flow: {type: task, run_s: 0.0651, namespace: tenant-1, priority: 20}}
+  - {at: 0.6344, do: submit, via: d, key: k8, flow: {type: task, run_s: 0.077, needs_success: true, namespace: tenant-1}}
+  - {at: 0.6524, do: cancel, via: c, key: k4}
+  - {at: 0.72, do: submit, via: d, key: k9, flow: {type: task, run_s: 0.1191, namespace: tenant-3, priority: 10}}
+  - {at: 0.7341, do: submit, via: c, key: k10, flow: {type: task, run_s: 0.135, needs_success: true, namespace: tenant-1, priority: 20}}
+  - {at: 0.7452, do: list, via: b}
+  - {at: 0.7501, do: read, via: b}
+  - {at: 0.7806, do: read, via: a}
+  - {at: 0.7822, do: cancel, via: c, key: k4}
+  - {at: 0.8116, do: read, via: b}
+  - {at: 0.8666, do: read, via: c}
+  - {at: 0.9052, do: submit, via: b, key: k11, flow: {type: task, run_s: 0.0689, needs_success: true, priority: 10}}
+  - {at: 0.9479, do: submit, via: a, key: k12, flow: {type: task, run_s: 0.0387, namespace: tenant-1}}
+  - {at: 0.9986, do: cancel, via: c, key: k2}
+  - {at: 1.0214, do: list, via: c}
+  - {at: 1.0243, do: submit, via: d, key: k13, flow: {type: task, run_s: 0.018, namespace: tenant-3}}
+  - {at: 1.0443, do: list, via: a}
+  - {at: 1.091, do: submit, via: c, key: k14, flow: {type: task, run_s: 0.0695, namespace: tenant-3, priority: 20}}
+  - {at: 1.1601, do: submit, via: d, key: k15, flow: {type: task, run_s: 0.0255, failures: 1, needs_success: true, namespace: tenant-1, priority: 10}}
+  - {at: 1.206, do: submit, via: b, key: k16, flow: {type: parallel, parts: [{type: sequence, parts: [{type: parallel, parts: [{type: task, run_s: 0.0444, namespace: tenant-3, priority: 10}]}]}, {type: sequence, parts: [{type: parallel, parts: [{type: task, run_s: 0.0461, failures: 2, needs_success: true, namespace: tenant-3}, {type: task, run_s: 0.1474, namespace: tenant-3, priority: 20}]}, {type: task, run_s: 0.122, namespace: tenant-3, priority: 10}, {type: parallel, parts: [{type: task, run_s: 0.1915, namespace: tenant-3, priority: 20}, {type: task, run_s: 0.1551, namespace: tenant-3, priority: 20}]}]}]}}
+  - {at: 1.2065, do: get, via: c, key: k5}
+  - {at: 1.2729, do: submit, via: d, key: k17, flow: {type: sequence, parts: [{type: parallel, parts: [{type: parallel, parts: [{type: task, run_s: 0.143, namespace: tenant-2, priority: 20}]}]}, {type: task, run_s: 0.1322, needs_success: true, namespace: tenant-2}, {type: task, run_s: 0.1876, namespace: tenant-2, priority: 20}]}}
+  - {at: 1.2953, do: get, via: b, key: k17}
+  - {at: 1.3475, do: submit, via: b, key: k18, flow: {type: task, run_s: 0.1787, failures: 5, namespace: tenant-3, priority: 20}}
+  - {at: 1.3973, do: read, via: a}
+  - {at: 1.4405, do: submit, via: d, key: k19, flow: {type: task, run_s: 0.0496, namespace: tenant-1, priority: 10}}
+  - {at: 1.4831, do: submit, via: b, key: k20, flow: {type: task, run_s: 0.0514, failures: 5, needs_success: true, namespace: tenant-1, priority: 20}}
+  - {at: 1.5071, do: read, via: d}
+  - {at: 1.5401, do: submit, via: a, key: k21, flow: {type: task, run_s: 0.0138, needs_success: true, namespace: tenant-3, priority: 20}}
+  - {at: 1.5666, do: submit, via: c, key: k22, flow: {type: task, run_s: 0.1988, namespace: tenant-2}}
+  - {at: 1.5796, do: get, via: c, key: k21}
+  - {at: 1.6324, do: get, via: a, key: k3}
+  - {at: 1.6675, do: get, via: d, key: k21}
+  - {at: 1.6919, do: submit, via: b, key: k23, flow: {type: sequence, parts: [{type: task, run_s: 0.085, needs_success: true, namespace: tenant-1, priority: 20}, {type: task, run_s: 0.131, failures: 1, namespace: tenant-1, priority: 20}, {type: task, run_s: 0.1569, namespace: tenant-1, priority: 10}]}}
+  - {at: 1.7438, do: read, via: d}
+  - {at: 1.8001, do: get, via: d, key: k11}
+  - {at: 1.8104, do: read, via: c}
+  - {at: 1.8391, do: get, via: c, key: k3}
+  - {at: 1.8559, do: submit, via: c, key: k24, flow: {type: task, run_s: 0.1517, namespace: tenant-1, priority: 20}}
+  - {at: 1.925, do: get, via: d, key: k7}
+  - {at: 1.9599, do: submit, via: b, key: k25, flow: {type: task, run_s: 0.1195, namespace: tenant-2, priority: 10}}
+  - {at: 1.966, do: read, via: c}
+  - {at: 1.9808, do: submit, via: a, key: k26, flow: {type: task, run_s: 0.1541, namespace: tenant-3}}
+  - {at: 1.9835, do: read, via: b}
+  - {at: 2.0362, do: get, via: d, key: k16}
+  - {at: 2.0767, do: read, via: d}
+  - {at: 2.078, do: read, via: c}
+  - {at: 2.0897, do: submit, via: b, key: k27, flow: {type: task, run_s: 0.0064, needs_success: true, namespace: tenant-3, priority: 20}}
+  - {at: 2.1475, do: get, via: d, key: k24}
+  - {at: 2.1499, do: read, via: c}
+  - {at: 2.1834, do: submit, via: b, key: k28, flow: {type: task, run_s: 0.1742, namespace: tenant-3, priority: 10}}
+  - {at: 2.223, do: submit, via: c, key: k29, flow: {type: task, run_s: 0.1134, failures: 4, namespace: tenant-3, priority: 10}}
+  - {at: 2.223, do: submit, via: b, key: k29, flow: {type: task, run_s: 0.1134, failures: 4, namespace: tenant-3, priority: 10}}
+  - {at: 2.2423, do: submit, via: c, key: k30, flow: {type: task, run_s: 0.1209, needs_success: true, namespace: tenant-2}}
+  - {at: 2.2423, do: submit, via: a, key: k30, flow: {type: task, run_s: 0.1209, needs_success: true, namespace: tenant-2}}
+  - {at: 2.285, do: read, via: b}
+  - {at: 2.2892, do: get, via: d, key: k4}
+  - {at: 2.3511, do: submit, via: c, key: k31, flow: {type: task, run_s: 0.1189, needs_success: true, namespace: tenant-2, priority: 10}}
+  - {at: 2.3938, do: read, via: a}
+  - {at: 2.408, do: read, via: d}
+  - {at: 2.4838, do: submit, via: c, key: k32, flow: {type: task, run_s: 0.07, namespace: tenant-3, priority: 10}}
+  - {at: 2.5493, do: get, via: c, key: k30}
+  - {at: 2.6159, do: read, via: a}
+  - {at: 2.6815, do: submit, via: d, key: k33, flow: {type: parallel, parts: [{type: task, run_s: 0.036, namespace: tenant-1, priority: 20}]}}
+  - {at: 2.7264, do: submit, via: a, key: k34, flow: {type: sequence, parts: [{type: sequence, parts: [{type: sequence, parts: [{type: task, run_s: 0.1361, failures: 4, namespace: tenant-1}, {type: task, run_s: 0.0507, namespace: tenant-1}]}, {type: task, run_s: 0.0175, failures: 3, namespace: tenant-1}, {type: sequence, parts: [{type: task, run_s: 0.0869, namespace: tenant-1, priority: 10}, {type: task, run_s: 0.181, failures: 2, namespace: tenant-1}, {type: task, run_s: 0.1837, namespace: tenant-1}]}]}]}}
+  - {at: 2.7343, do: get, via: d, key: k14}
+  - {at: 2.7948, do: get, via: d, key: k28}
+  - {at: 2.8707, do: get, via: d, key: k23}
+  - {at: 2.8991, do: list, via: d}
+  - {at: 2.9488, do: submit, via: a, key: k35, flow: {type: task, run_s: 0.0442, failures: 1, namespace: tenant-3, priority: 20}}
+  - {at: 2.9727, do: submit, via: b, key: k36, flow: {type: sequence, parts: [{type: task, run_s: 0.0087, failures: 3, namespace: tenant-3, priority: 10}]}}
+  - {at: 2.9856, do: submit, via: d, key: k37, flow: {type: task, run_s: 0.1306, needs_success: true, namespace: tenant-3}}
+  - {at: 2.9856, do: submit, via: b, key: k37, flow: {type: task, run_s: 0.1306, needs_success: true, namespace: tenant-3}}
+  - {at: 2.9965, do: submit, via: a, key: k38, flow: {type: sequence, parts: [{type: task, run_s: 0.1507, failures: 4, needs_success: true, priority: 20}, {type: task, run_s: 0.0872}]}}
+  - {at: 3.0279, do: get, via: b, key: k15}
+  - {at: 3.0447, do: get, via: a, key: k25}
+  - {at: 3.0957, do: submit, via: a, key: k39, flow: {type: sequence, parts: [{type: task, run_s: 0.1855, priority: 10}, {type: task, run_s: 0.0026, needs_success: true, priority: 10}]}}
+  - {at: 3.1145, do: submit, via: d, key: k40, flow: {type: task, run_s: 0.0118, failures: 1, needs_success: true, priority: 10}}
+  - {at: 3.1548, do: cancel, via: b, key: k13}
+  - {at: 3.1727, do: read, via: d}
+  - {at: 3.1925, do: get, via: a, key: k15}
+  - {at: 3.2545, do: submit, via: a, key: k41, flow: {type: parallel, parts: [{type: task, run_s: 0.0208}, {type: sequence, parts: [{type: task, run_s: 0.184, priority: 10}, {type: task, run_s: 0.1777, needs_success: true, priority: 20}, {type: task, run_s: 0.0874, needs_success: true}]}]}}
+  - {at: 3.263, do: read, via: b}
+  - {at: 3.288, do: get, via: b, key: k13}
+  - {at: 3.3142, do: submit, via: a, key: k42, flow: {type: task, run_s: 0.191, namespace: tenant-1, priority: 20}}
+  - {at: 3.3551, do: read, via: c}
+  - {at: 3.3578, do: submit, via: a, key: k43, flow: {type: task, run_s: 0.0582, priority: 10}}
+  - {at: 3.423, do: cancel, via: a, key: k43}
+  - {at: 3.4748, do: submit, via: d, key: k44, flow: {type: task, run_s: 0.0114, namespace: tenant-3, priority: 10}}
+  - {at: 3.4824, do: submit, via: b, key: k45, flow: {type: task, run_s: 0.1682, priority: 20}}
+  - {at: 3.5095, do: submit, via: c, key: k46, flow: {type: parallel, parts: [{type: task, run_s: 0.1961, needs_success: true, namespace: tenant-2, priority: 10}, {type: task, run_s: 0.0596, needs_success: true, namespace: tenant-2}, {type: task, run_s: 0.0867, namespace: tenant-2}]}}
+  - {at: 3.5557, do: submit, via: b, key: k47, flow: {type: task, run_s: 0.1492, failures: 5}}
+  - {at: 3.5709, do: submit, via: c, key: k48, flow: {type: parallel, parts: [{type: task, run_s: 0.18, failures: 5, needs_success: true, namespace: tenant-2, priority: 20}, {type: task, run_s: 0.0577, needs_success: true, namespace: tenant-2, priority: 20}]}}
+  - {at: 3.592, do: submit, via: d, key: k49, flow: {type: task, run_s: 0.1262, needs_success: true, priority: 20}}
+  - {at: 3.6246, do: get, via: a, key: k48}
+  - {at: 3.6364, do: submit, via: d, key: k50, flow: {type: task, run_s: 0.1631, namespace: tenant-3, priority: 20}}
+  - {at: 3.6593, do: submit, via: b, key: k51, flow: {type: task, run_s: 0.0589, namespace: tenant-3, priority: 10}}
+  - {at: 3.6593, do: submit, via: a, key: k51, flow: {type: task, run_s: 0.0589, namespace: tenant-3, priority: 10}}
+  - {at: 3.6958, do: submit, via: a, key: k52, flow: {type: task, run_s: 0.0638, failures: 1, namespace: tenant-2}}
+  - {at: 3.7603, do: cancel, via: b, key: k34}
+  - {at: 3.7935, do: submit, via: a, key: k53, flow: {type: task, run_s: 0.084, namespace: tenant-3, priority: 10}}
+  - {at: 3.7935, do: submit, via: b, key: k53, flow: {type: task, run_s: 0.084, namespace: tenant-3, priority: 10}}
+  - {at: 3.8622, do: read, via: b}
+  - {at: 3.9037, do: submit, via: a, key: k54, flow: {type: task, run_s: 0.0185, failures: 1, namespace: tenant-1, priority: 20}}
+  - {at: 3.978, do: get, via: d, key: k48}
+  - {at: 3.9899, do: read, via: a}
+  - {at: 4.0132, do: submit, via: a, key: k55, flow: {type: task, run_s: 0.1271, needs_success: true}}
+  - {at: 4.0767, do: read, via: b}
+  - {at: 4.1379, do: submit, via: b, key: k56, flow: {type: parallel, parts: [{type: parallel, parts: [{type: sequence, parts: [{type: task, run_s: 0.0812}, {type: task, run_s: 0.015, needs_success: true, priority: 20}]}]}]}}
+  - {at: 4.1841, do: list, via: d}
+  - {at: 4.2414, do: get, via: d, key: k37}
+  - {at: 4.2621, do: submit, via: b, key: k57, flow: {type: sequence, parts: [{type: task, run_s: 0.026, needs_success: true, priority: 20}, {type: task, run_s: 0.0718, priority: 10}, {type: task, run_s: 0.0393, priority: 20}]}}
+  - {at: 4.3057, do: read, via: c}
+  - {at: 4.3126, do: submit, via: c, key: k58, flow: {type: task, run_s: 0.1712, failures: 1, namespace: tenant-1, priority: 10}}
+  - {at: 4.3132, do: submit, via: b, key: k59, flow: {type: task, run_s: 0.1679}}
+  - {at: 4.3135, do: read, via: b}
+  - {at: 4.3537, do: get, via: a, key: k46}
+  - {at: 4.4134, do: submit, via: a, key: k60, flow: {type: task, run_s: 0.1648, namespace: tenant-3, priority: 20}}
+  - {at: 4.4188, do: submit, via: a, key: k61, flow: {type: task, run_s: 0.1882, namespace: tenant-3, priority: 20}}
+  - {at: 4.432, do: submit, via: b, key: k62, flow: {type: task, run_s: 0.1237, namespace: tenant-2, priority: 10}}
+  - {at: 4.432, do: submit, via: d, key: k62, flow: {type: task, run_s: 0.1237, namespace: tenant-2, priority: 10}}
+  - {at: 4.4678, do: get, via: a, key: k34}
+  - {at: 4.5204, do: get, via: c, key: k48}
+  - {at: 4.5282, do: submit, via: d, key: k63, flow: {type: sequence, parts: [{type: task, run_s: 0.0918, failures: 1, needs_success: true, namespace: tenant-2, priority: 10}, {type: task, run_s: 0.0581, needs_success: true, namespace: tenant-2, priority: 20}, {type: task, run_s: 0.1516, needs_success: true, namespace: tenant-2}]}}
+  - {at: 4.5388, do: read, via: a}
+  - {at: 4.5917, do: read, via: c}
+  - {at: 4.6188, do: cancel, via: a, key: k57}
+  - {at: 4.628, do: read, via: d}
+  - {at: 4.664, do: cancel, via: b, key: k57}
+  - {at: 4.6996, do: read, via: b}
+  - {at: 4.7247, do: submit, via: b, key: k64, flow: {type: task, run_s: 0.1411, namespace: tenant-3, priority: 20}}
+  - {at: 1.6445, do: run_workflow, via: c, key: workflow0, params: {type: workflow, actions: [restart, child, signal, child], run_s: 0.121, signals: 3, stop: deadline, stop_s: 2.494, change_s: 0.0}}
+  - {at: 2.7468, do: run_workflow, via: b, key: workflow1, params: {type: workflow, actions: [send, signal, sleep, race, fail], is_async: true, run_s: 0.054, signals: 3, stop: retry, stop_s: 0.539, change_s: 0.241}}
+  - {at: 2.755, do: run_workflow, via: d, key: workflow2, params: {type: workflow, actions: [signal, race, child], is_async: true, is_saga: true, run_s: 0.252, signals: 4, stop_s: 0.594, change_s: 0.0, repeats_keys: true}}
+  - {at: 4.4736, do: run_workflow, via: d, key: workflow3, params: {type: workflow, actions: [send, sleep, sleep, step, fail], is_async: true, is_saga: true, run_s: 0.102, stop: rerun, stop_s: 1.441, change_s: 0.0}}
+  - {at: 2.1641, do: subscribe, via: d}
+  - {at: 1.2601, do: wait, via: d, key: k15}
+  - {at: 2.5925, do: wait, via: b, key: k23}
+  - {at: 3.5517, do: wait, via: b, key: k45}
+  - {at: 4.098, do: wait, via: d, key: k47}
