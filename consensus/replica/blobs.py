@@ -182,10 +182,20 @@ class BlobStore:
                 if not isinstance(added, Done):
                     self._answer(request, added if isinstance(added, Refused) else _TIMED_OUT)
 
-            request = self._wait(blobs, lambda blob: bool(outcomes) and self._is_durable(blob), deadline, reply)
+            def is_settled(blob: BlobId) -> bool:
+                was_deleted = blob in self.local and blob not in self._replica.machine.blobs.records
+                return bool(outcomes) and (was_deleted or self._is_durable(blob))
+
+            request = self._wait(blobs, is_settled, deadline, on_settled)
             if new and request in self._requests:
                 command = AddBlobs(self._me, self._raft.disk_id, tuple(new), dict(self._raft.config.voters))
                 self._propose(command, new, on_added)
+
+        def on_settled(outcome: Outcome, index: int) -> None:
+            if isinstance(outcome, Done) and not all(map(self._is_durable, blobs)):
+                self.store(blobs, deadline, reply)  # The registry deleted an unused blob while it was being copied.
+            else:
+                reply(outcome, index)
 
         def is_known(blob: BlobId) -> bool:
             return blob in self.local or blob in self._replica.machine.blobs.records

@@ -1,6 +1,7 @@
 """Regression tests for bugs that the simulator found."""
 
 from collections.abc import Mapping
+from pathlib import Path
 from types import SimpleNamespace
 from typing import cast
 
@@ -402,4 +403,9 @@ def test_peers_of_an_island_that_has_just_split_are_not_checked_as_one_island() 
           - {at: 13.0, do: submit_outbox, via: b, key: twin}
         """
     )
+    assert play(scenario).violation is None
+
+
+def test_blob_that_is_deleted_while_it_is_being_copied_is_registered_again() -> None:
+    scenario = parse_scenario(Path(__file__).with_name("blob_deleted_while_copied.yaml").read_text())
     assert play(scenario).violation is None

@@ -1,0 +1,86 @@
+# The registry deletes an unused blob while a peer still waits for its copies.
+name: wiped 682
+seed: 683
+seconds: 5.67
+conditions: {step_delay_s: 0.00286, snapshot_entries: 71, keep_entries: 37, segment_bytes: 33426, large_share: 0.4}
+faults:
+  - {at: 3.3166, do: wipe, on: [leader], for_s: 0.3}
+  - {at: 4.6252, do: wipe, on: [leader], for_s: 0.019}
+operations:
+  - {at: 3.5127, do: submit, via: b, key: k40, flow: {type: task, run_s: 0.0348, priority: 20}}
+  - {at: 3.5449, do: submit, via: c, key: k41, flow: {type: task, run_s: 0.0938, needs_success: true, namespace: tenant-2}}
+  - {at: 3.5846, do: submit, via: b, key: k42, flow: {type: parallel, parts: [{type: task, run_s: 0.0221, priority: 20}]}}
+  - {at: 3.5865, do: get, via: c, key: k36}
+  - {at: 3.6123, do: submit, via: a, key: k43, flow: {type: task, run_s: 0.0015, failures: 1, namespace: tenant-3, priority: 10}}
+  - {at: 3.6645, do: read, via: b}
+  - {at: 3.7286, do: submit, via: c, key: k44, flow: {type: task, run_s: 0.084, needs_success: true}}
+  - {at: 3.7364, do: submit, via: b, key: k45, flow: {type: task, run_s: 0.1497, needs_success: true, priority: 10}}
+  - {at: 3.737, do: submit, via: c, key: k46, flow: {type: task, run_s: 0.1652, needs_success: true, namespace: tenant-1, priority: 10}}
+  - {at: 3.7948, do: submit, via: c, key: k47, flow: {type: task, run_s: 0.0164, namespace: tenant-1, priority: 10}}
+  - {at: 3.8518, do: read, via: b}
+  - {at: 3.9296, do: get, via: c, key: k18}
+  - {at: 3.9696, do: submit, via: b, key: k48, flow: {type: task, run_s: 0.0524, namespace: tenant-2, priority: 10}}
+  - {at: 3.998, do: list, via: c}
+  - {at: 3.9983, do: get, via: b, key: k21}
+  - {at: 4.0612, do: submit, via: b, key: k49, flow: {type: sequence, parts: [{type: parallel, parts: [{type: parallel, parts: [{type: task, run_s: 0.1153, needs_success: true, namespace: tenant-2, priority: 20}, {type: task, run_s: 0.1646, needs_success: true, namespace: tenant-2, priority: 20}, {type: task, run_s: 0.0949, namespace: tenant-2}]}]}]}}
+  - {at: 4.0612, do: submit, via: c, key: k49, flow: {type: sequence, parts: [{type: parallel, parts: [{type: parallel, parts: [{type: task, run_s: 0.1153, needs_success: true, namespace: tenant-2, priority: 20}, {type: task, run_s: 0.1646, needs_success: true, namespace: tenant-2, priority: 20}, {type: task, run_s: 0.0949, namespace: tenant-2}]}]}]}}
+  - {at: 4.0784, do: read, via: a}
+  - {at: 4.1215, do: submit, via: c, key: k50, flow: {type: task, run_s: 0.1779, needs_success: true, namespace: tenant-2, priority: 10}}
+  - {at: 4.1227, do: list, via: a}
+  - {at: 4.1264, do: read, via: b}
+  - {at: 4.2061, do: get, via: c, key: k50}
+  - {at: 4.2132, do: submit, via: b, key: k51, flow: {type: task, run_s: 0.012, namespace: tenant-2, priority: 20}}
+  - {at: 4.2573, do: submit, via: c, key: k52, flow: {type: task, run_s: 0.0292, failures: 5, needs_success: true, priority: 10}}
+  - {at: 4.3193, do: submit, via: c, key: k53, flow: {type: task, run_s: 0.0736, namespace: tenant-3, priority: 20}}
+  - {at: 4.3643, do: read, via: b}
+  - {at: 4.4161, do: list, via: a}
+  - {at: 4.4817, do: submit, via: a, key: k54, flow: {type: task, run_s: 0.016, failures: 2, needs_success: true, namespace: tenant-1, priority: 20}}
+  - {at: 4.5123, do: get, via: b, key: k29}
+  - {at: 4.5254, do: get, via: c, key: k49}
+  - {at: 4.5502, do: list, via: a}
+  - {at: 4.6144, do: read, via: c}
+  - {at: 4.6214, do: read, via: a}
+  - {at: 4.6691, do: submit, via: b, key: k55, flow: {type: parallel, parts: [{type: sequence, parts: [{type: sequence, parts: [{type: task, run_s: 0.0623}, {type: task, run_s: 0.1211, needs_success: true, priority: 10}, {type: task, run_s: 0.0467, priority: 10}]}]}, {type: sequence, parts: [{type: task, run_s: 0.0697, needs_success: true, priority: 20}, {type: task, run_s: 0.1909, needs_success: true, priority: 20}]}, {type: task, run_s: 0.1172, needs_success: true, priority: 20}]}}
+  - {at: 4.7442, do: get, via: b, key: k33}
+  - {at: 4.8187, do: read, via: b}
+  - {at: 4.8965, do: submit, via: b, key: k56, flow: {type: task, run_s: 0.0948, priority: 10}}
+  - {at: 4.8965, do: submit, via: a, key: k56, flow: {type: task, run_s: 0.0948, priority: 10}}
+  - {at: 5.0152, do: get, via: b, key: k37}
+  - {at: 5.0884, do: read, via: c}
+  - {at: 5.1439, do: list, via: c}
+  - {at: 5.1837, do: read, via: c}
+  - {at: 5.2632, do: submit, via: a, key: k57, flow: {type: task, run_s: 0.0645, namespace: tenant-2, priority: 20}}
+  - {at: 5.3147, do: read, via: b}
+  - {at: 5.3601, do: get, via: a, key: k53}
+  - {at: 5.4308, do: submit, via: c, key: k58, flow: {type: task, run_s: 0.1288, priority: 20}}
+  - {at: 5.4898, do: read, via: b}
+  - {at: 5.529, do: read, via: b}
+  - {at: 5.5768, do: submit, via: c, key: k59, flow: {type: task, run_s: 0.0745, needs_success: true, priority: 10}}
+  - {at: 5.6241, do: read, via: a}
+  - {at: 5.6597, do: submit, via: c, key: k60, flow: {type: task, run_s: 0.0895, priority: 20}}
+  - {at: 0.7346, do: submit, via: c, key: gone0, flow: {type: task}}
+  - {at: 1.5569, do: purge, via: b, key: gone0}
+  - {at: 2.0569, do: get, via: a, key: gone0}
+  - {at: 0.9446, do: submit, via: b, key: gone1, flow: {type: task}}
+  - {at: 2.4084, do: purge, via: c, key: gone1}
+  - {at: 2.9084, do: get, via: a, key: gone1}
+  - {at: 1.889, do: submit, via: b, key: gone2, flow: {type: task, failures: 9}}
+  - {at: 2.5885, do: retry, via: a, key: gone2}
+  - {at: 3.288, do: purge, via: b, key: gone2}
+  - {at: 3.788, do: get, via: a, key: gone2}
+  - {at: 2.6167, do: submit, via: a, key: gone3, flow: {type: task}}
+  - {at: 3.2064, do: purge, via: a, key: gone3}
+  - {at: 3.7064, do: get, via: b, key: gone3}
+  - {at: 2.7765, do: submit, via: a, key: gone4, flow: {type: task}}
+  - {at: 3.4103, do: purge, via: b, key: gone4}
+  - {at: 3.9103, do: get, via: a, key: gone4}
+  - {at: 3.2348, do: submit, via: b, key: gone5, flow: {type: task}}
+  - {at: 4.6788, do: purge, via: b, key: gone5}
+  - {at: 5.1788, do: get, via: a, key: gone5}
+  - {at: 3.7772, do: submit, via: a, key: gone6, flow: {type: task}}
+  - {at: 3.8362, do: submit, via: a, key: gone7, flow: {type: task}}
+  - {at: 5.4533, do: purge, via: b, key: gone7}
+  - {at: 4.7382, do: submit, via: a, key: gone8, flow: {type: task}}
+  - {at: 4.872, do: submit, via: c, key: gone9, flow: {type: task, failures: 9}}
+  - {at: 4.8849, do: submit, via: a, key: gone10, flow: {type: task, failures: 9}}
+  - {at: 5.2643, do: submit, via: b, key: gone11, flow: {type: task}}
