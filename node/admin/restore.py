@@ -26,8 +26,7 @@ from quorate.consensus.protocol.ports import Disk
 from quorate.consensus.raft.core.identity import DiskIdentity
 from quorate.consensus.replica.settings import PeerSettings
 from quorate.consensus.storage import backup_format
-from quorate.node import reachability
-from quorate.node.admin import rollback_copy
+from quorate.node.admin import reachability, rollback_copy
 from quorate.node.config import ClusterConfig
 from quorate.node.config.files import read_disk_identity
 from quorate.node.disk import blobs

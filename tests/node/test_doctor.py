@@ -17,7 +17,8 @@ import pytest
 from msgspec import structs
 
 from quorate.consensus.raft.core import pysyncobj_adapter
-from quorate.node import doctor, reachability
+from quorate.node import doctor
+from quorate.node.admin import reachability
 from quorate.node.config import Address, ClusterConfig
 from quorate.node.config.model import FailuresConfig, PlacementConfig, RecoveryConfig
 from quorate.node.doctor import Diagnostic, FlushLatency, measure_flush_latency

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 import quorate
 from quorate.errors import ConnectError
-from quorate.node import reachability
+from quorate.node.admin import reachability
 from quorate.node.config import Address, ClusterConfig
 from tests.node.security.certificates import files_of, rotate_at, with_certificates
 

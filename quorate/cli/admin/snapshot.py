@@ -68,7 +68,7 @@ def describe_next_steps(config: ClusterConfig, peer_id: str) -> str:
 
 
 def _require_quorum_loss(config: ClusterConfig, peer_id: str) -> None:
-    from quorate.node import reachability
+    from quorate.node.admin import reachability
 
     reachable, group = [], config.group_of(peer_id)
     if len(group) == 1 and config.shard_of(peer_id):

@@ -19,7 +19,7 @@ from quorate.cli.common.errors import ExitCode
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import EXISTING_FILE
 from quorate.cli.common.output import warn
-from quorate.node import reachability
+from quorate.node.admin import reachability
 from quorate.node.config import ClusterConfig, load
 from quorate.platforms import require_posix
 from quorate.platforms.launcher import ProcessLauncher, peer_command
