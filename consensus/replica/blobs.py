@@ -183,8 +183,7 @@ class BlobStore:
                     self._answer(request, added if isinstance(added, Refused) else _TIMED_OUT)
 
             def is_settled(blob: BlobId) -> bool:
-                was_deleted = blob in self.local and blob not in self._replica.machine.blobs.records
-                return bool(outcomes) and (was_deleted or self._is_durable(blob))
+                return bool(outcomes) and (self._needs_registration(blob) or self._is_durable(blob))
 
             request = self._wait(blobs, is_settled, deadline, on_settled)
             if new and request in self._requests:
@@ -193,7 +192,8 @@ class BlobStore:
 
         def on_settled(outcome: Outcome, index: int) -> None:
             if isinstance(outcome, Done) and not all(map(self._is_durable, blobs)):
-                self.store(blobs, deadline, reply)  # The registry deleted an unused blob while it was being copied.
+                # While a blob was being copied, the voters changed or the registry deleted it as unused.
+                self.store(blobs, deadline, reply)
             else:
                 reply(outcome, index)
 

@@ -3,7 +3,9 @@
 from collections.abc import Mapping
 from pathlib import Path
 from types import SimpleNamespace
-from typing import cast
+from typing import Any, cast
+
+import pytest
 
 from quorate.consensus.execution.attempts import AttemptManager
 from quorate.consensus.execution.placement import LoadMeter
@@ -11,11 +13,12 @@ from quorate.consensus.execution.plugins import TaskAnnotator
 from quorate.consensus.execution.proctor import Proctor
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.fsm.store.retention import purge_target
-from quorate.consensus.protocol.commands import Done, PeerDescriptor, PurgeTasks
+from quorate.consensus.protocol.commands import Done, Outcome, PeerDescriptor, PurgeTasks
 from quorate.consensus.protocol.events import Event, TaskEvent
 from quorate.consensus.protocol.levels import NEWEST
 from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.ports import Ports
+from quorate.consensus.replica.blobs import BlobStore
 from quorate.consensus.replica.lookup import find_finished
 from quorate.consensus.replica.proposer import Proposer
 from quorate.consensus.replica.reads import ReadReply
@@ -406,6 +409,19 @@ def test_peers_of_an_island_that_has_just_split_are_not_checked_as_one_island() 
     assert play(scenario).violation is None
 
 
-def test_blob_that_is_deleted_while_it_is_being_copied_is_registered_again() -> None:
+@pytest.mark.parametrize("is_erased", [True, False])
+def test_blob_is_registered_again_if_disks_are_replaced_while_it_is_being_copied(
+    monkeypatch: pytest.MonkeyPatch, is_erased: bool
+) -> None:
+    if not is_erased:
+        monkeypatch.setattr("quorate.consensus.fsm.resources.blobs.ERASURE_UPLOAD_MS", 600_000)
+    answer, waits_s = BlobStore._answer, list[float]()
+
+    def record_wait(store: BlobStore, request: Any, outcome: Outcome) -> None:
+        waits_s.append(store._replica.now() - request.since)
+        answer(store, request, outcome)
+
+    monkeypatch.setattr(BlobStore, "_answer", record_wait)
     scenario = parse_scenario(Path(__file__).with_name("blob_deleted_while_copied.yaml").read_text())
     assert play(scenario).violation is None
+    assert max(waits_s) < 4.0
