@@ -24,14 +24,6 @@ def client(cluster: FakeCluster) -> Iterator[Client]:
         yield connected
 
 
-@pytest.fixture(params=["http", "channel"])
-def both_transports(request: pytest.FixtureRequest, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Run a test over HTTP, and again with channels from the first request."""
-    if request.param == "channel":
-        cluster.has_channels = True
-        monkeypatch.setattr("quorate.client.transport.channels.MIN_HTTP_RESPONSES", 0)
-
-
 @pytest.fixture
 def skipped_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
     """Make a blocking client's pauses between retries advance its clock instead of waiting.

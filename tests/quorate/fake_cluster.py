@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 import msgspec
+import pytest
 from aiohttp import ClientError, ClientSession, web
 
 from quorate.api.tasks import WaitRequest
@@ -59,6 +60,10 @@ class FakePeer:
 
     def paths(self) -> list[str]:
         return [f"{method} {path}" for method, path, _ in self.requests]
+
+
+http_only = pytest.mark.parametrize("client_transport", ["http"])
+"""Marks a client test that counts or scripts HTTP requests which a channel replaces."""
 
 
 class FakeCluster:

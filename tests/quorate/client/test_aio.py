@@ -16,7 +16,7 @@ from quorate.client.transport import asyncio_backend
 from quorate.client.transport.asyncio_backend import AsyncioBackend
 from quorate.client.transport.http import STREAM_READ_TIMEOUT_S
 from tests.polling import wait_until
-from tests.quorate.fake_cluster import FakeCluster, slow_down
+from tests.quorate.fake_cluster import FakeCluster, http_only, slow_down
 
 
 @pytest.fixture
@@ -152,6 +152,7 @@ async def test_close_fails_request_that_waits_to_retry(cluster: FakeCluster, mon
     assert not cluster.tasks
 
 
+@http_only
 async def test_close_fails_request_that_waits_for_a_connection(
     cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -25,7 +25,7 @@ from quorate.client.transport import blocking_backend
 from quorate.connections import IDLE_CONNECTION_S
 from quorate.connections.blocking import Exchange
 from tests.polling import eventually
-from tests.quorate.fake_cluster import FakeCluster
+from tests.quorate.fake_cluster import FakeCluster, http_only
 
 
 @contextlib.contextmanager
@@ -196,6 +196,7 @@ def recorded_backend(response: bytes) -> Iterator[tuple[blocking_backend.Blockin
 NO_CONTENT = b"HTTP/1.1 204 No Content\r\n\r\n"
 
 
+@http_only
 def test_headers_and_short_body_are_sent_in_one_write(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     writes: list[bytes] = []
     send_all = socket.socket.sendall
@@ -297,7 +298,6 @@ assert any("/v1/tasks" in str(crumb) for crumb in crumbs), crumbs
     subprocess.run([sys.executable, "-c", program, *cluster.endpoints], check=True, timeout=60)
 
 
-@pytest.mark.usefixtures("both_transports")
 def test_ctrl_c_interrupts_request_and_leaves_client_usable(cluster: FakeCluster, client: Client) -> None:
     def interrupt() -> None:
         eventually(lambda: cluster.peers[0].requests, within_s=10)
@@ -340,7 +340,6 @@ def test_timeout_error_of_a_signal_handler_reaches_the_caller(cluster: FakeClust
         assert client.run("builtin.echo", 1) == [1]
 
 
-@pytest.mark.usefixtures("both_transports")
 def test_close_interrupts_calls_in_other_threads_and_stops_background_threads(cluster: FakeCluster) -> None:
     before = set(sys._current_frames())
     client = Client(cluster.endpoints)
@@ -358,7 +357,6 @@ def test_close_interrupts_calls_in_other_threads_and_stops_background_threads(cl
     eventually(lambda: set(sys._current_frames()) <= before, within_s=10)
 
 
-@pytest.mark.usefixtures("both_transports")
 def test_done_callback_may_use_client(cluster: FakeCluster, client: Client) -> None:
     chained: Future[Any] = Future()
     handle = client.submit("builtin.sleep")
@@ -378,6 +376,7 @@ def test_repeated_waits_with_zero_timeout_eventually_succeed(client: Client) -> 
     eventually(has_result, within_s=10)
 
 
+@http_only
 def test_request_beyond_connection_limit_waits_but_long_poll_does_not(
     cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

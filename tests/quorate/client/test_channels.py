@@ -30,6 +30,12 @@ from tests.quorate.fake_cluster import FakeCluster, FakePeer
 Wait = Callable[[quorate.Handle[Any]], object]
 
 
+@pytest.fixture
+def client_transport() -> str:
+    """Run each test once, with a client that opens its channel at the usual time."""
+    return "http"
+
+
 @pytest.fixture(autouse=True)
 def peer(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> FakePeer:
     """Enable channels, and return the peer that a client tries first."""

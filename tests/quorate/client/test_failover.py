@@ -22,14 +22,12 @@ from tests.quorate.fake_cluster import NO_QUORUM, UNKNOWN, FakeCluster, Scripted
 UNREACHABLE = "127.0.0.1:9"
 
 
-@pytest.mark.usefixtures("both_transports")
 def test_client_skips_unreachable_peer(cluster: FakeCluster) -> None:
     with Client([UNREACHABLE, *cluster.endpoints], timeout=5.0) as client:
         assert client.run("builtin.echo", order="o-1") == {"order": "o-1"}
     assert len(cluster.tasks) == 1
 
 
-@pytest.mark.usefixtures("both_transports")
 def test_last_responsive_peer_is_tried_first(cluster: FakeCluster, client: Client) -> None:
     a, b, c = cluster.peers
     a.script.append(NO_QUORUM)
@@ -38,7 +36,6 @@ def test_last_responsive_peer_is_tried_first(cluster: FakeCluster, client: Clien
     assert [len(peer.requests) for peer in (a, b, c)] == [1, 2, 0]
 
 
-@pytest.mark.usefixtures("both_transports")
 def test_submit_is_retried_with_same_idempotency_key(cluster: FakeCluster, client: Client) -> None:
     """The first peer stores the task but disconnects before responding.
 
@@ -50,7 +47,6 @@ def test_submit_is_retried_with_same_idempotency_key(cluster: FakeCluster, clien
     assert cluster.peers[1].paths() == ["POST /v1/tasks"]
 
 
-@pytest.mark.usefixtures("both_transports")
 def test_retried_batch_creates_no_duplicates(cluster: FakeCluster, client: Client) -> None:
     cluster.peers[0].script.append("drop-after")
     handles = client.submit_many([{"handler": "builtin.noop"}] * 50)
@@ -69,7 +65,6 @@ def test_temporarily_rejected_tasks_of_streaming_submission_are_resent(cluster: 
     assert len(cluster.tasks) == 2
 
 
-@pytest.mark.usefixtures("both_transports")
 def test_user_supplied_key_deduplicates_submissions(cluster: FakeCluster, client: Client) -> None:
     first = client.options(key="order-7").submit("builtin.echo", n=1)
     again = client.options(key="order-7").submit("builtin.echo", n=1)
@@ -85,7 +80,6 @@ def test_submissions_without_keys_create_separate_tasks(cluster: FakeCluster, cl
 
 
 @pytest.mark.usefixtures("skipped_pauses")
-@pytest.mark.usefixtures("both_transports")
 def test_unanswered_write_raises_outcome_unknown(cluster: FakeCluster) -> None:
     """The first peer never answers. Even if other peers reject the retries, the first request may have committed."""
     a, b, c = cluster.peers
@@ -100,7 +94,6 @@ def test_unanswered_write_raises_outcome_unknown(cluster: FakeCluster) -> None:
 
 
 @pytest.mark.usefixtures("skipped_pauses")
-@pytest.mark.usefixtures("both_transports")
 def test_cluster_without_majority_raises_no_quorum(cluster: FakeCluster) -> None:
     for peer in cluster.peers:
         peer.script.extend([NO_QUORUM] * 500)
@@ -111,7 +104,6 @@ def test_cluster_without_majority_raises_no_quorum(cluster: FakeCluster) -> None
     assert not cluster.tasks
 
 
-@pytest.mark.usefixtures("both_transports")
 def test_request_succeeds_when_quorum_returns(cluster: FakeCluster, client: Client) -> None:
     for peer in cluster.peers:
         peer.script.append(NO_QUORUM)
@@ -128,7 +120,6 @@ def test_client_honors_retry_after(cluster: FakeCluster) -> None:
     assert len(peer.requests) == 2
 
 
-@pytest.mark.usefixtures("both_transports")
 def test_client_fails_immediately_if_retry_after_header_exceeds_its_timeout(cluster: FakeCluster) -> None:
     peer = cluster.peers[0]
     peer.script.append(slow_down(60))
@@ -162,7 +153,6 @@ def test_unanswered_read_raises_connect_error(cluster: FakeCluster) -> None:
         client.cluster()
 
 
-@pytest.mark.usefixtures("both_transports")
 def test_request_rejected_for_invalid_field_is_not_retried(cluster: FakeCluster, client: Client) -> None:
     with pytest.raises(RequestRejectedError) as raised:
         client.submit_many([{"handler": "builtin.noop"}, {"handler": "unknown.handler"}])
@@ -177,7 +167,6 @@ def test_rejected_streaming_submission_reports_index_of_invalid_task(cluster: Fa
     assert raised.value.field == "tasks[10200].handler"
 
 
-@pytest.mark.usefixtures("both_transports")
 def test_missing_task_raises_not_found(cluster: FakeCluster, client: Client) -> None:
     with pytest.raises(NotFoundError):
         client.task("01ARZ3NDEKTSV4RRFFQ69G5FAV").info()

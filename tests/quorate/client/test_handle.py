@@ -21,12 +21,11 @@ from quorate.client import aio_handle
 from quorate.client.aio import AsyncClient
 from quorate.client.sync import Client
 from tests.polling import eventually
-from tests.quorate.fake_cluster import FakeCluster
+from tests.quorate.fake_cluster import FakeCluster, http_only
 
 ROOT = Path(__file__).resolve().parents[3]
 
 
-@pytest.mark.usefixtures("both_transports")
 def test_result_blocks_until_task_finishes(cluster: FakeCluster, client: Client) -> None:
     handle = client.submit("builtin.sleep", seconds=1)
     assert not handle.done()
@@ -37,7 +36,6 @@ def test_result_blocks_until_task_finishes(cluster: FakeCluster, client: Client)
     assert handle.state is State.SUCCEEDED
 
 
-@pytest.mark.usefixtures("both_transports")
 def test_result_timeout_does_not_cancel_task(cluster: FakeCluster, client: Client) -> None:
     handle = client.submit("builtin.sleep", seconds=1)
     with pytest.raises(TimeoutError, match=handle.id):
@@ -47,7 +45,6 @@ def test_result_timeout_does_not_cancel_task(cluster: FakeCluster, client: Clien
     assert handle.result(timeout=5) == "late"
 
 
-@pytest.mark.usefixtures("both_transports")
 def test_task_failed_error_carries_handler_error(client: Client) -> None:
     handle = client.submit("builtin.fail")
     with pytest.raises(TaskFailedError, match="it broke") as failed:
@@ -57,7 +54,6 @@ def test_task_failed_error_carries_handler_error(client: Client) -> None:
     assert isinstance(handle.exception(timeout=5), TaskFailedError)
 
 
-@pytest.mark.usefixtures("both_transports")
 def test_task_cancelled_error_carries_reason(client: Client) -> None:
     handle = client.submit("builtin.sleep")
     assert handle.cancel("changed my mind")
@@ -76,6 +72,7 @@ def test_batch_of_thousands_is_awaited_in_one_request(cluster: FakeCluster, clie
     assert cluster.peers[0].paths() == ["POST /v1/tasks", "POST /v1/tasks/wait"]
 
 
+@http_only
 def test_gather_preserves_handle_order(cluster: FakeCluster, client: Client) -> None:
     handles = [client.submit("builtin.echo", n) for n in range(20)]
     assert quorate.gather(handles, timeout=5) == [[n] for n in range(20)]
@@ -111,6 +108,7 @@ def test_wait_fails_over_when_peer_dies(cluster: FakeCluster, client: Client) ->
 
 
 @pytest.mark.slow
+@http_only
 def test_waiting_for_result_can_be_retried_after_an_error(cluster: FakeCluster) -> None:
     # Successful calls share this timeout, so it must be long enough for a busy host.
     with Client(cluster.endpoints, timeout=2.0, connect_timeout=2.0) as client:
@@ -162,7 +160,6 @@ def test_completion_token_works_in_another_process(cluster: FakeCluster, client:
     assert result.stderr == "", "an unclosed client must exit without warnings"
 
 
-@pytest.mark.usefixtures("both_transports")
 def test_threads_share_a_client(client: Client) -> None:
     results: list[object] = []
     threads = [threading.Thread(target=lambda n=n: results.append(client.run("builtin.echo", n))) for n in range(16)]

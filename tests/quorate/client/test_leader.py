@@ -1,7 +1,5 @@
 """Tests for moving a client's requests to the leader."""
 
-import pytest
-
 from quorate.client.protocol.failover import EndpointPool
 from quorate.client.sync import Client
 from quorate.testing import Cluster
@@ -26,7 +24,6 @@ def test_client_follows_the_leader_of_a_simulated_cluster() -> None:
             cluster.run(2)
 
 
-@pytest.mark.usefixtures("both_transports")
 def test_silent_leader_gets_no_submission(cluster: FakeCluster, client: Client) -> None:
     cluster.leader = "c"
     first, _, leader = cluster.peers

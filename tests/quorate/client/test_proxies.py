@@ -14,7 +14,7 @@ import pytest
 import quorate
 from quorate import AsyncClient, Client
 from quorate.cli import main
-from tests.quorate.fake_cluster import FakeCluster
+from tests.quorate.fake_cluster import FakeCluster, http_only
 
 PREFIX = "/apps/quorate"
 HTML = b"<html><body>Something went wrong</body></html>"
@@ -101,6 +101,7 @@ def test_streams_use_path_prefix(proxy: Proxy) -> None:
         assert list(client.map("builtin.echo", range(3))) == [[0], [1], [2]]
 
 
+@http_only
 def test_submission_is_retried_with_same_key_after_proxy_errors(call: Call, proxy: Proxy, cluster: FakeCluster) -> None:
     proxy.script.extend([(502, HTML), (503, FOREIGN_PROBLEM), (524, b"")])
     assert [call(submit).id] == list(cluster.tasks)
@@ -126,6 +127,7 @@ def test_proxy_404_is_not_reported_as_missing_resource(call: Call, proxy: Proxy)
     assert raised.type is quorate.RequestRejectedError
 
 
+@http_only
 def test_proxy_rejection_after_unanswered_attempt_is_an_unknown_outcome(call: Call, proxy: Proxy) -> None:
     proxy.script.extend([(502, HTML), (403, HTML)])
     with pytest.raises(quorate.OutcomeUnknownError, match="HTTP 403"):

@@ -27,7 +27,6 @@ def test_lone_calls_are_plain_requests(cluster: FakeCluster, client: Client) -> 
     assert [headers["Content-Type"] for *_, headers in cluster.peers[0].requests] == ["application/json"] * 5
 
 
-@pytest.mark.usefixtures("both_transports")
 def test_threads_get_their_own_results_although_responses_are_lost(cluster: FakeCluster, client: Client) -> None:
     for peer in cluster.peers:
         peer.script.extend(["drop-after", "", "", "drop"])
@@ -36,7 +35,6 @@ def test_threads_get_their_own_results_although_responses_are_lost(cluster: Fake
     assert len(cluster.tasks) == 100
 
 
-@pytest.mark.usefixtures("both_transports")
 async def test_frozen_requests_do_not_block_later_calls_and_close_ends_them(
     cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -54,7 +52,6 @@ async def test_frozen_requests_do_not_block_later_calls_and_close_ends_them(
     assert {type(error) for error in errors} == {quorate.OutcomeUnknownError}
 
 
-@pytest.mark.usefixtures("both_transports")
 async def test_cancelled_call_is_withdrawn_without_affecting_its_neighbours(cluster: FakeCluster) -> None:
     async with AsyncClient(cluster.endpoints) as client:
         calls = [asyncio.create_task(client.submit("builtin.echo", n)) for n in range(6)]
@@ -256,7 +253,6 @@ def test_run_keeps_waiting_for_an_accepted_task_without_quorum() -> None:
 
 
 @pytest.mark.parametrize("is_shared", [False, True])
-@pytest.mark.usefixtures("both_transports")
 async def test_cancelled_asubmit_is_not_retried(
     cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch, is_shared: bool
 ) -> None:
