@@ -170,5 +170,5 @@ spec:
         accessModes: [ReadWriteOnce]
         resources:
           requests:
-            # This covers the default limits. See "Memory and disk" in docs/operations/deployment.md.
+            # This covers the default limits. See "Memory and disk" in `quorate docs operations/deployment`.
             storage: 32Gi
