@@ -8,7 +8,7 @@ Invariants:
 - A task that ran during the network partition is not submitted to the cluster until its result has been uploaded.
 - This module delivers only to its own Raft group. The node delivers the entries for other shards.
 - An entry that may have reached its shard cannot be withdrawn. That is recorded on disk before the entry is sent.
-- If the cluster may have forgotten the keys of such an entry, its tasks are held, unless they have a unique key.
+- If the cluster may have forgotten the keys of such an entry, its tasks are held.
 - A corrupt entry and its large values are retained until an operator deletes the entry.
 - A full outbox rejects submissions. Entry numbers are never reused.
 """
@@ -33,7 +33,7 @@ from quorate.consensus.storage.files import decode_checked, encode_checked, read
 from quorate.conversion.blobs import BlobId, find_blobs
 from quorate.scheduling.model.hlc import to_datetime
 from quorate.scheduling.model.hooks import OutboxDelivery
-from quorate.scheduling.model.task import IN_DOUBT, NewTask, TaskId, unique_key_of
+from quorate.scheduling.model.task import NewTask, TaskId
 from quorate.scheduling.model.types import MAX_MS
 
 PREFIX = "outbox-"
@@ -79,7 +79,7 @@ QUOTA_REJECTIONS = frozenset({"quota", "quota_rate", "too_many_signals", "too_ma
 
 _fingerprint = attrgetter("namespace", "key", "digest")
 
-OutboxState = Literal["waiting", "delivered", "refused", "unreadable"]
+OutboxState = Literal["waiting", "delivered", "refused", "unknown", "unreadable"]
 
 
 class RemoteSubmission(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -149,8 +149,10 @@ class Outbox:
         self.entries: dict[int, OutboxEntry] = {}
         """All entries by number, oldest first."""
         self._sizes: dict[int, int] = {}
-        self._waiting: dict[int, float] = {}
-        """The monotonic time at which each entry for this shard was accepted, estimated after a restart."""
+        self._accepted_at: dict[int, float] = {}
+        """The monotonic time at which each waiting entry was accepted, estimated after a restart."""
+        self._waiting: dict[int, None] = {}
+        """The numbers of the entries that are waiting for this shard, oldest first."""
         self.remote: dict[int, OutboxEntry] = {}
         """The entries that are waiting for other shards, oldest first."""
         self.sending_remote: set[int] = set()
@@ -180,9 +182,9 @@ class Outbox:
         for name in names:
             if name.startswith(PREFIX) and not name.endswith(".tmp"):
                 self._read(disk, name)
-        for number in chain(self._waiting, self.remote):
+        for number, accepted_at in self._accepted_at.items():
             if number <= self._last_sent:
-                self.maybe_delivered[number] = self._estimate_accepted_at(self.entries[number])
+                self.maybe_delivered[number] = accepted_at
 
     def _read(self, disk: Disk, name: str) -> None:
         data = disk.read(name)
@@ -198,11 +200,12 @@ class Outbox:
             self.unreadable_blobs[number] = find_blobs(data)
 
     def _enqueue(self, entry: OutboxEntry) -> None:
+        self._accepted_at[entry.number] = self._estimate_accepted_at(entry)
         if entry.remote is not None:
             self.remote[entry.number] = entry
             self.on_remote_entry(entry)
             return
-        self._waiting[entry.number] = self._estimate_accepted_at(entry)
+        self._waiting[entry.number] = None
         self._replica.ticker.request_tick()
         self.tasks.update({task.id: task for task in entry.tasks})
 
@@ -212,6 +215,7 @@ class Outbox:
 
     def _dequeue(self, entry: OutboxEntry) -> None:
         self.maybe_delivered.pop(entry.number, None)
+        del self._accepted_at[entry.number]
         if self.remote.pop(entry.number, None) is not None:
             return
         del self._waiting[entry.number]
@@ -311,9 +315,7 @@ class Outbox:
         self.record_sending(number)
 
     def measure_wait_ms(self, entry: OutboxEntry) -> int:
-        """Return for how long an entry has waited. The result is positive, which marks a task from an outbox."""
-        accepted_at = self._estimate_accepted_at(entry) if entry.remote else self._waiting[entry.number]
-        return max(1, min(MAX_MS, round((self._replica.now() - accepted_at) * 1000)))
+        return min(MAX_MS, round((self._replica.now() - self._accepted_at[entry.number]) * 1000))
 
     def may_be_forgotten(self, number: int) -> bool:
         """Return whether an entry may have been delivered so long ago that its idempotency keys have expired."""
@@ -344,8 +346,8 @@ class Outbox:
             else:
                 self.settle(entry, outcome)
 
-        waited_ms = self.measure_wait_ms(entry)
-        tasks = tuple([msgspec.structs.replace(task, waited_ms=waited_ms) for task in entry.tasks])
+        waited_ms, me = self.measure_wait_ms(entry), self._replica.settings.me
+        tasks = tuple([msgspec.structs.replace(task, waited_ms=waited_ms, outbox=me) for task in entry.tasks])
         if self.may_be_forgotten(number):
             tasks = tuple(map(hold_in_doubt, tasks))
         self.record_sending(
@@ -359,7 +361,7 @@ class Outbox:
 
     def skip_time(self, skipped_s: float) -> None:
         """Count idle time that a simulator has hidden from the monotonic clock."""
-        self._waiting = {number: at - skipped_s for number, at in self._waiting.items()}
+        self._accepted_at = {number: at - skipped_s for number, at in self._accepted_at.items()}
         self.maybe_delivered = {number: at - skipped_s for number, at in self.maybe_delivered.items()}
 
     def wake_at(self) -> float:
@@ -378,13 +380,15 @@ class Outbox:
             if number != self._sending and self._reconciled.issuperset(entry.ids):
                 self.settle(entry, Done(list(entry.ids)))
 
-    def settle(self, entry: OutboxEntry, outcome: Done | Refused) -> None:
-        """Record that a waiting entry was delivered or permanently rejected."""
+    def settle(self, entry: OutboxEntry, outcome: Outcome) -> None:
+        """Record the final outcome of a waiting entry, which is then not sent again."""
         self._replica.ports.failpoints.hit("outbox.delivered")
         self._dequeue(entry)
         entry.settled_ms = self._replica.ports.clock.wall_ms()
         if isinstance(outcome, Done):
             entry.state, entry.task_ids = "delivered", tuple(map(TaskId, outcome.value))
+        elif isinstance(outcome, Unknown):
+            entry.state, entry.reason = "unknown", f"unknown: {outcome.detail}"
         else:
             entry.state, entry.reason = "refused", f"{outcome.reason}: {outcome.detail}"
         times = to_datetime(entry.accepted_ms), to_datetime(entry.settled_ms)
@@ -458,11 +462,11 @@ def with_delivery_key(task: NewTask) -> NewTask:
 def hold_in_doubt(task: NewTask) -> NewTask:
     """Return a task that waits for an operator. Its digest is unchanged, so a retained key still finds the original.
 
-    A task with a unique key is not held, because it would absorb or block all later submissions with that key.
+    A debounced task or a signal with start is not held, because the cluster merges it with other submissions.
     """
-    if unique_key_of(task) is not None:
+    if task.signal is not None or (task.options is not None and task.options.debounce_ms):
         return task
-    return msgspec.structs.replace(task, held=True, labels={**(task.labels or {}), IN_DOUBT: "outbox"})
+    return msgspec.structs.replace(task, held=True, is_in_doubt=True)
 
 
 def _name(number: int) -> str:

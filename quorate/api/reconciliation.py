@@ -225,7 +225,8 @@ class OutboxEntryInfo(msgspec.Struct):
     Attributes:
         number: Entry number, unique on this peer.
         peer: Peer that stores the entry.
-        state: `waiting`, `delivered`, `refused` (rejected by the cluster) or `unreadable`.
+        state: `waiting`, `delivered`, `refused` (rejected by the cluster), `unknown` (rejected by another shard after
+            an attempt that may have succeeded) or `unreadable`.
         accepted_at: When the peer stored the entry.
         settled_at: When the cluster accepted or rejected it.
         ids: Task IDs that the peer assigned.

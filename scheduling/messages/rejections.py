@@ -235,7 +235,7 @@ MESSAGES: Final[Mapping[str, str]] = {
     "too_many_votes": "the limit of {limit} votes is reached; retry later",
     "too_many_waiting": "{name!r} has reached the limit of {limit} waiters; retry later",
     "unique_key_taken": (
-        "cannot retry task {task} because the unfinished task {holder} has the same unique key and depends on it; "
+        "task {task} cannot run because the unfinished task {holder} has the same unique key and depends on it; "
         "cancel that task first"
     ),
     "unknown_blob": "the large value {blob} does not exist or has expired; upload it again",

@@ -32,7 +32,8 @@ class OutboxDelivery(msgspec.Struct, frozen=True, array_like=True, tag=True):
         entry: Number of the outbox entry.
         accepted_at: When the peer stored the task.
         settled_at: When the cluster accepted or rejected it.
-        rejection: The cluster's reason as `code: message`, or "" if the task was delivered.
+        rejection: The cluster's reason as `code: message`, or "" if the task was delivered. With the code `unknown`,
+            an earlier attempt may have delivered it.
     """
 
     task: str

@@ -289,6 +289,27 @@ def test_outbox_entry_that_was_sent_to_another_shard_cannot_be_withdrawn(two: Sh
     assert [two.send("b", "DELETE", entry).status_code for entry in (sent, unsent)] == [409, 204]
 
 
+@pytest.mark.parametrize(("was_sent", "state"), [(False, "refused"), (True, "unknown")])
+def test_rejection_of_an_outbox_entry_is_definite_only_if_it_was_never_sent(
+    two: ShardedCluster, was_sent: bool, state: str
+) -> None:
+    two.start()
+    two.wait_until_ready()
+    assert two.send("b", "POST", "/v1/tasks", echo("default")).status_code == 201  # This opens a connection.
+    if was_sent:
+        two.signal("a", signal.SIGSTOP)
+    else:
+        two.kill("a")
+        eventually(lambda: two.send("b", "GET", "/v1/kv/k").status_code == 503, 30.0, "b notices the outage")
+    entry = two.send("b", "POST", "/v1/tasks?accept=local", echo("default") | {"handler": "absent"}).headers["Location"]
+    if was_sent:
+        two.signal("a", signal.SIGCONT)
+    else:
+        two.start("a")
+    eventually(lambda: two.send("b", "GET", entry).json()["state"] != "waiting", 30.0, "the entry is settled")
+    assert two.send("b", "GET", entry).json()["state"] == state
+
+
 def test_other_shard_holds_an_outbox_entry_that_it_may_have_forgotten(two: ShardedCluster) -> None:
     two.start("a")
     two.start_patched(

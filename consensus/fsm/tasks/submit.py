@@ -55,6 +55,7 @@ from quorate.scheduling.messages import coded
 from quorate.scheduling.model.declaration import apply_declaration
 from quorate.scheduling.model.options import TaskRuntime
 from quorate.scheduling.model.task import (
+    IN_DOUBT,
     TERMINAL_STATES,
     Lineage,
     NewTask,
@@ -203,7 +204,7 @@ def _deduplicate(
                 continue
             if existing is not None:
                 task = msgspec.structs.replace(task, after=(existing,), run_after_failure=True)  # noqa: PLW2901
-            if (unique_key := unique_key_of(task)) is not None:
+            if (unique_key := unique_key_of(task)) is not None and not task.is_in_doubt:
                 unique_keys[unique_key] = task.id
             plan.with_options.append(task)
         plan.new[task.id] = task
@@ -368,10 +369,29 @@ def _create_record(store: Store, plan: SubmissionPlan, new: NewTask, old: Task |
     task.types_digest = plan.types_digest or task.types_digest
     if old or new.own_options or new.options is not None:
         note_own_options(store, task, new)
+    if new.is_in_doubt:
+        _put_in_doubt(task)
     _link_to_earlier_tasks(store, task, plan.rerun_of)
     if plan.on_created is not None:
         plan.on_created(new, task)
     return task
+
+
+def _put_in_doubt(task: Task) -> None:
+    """Mark a held task that may have run before. With its unique key, it would absorb all later submissions."""
+    task.reason = IN_DOUBT
+    if task.options is not None and task.options.unique_key:
+        runtime_of(task).withheld_key = task.options.unique_key
+        task.options = replace(task.options, unique_key="")
+
+
+def take_unique_key(store: Store, task: Task) -> None:
+    """Let a detached task that is retried or released take its unique key, behind any other task that has it."""
+    if task.options is not None and task.runtime is not None and task.runtime.withheld_key:
+        task.options = replace(task.options, unique_key=task.runtime.withheld_key)
+        task.runtime.withheld_key = ""
+    if unique_key_of(task) in store.unique_keys:
+        runtime_of(task).key_turn = task.seq
 
 
 def _link_to_earlier_tasks(store: Store, task: Task, rerun_of: Task | None) -> None:
@@ -434,6 +454,7 @@ def restore_tombstone(store: Store, found: FinishedDependency) -> None:
 
 def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ...], lineage: Lineage | None) -> Task:
     store.now.seq += 1
+    delay_ms = max(0, new.delay_ms - new.waited_ms)
     task = Task(
         new.id,
         store.now.seq,
@@ -444,7 +465,7 @@ def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ..
         new.priority,
         new.key,
         new.digest,
-        min(store.scheduling_ms + new.delay_ms, MAX_MS) if new.delay_ms else new.not_before_ms,
+        min(store.scheduling_ms + delay_ms, MAX_MS) if delay_ms else new.not_before_ms,
         _deadline_of(store, new),
         new.timeout_ms,
         after,
@@ -456,7 +477,7 @@ def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ..
         store.now.stamp,
         HELD,
         options=new.options,
-        runtime=TaskRuntime(delay_until_age=store.age + new.delay_ms) if new.delay_ms else None,
+        runtime=TaskRuntime(delay_until_age=store.age + delay_ms) if delay_ms else None,
         lineage=lineage,
         has_recorded_arguments=new.has_recorded_arguments,
         types_digest=_find_types_digest(store, new, lineage),
@@ -465,7 +486,7 @@ def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ..
         mark_workflow(store, task)
     if task.options is not None:
         start_expiry(store, task, new.waited_ms)
-        postpone(store, task, new.waited_ms)
+        postpone(store, task, new)
     if new.supersedes is not None:  # The record outlasts this task, which may expire or be purged before the failure.
         archive.put(store, name_superseded(new.supersedes), task.namespace, new.supersedes, b"", is_failure=True)
         row_renewals.supersede(store, new.supersedes, task)
@@ -539,7 +560,8 @@ def resume_task(store: Store, plan: SubmissionPlan, task: Task) -> None:
     task.queue, task.retry = queue_for_retry(store, task), policy_for_retry(store, task)
     task.timeout_ms, task.options = timeout_for_retry(store, task), options_for_retry(store, task)
     task.args, task.after = _redirect_results(plan, plan.new[task.id]), plan.after.get(task.id, ())
-    if unique_key_of(task) in store.unique_keys or store.forbids_overlap(task):
+    take_unique_key(store, task)
+    if store.forbids_overlap(task):
         runtime_of(task).key_turn = task.seq
     if (failed_dependency := _begin(store, task, False, "retried")) is not None:
         _fail_immediately(store, task, failed_dependency)
@@ -608,11 +630,13 @@ def is_replaceable(task: Task | NewTask) -> bool:
 def is_outdated(store: Store, new: NewTask, task: Task | NewTask) -> bool:
     """Return whether `task` has received a later submission while `new` was waiting in an outbox."""
     runtime = task.runtime if isinstance(task, Task) else None
-    return runtime is not None and runtime.debounced_age > max(0, store.age - new.waited_ms)
+    if runtime is None or new.outbox == runtime.debounced_outbox:
+        return False  # Submissions from one source arrive in order, which is more exact than their estimated times.
+    return runtime.debounced_age > max(0, store.age - new.waited_ms)
 
 
-def postpone(store: Store, task: Task, waited_ms: int) -> None:
-    """Set the start time of a task, if it is debounced. Its latest submission has already waited for `waited_ms`."""
+def postpone(store: Store, task: Task, new: NewTask) -> None:
+    """Set the start time of a task, if it is debounced. `new` is its latest submission."""
     options = task.options
     if options is None or not options.debounce_ms:
         return
@@ -623,8 +647,7 @@ def postpone(store: Store, task: Task, waited_ms: int) -> None:
     start = store.age + options.debounce_ms
     runtime.delay_until_age = start = min(start, runtime.debounce_limit_age or start)
     task.not_before_ms = max(1, min(store.scheduling_ms + start - store.age, MAX_MS))
-    if not waited_ms:  # The time of a submission from an outbox is too inexact to discard the next one from there.
-        runtime.debounced_age = store.age
+    runtime.debounced_age, runtime.debounced_outbox = max(0, store.age - new.waited_ms), new.outbox
 
 
 def replace_submission(store: Store, task: Task, new: NewTask) -> None:
@@ -641,7 +664,7 @@ def replace_submission(store: Store, task: Task, new: NewTask) -> None:
     runtime.held_throttle = None  # A workflow has one if its first claim was withdrawn.
     start_expiry(store, task, new.waited_ms)
     start_total_timeout(store, task)
-    postpone(store, task, new.waited_ms)
+    postpone(store, task, new)
     store.attach(task)
     store.stale_priorities.update(dict.fromkeys((*task.after, task.id)))
     if task.state is not State.READY or runtime.delay_until_age > store.age:

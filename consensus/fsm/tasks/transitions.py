@@ -47,7 +47,6 @@ from quorate.scheduling.model.footprint import Footprint
 from quorate.scheduling.model.journal import TEXT_MAX, Ended, JournalEvent
 from quorate.scheduling.model.lifecycle import RETRIED_HOLDS, RETRYING
 from quorate.scheduling.model.task import (
-    IN_DOUBT,
     MAX_TIMELINE_EVENTS,
     State,
     Task,
@@ -135,8 +134,6 @@ def _mark_ready(store: Store, task: Task) -> None:
 def submit_held(store: Store, task: Task) -> None:
     """Put a new task into the `held` state, as its submitter or an outbox requested."""
     task.state = HELD
-    if task.labels and IN_DOUBT in task.labels:
-        task.reason = IN_DOUBT
     store.enter(task)
     record_event(store, task, "submitted", "held")
 

@@ -18,9 +18,9 @@ import msgspec
 from quorate.api import tasks as api
 from quorate.api.endpoint import JSON
 from quorate.api.tasks import LINKS_HEADER
-from quorate.consensus.islands.outbox import QUOTA_REJECTIONS, OutboxEntry
+from quorate.consensus.islands.outbox import QUOTA_REJECTIONS, OutboxEntry, RemoteSubmission
 from quorate.consensus.peer import Peer
-from quorate.consensus.protocol.commands import Done, Refused
+from quorate.consensus.protocol.commands import Done, Outcome, Refused, Unknown
 from quorate.conversion.blobs import find_blobs, size_of
 from quorate.conversion.uploads import find_documents
 from quorate.node.admission.errors import ProblemError
@@ -36,6 +36,8 @@ SEED_HEADER: Final = "Quorate-Outbox-Seed"
 """The value from which the recipient derives the task IDs. Only a peer may send it."""
 WAITED_HEADER: Final = "Quorate-Outbox-Waited"
 """The value for `NewTask.waited_ms`. It is ignored without `SEED_HEADER`."""
+OUTBOX_HEADER: Final = "Quorate-Outbox-Peer"
+"""The value for `NewTask.outbox`. It is ignored without `SEED_HEADER`."""
 IN_DOUBT_HEADER: Final = "Quorate-Outbox-In-Doubt"
 """Asks the recipient to hold the tasks that it creates. It is ignored without `SEED_HEADER`."""
 TIMEOUT_S: Final = 4.0
@@ -111,17 +113,37 @@ class OutboxDelivery:
                 outbox.sending_remote.discard(entry.number)
         return not any(entry.number in outbox.remote for entry in entries)
 
-    async def _deliver(self, shard: str, entry: OutboxEntry) -> Done | Refused:
-        """Send one entry. Raise `ProblemError` if it must be sent again."""
+    async def _deliver(self, shard: str, entry: OutboxEntry) -> Outcome:
+        """Send one entry, and return its final outcome. Raise `ProblemError` if it must be sent again."""
         submission = entry.remote
         assert submission is not None
         credentials = self.client.assert_principal(entry.principal)
-        headers = {**credentials, "Content-Type": JSON, SEED_HEADER: submission.seed, LINKS_HEADER: "link"}
-        headers[WAITED_HEADER] = str(self.peer.outbox.measure_wait_ms(entry))
+        try:
+            await upload_local_blobs(self.blobs, self.client, shard, credentials, find_blobs(submission.body))
+            request = self._build_request(entry, submission)
+            accepted = (await self.client.send(shard, request, api.SUBMIT.status)).decode(_Accepted)
+        except ProblemError as problem:
+            if problem.status in RETRY_STATUSES or problem.kind == "unknown":
+                raise
+            if entry.number in self.peer.outbox.maybe_delivered:
+                # The recipient checks permissions and arguments before it looks up the idempotency keys.
+                return Unknown(f"an earlier attempt may have succeeded; the retry was rejected: {problem.detail}")
+            return Refused(problem.kind, problem.detail)
+        return Done([task.id for task in accepted.tasks or [accepted]])
+
+    def _build_request(self, entry: OutboxEntry, submission: RemoteSubmission) -> ShardRequest:
+        headers = {
+            **self.client.assert_principal(entry.principal),
+            "Content-Type": JSON,
+            LINKS_HEADER: "link",
+            SEED_HEADER: submission.seed,
+            OUTBOX_HEADER: self.peer.id,
+            WAITED_HEADER: str(self.peer.outbox.measure_wait_ms(entry)),
+        }
         if self.peer.outbox.may_be_forgotten(entry.number):
             headers[IN_DOUBT_HEADER] = "true"
         optional = {"Idempotency-Key": _quote(submission.key), "traceparent": entry.tasks[0].trace}
-        request = ShardRequest(
+        return ShardRequest(
             method=api.SUBMIT.method,
             target=api.SUBMIT.path,
             headers=headers | {name: value for name, value in optional.items() if value},
@@ -130,14 +152,6 @@ class OutboxDelivery:
             wait_s=transfer_s(sum(map(size_of, find_documents(submission.body)))),
             before_send=partial(self._record_sending, entry.number),
         )
-        try:
-            await upload_local_blobs(self.blobs, self.client, shard, credentials, find_blobs(submission.body))
-            accepted = (await self.client.send(shard, request, api.SUBMIT.status)).decode(_Accepted)
-        except ProblemError as problem:
-            if problem.status in RETRY_STATUSES or problem.kind == "unknown":
-                raise
-            return Refused(problem.kind, problem.detail)
-        return Done([task.id for task in accepted.tasks or [accepted]])
 
     async def _record_sending(self, number: int) -> None:
         self.peer.outbox.record_sending(number)

@@ -20,7 +20,7 @@ from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
-from quorate.node.http.shards.outbox import IN_DOUBT_HEADER, SEED_HEADER, WAITED_HEADER, derive_ids
+from quorate.node.http.shards.outbox import IN_DOUBT_HEADER, OUTBOX_HEADER, SEED_HEADER, WAITED_HEADER, derive_ids
 from quorate.node.http.tasks import outbox
 from quorate.node.http.tasks.blobs import fetch_result, stream_task
 from quorate.node.http.tasks.large_values import admit_task_blobs, read_large_body
@@ -205,7 +205,8 @@ async def _build_tasks(
     except msgspec.DecodeError:
         raise invalid_field(WAITED_HEADER, "expected a number of milliseconds") from None
     built = await submission.build(requests, new_id)
-    tasks = [with_delivery_key(replace(task, waited_ms=waited_ms)) for task in built]
+    outbox = request.headers.get(OUTBOX_HEADER, "")
+    tasks = [with_delivery_key(replace(task, waited_ms=waited_ms, outbox=outbox)) for task in built]
     return list(map(hold_in_doubt, tasks)) if IN_DOUBT_HEADER in request.headers else tasks
 
 

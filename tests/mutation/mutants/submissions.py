@@ -49,10 +49,10 @@ def ignore_debounce_limit(patch: Patcher) -> None:
     """Count `debounce_max` from the latest submission instead of the first."""
     postpone = submit.postpone
 
-    def mutated(store: Store, task: Task, waited_ms: int) -> None:
+    def mutated(store: Store, task: Task, new: NewTask) -> None:
         if task.runtime is not None:
             task.runtime.debounce_limit_age = 0
-        postpone(store, task, waited_ms)
+        postpone(store, task, new)
 
     patch.setattr(submit, "postpone", mutated)
 

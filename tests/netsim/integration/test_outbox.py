@@ -2,12 +2,12 @@
 
 import pytest
 
-from quorate.consensus.islands.outbox import Outbox, OutboxEntry
+from quorate.consensus.islands.outbox import OutboxEntry, RemoteSubmission
 from quorate.consensus.protocol.commands import Cancel, Done, MakeReady, Refused, SetNamespace
 from quorate.consensus.protocol.commands.cluster import Limits
 from quorate.consensus.replica.settings import PeerSettings
 from quorate.netsim.world.world import World
-from quorate.scheduling.model.task import NewTask, State, TaskOptions
+from quorate.scheduling.model.task import NewTask, State
 from tests.netsim.cluster import ReplyRecorder, cluster, leader_id, others, running, start_peers, submit, wait_for_reply
 
 
@@ -175,13 +175,26 @@ def test_entry_that_may_have_been_delivered_cannot_be_withdrawn() -> None:
     assert not running(world, site).outbox.delete(sent.number)
 
 
-def test_entry_in_doubt_does_not_stop_later_tasks_with_its_unique_key(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Outbox, "may_be_forgotten", lambda *_: True)
+def test_wait_of_an_entry_ignores_a_change_of_the_clock() -> None:
     world = cluster()
     site = others(world, leader_id(world))[0]
-    replies = [accept(world, site, options=TaskOptions(unique_key="refresh")) for _ in range(2)]
+    peer, reply = running(world, site), ReplyRecorder()
+    with world.fault("partition", site):
+        task = NewTask(peer.new_id(), "sim.work", b"{}")
+        peer.outbox.accept([task], reply, RemoteSubmission(b"{}", "", task.id))
+        entries = [outbox_entry(world, site, each) for each in (accept(world, site), reply)]
+        with world.fault("clock_jump", site, amount=3_600.0):
+            world.run(2.0)
+            assert [peer.outbox.measure_wait_ms(entry) // 1_000 for entry in entries] == [2, 2]
+
+
+def test_label_does_not_put_a_held_task_in_doubt() -> None:
+    world = cluster()
+    site = others(world, leader_id(world))[0]
+    reply = accept(world, site, held=True, labels={"in_doubt": "yes"})
     assert wait_until_drained(world, site)
-    assert all(succeeds(world, site, reply) for reply in replies)
+    held = running(world, site).machine.tasks[outbox_entry(world, site, reply).ids[0]]
+    assert (held.state, held.reason) == (State.HELD, "")
 
 
 @pytest.mark.parametrize("restarts", [False, True])
