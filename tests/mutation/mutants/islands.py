@@ -15,6 +15,11 @@ def keep_outbox_in_memory(patch: Patcher) -> None:
     patch.setattr(outbox, "_write_entry", always([]))
 
 
+def resend_forgotten_outbox_entries(patch: Patcher) -> None:
+    """Rely on the idempotency keys of an entry with an unknown outcome, even after they may have expired."""
+    patch.setattr(outbox.Outbox, "may_be_forgotten", always(False))
+
+
 def discard_island_results(patch: Patcher) -> None:
     """Treat every task that has run in a minority partition as unfinished, so that it runs again."""
     original = Island._on_job_done

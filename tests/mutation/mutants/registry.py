@@ -806,6 +806,7 @@ _ALL = (
     Mutant(recovery.restore_with_absent_voters, "", ("new_cluster_from_backup",)),
     Mutant(recovery.keep_fencing_tokens, "", ("old_majority_meets_recovered_peer",)),
     Mutant(recovery.raise_fencing_tokens_by_constant, "", ("repeated_recoveries_and_restores",)),
+    Mutant(recovery.repeat_published_versions, "", ("recovered_peer_lacks_published_values",)),
     Mutant(recovery.renew_sessions_of_old_cluster, "", ("client_session_outlives_recovery",)),
     Mutant(recovery.forget_supersession_on_restart, "", ("old_majority_meets_recovered_peer",)),
     Mutant(recovery.skip_supersession_broadcast, "", ("old_majority_meets_recovered_peer",)),
@@ -854,6 +855,7 @@ _ALL = (
         coordination.emit_lock_loss_twice, "", (), (("locks", 0),), checkers=[("loss_reported_once", runs.ONE_LOCK)]
     ),
     Mutant(islands.keep_outbox_in_memory, "", (), (("islands", 0),), checkers=[("outbox_delivered", runs.ISLANDS)]),
+    Mutant(islands.resend_forgotten_outbox_entries, "", ("outbox_returns_after_its_task_has_expired",)),
     Mutant(islands.discard_island_results, "", (), (("islands", 0),), checkers=[("island_runs_once", runs.ISLANDS)]),
     Mutant(
         islands.delay_session_loss_in_island, "", (), (("islands", 0),), checkers=[("partition_detected", runs.ISLANDS)]

@@ -4,6 +4,7 @@ from io import BytesIO
 
 from msgspec.structs import replace
 
+import quorate
 from quorate.consensus.admin.backup import BackupStream, verify_backup
 from quorate.consensus.admin.restore import force_new_cluster, restore_from_backup
 from quorate.consensus.protocol.commands import Command, OpenClientSession
@@ -11,7 +12,9 @@ from quorate.consensus.protocol.members import ConfChange
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft.core.identity import DiskIdentity, read_identity
 from quorate.consensus.storage.backup_format import read
+from quorate.netsim.world.world import World
 from quorate.scheduling.model.options import PartitionOptions, TaskOptions
+from quorate.testing import Cluster
 from tests.mutation.scenarios.harness import SETUP, ReplyRecorder, ScenarioCluster, require
 from tests.mutation.scenarios.recovery_checkers import FencesAcrossRecoveries, SupersededPeersIdle
 
@@ -27,12 +30,12 @@ class DivergingCluster(ScenarioCluster):
         self.world.watchers += [FencesAcrossRecoveries(self.world).step, SupersededPeersIdle().step]
 
 
-def _recover(cluster: ScenarioCluster, peer: PeerId) -> None:
+def _recover(world: World, peer: PeerId) -> None:
     """Run `quorate recover` on a stopped peer."""
-    host = cluster.host(peer)
+    host = world.hosts[peer]
     identity = read_identity(host.disk, "sim", peer)
     assert identity is not None
-    for batch in force_new_cluster(host.disk, identity, _nonce(cluster, peer), host.clock.wall_ms()):
+    for batch in force_new_cluster(host.disk, identity, _nonce(world, peer), host.clock.wall_ms()):
         host.disk.apply_offline(batch)
 
 
@@ -48,15 +51,15 @@ def _save_backup(cluster: ScenarioCluster) -> bytes:
 
 def _restore(cluster: ScenarioCluster, peer: PeerId, backup: bytes) -> None:
     """Restore a backup on a stopped peer with an empty disk."""
-    contents, host, nonce = verify_backup(BytesIO(backup)), cluster.host(peer), _nonce(cluster, peer)
+    contents, host, nonce = verify_backup(BytesIO(backup)), cluster.host(peer), _nonce(cluster.world, peer)
     state = [part for part in read(BytesIO(backup)) if isinstance(part, bytes)]
     identity = DiskIdentity("sim", peer, nonce, 1 << 47, "", {}, "", 0, 0, contents.header.lineage)
     for batch in restore_from_backup(contents.snapshot, state, identity, cluster.ids, nonce, host.clock.wall_ms()):
         host.disk.apply_offline(batch)
 
 
-def _nonce(cluster: ScenarioCluster, peer: PeerId) -> str:
-    return f"{cluster.world.stream(f'recovery {peer} {cluster.world.now}').getrandbits(128):032x}"
+def _nonce(world: World, peer: PeerId) -> str:
+    return f"{world.stream(f'recovery {peer} {world.now}').getrandbits(128):032x}"
 
 
 def _start_new_cluster(cluster: ScenarioCluster, peer: PeerId, backup: bytes = b"") -> None:
@@ -66,7 +69,7 @@ def _start_new_cluster(cluster: ScenarioCluster, peer: PeerId, backup: bytes = b
         cluster.world.wipe(peer)
         _restore(cluster, peer, backup)
     else:
-        _recover(cluster, peer)
+        _recover(cluster.world, peer)
     cluster.world.start(peer)
 
 
@@ -107,7 +110,7 @@ def permanent_quorum_loss() -> None:
     cluster.run(1.0)
     for peer in cluster.ids:
         cluster.world.kill(peer)
-    _recover(cluster, survivor)
+    _recover(cluster.world, survivor)
     old_files = dict(cluster.host(returning).disk.files)
     cluster.world.start(survivor)
     cluster.run_until(lambda: cluster.has_session(survivor), 10.0, f"{survivor} opens a session in the new cluster")
@@ -205,7 +208,7 @@ def repeated_recoveries_and_restores() -> None:
         _run_task(cluster, "a")
     cluster.world.start("c")
     _require_superseded(cluster, "c")
-    _recover(cluster, "b")
+    _recover(cluster.world, "b")
     cluster.world.start("b")
     _require_superseded(cluster, "a")
     _run_task(cluster, "b")
@@ -256,3 +259,40 @@ def client_session_outlives_recovery() -> None:
     require(replies[old].rejected, OLD_CLUSTER_CHECK, f"renewing an old session gave {replies[old].outcome}")
     reopened = _propose(cluster, "a", OpenClientSession(old, 60_000))
     require(reopened.rejected, OLD_CLUSTER_CHECK, "a session of the old cluster was reopened")
+
+
+class _DivergingWorkflowCluster(Cluster):
+    _checks_guarantees = False
+
+
+_latest = quorate.Published("latest", int)
+_number = quorate.Signal("number", int)
+
+
+@quorate.workflow("scenarios.publish_signals")
+def _publish_signals() -> None:
+    while True:
+        _latest.set(_number.get())
+
+
+def recovered_peer_lacks_published_values() -> None:
+    """Recover a peer that has missed all values of a workflow. A reader of the old cluster must see the next change."""
+    with _DivergingWorkflowCluster(145) as cluster:
+        cluster.register(_publish_signals)
+        handle, world = _publish_signals.submit(), cluster._world
+        cluster.run(1)
+        world.kill("a")
+        for number in range(3):
+            handle.signal(_number, number)
+            cluster.run(10)
+        seen = handle.read(_latest).version
+        world.kill("b")
+        world.kill("c")
+        _recover(world, "a")
+        world.start("a")
+        cluster.run(20)
+        handle.signal(_number, 3)
+        cluster.run(10)
+        current = handle.read(_latest)
+        require(current.value == 3, SETUP, f"the recovered workflow has published {current.value}")
+        require(current.version > seen, "published_in_order", f"version {current.version} follows version {seen}")

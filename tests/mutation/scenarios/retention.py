@@ -113,6 +113,34 @@ def retention_is_raised_after_an_expiry() -> None:
     require(all(cluster.find(peer, task) is None for peer in cluster.ids), "retention_changes", "the task is back")
 
 
+class _ForgetfulCluster(ScenarioCluster):
+    """A cluster without the checkers, which assume that an outbox returns before its tasks have expired."""
+
+    def _install_checkers(self) -> None:
+        """Install none."""
+
+
+def outbox_returns_after_its_task_has_expired() -> None:
+    """Lose the response to a delivery, and reconnect the peer after the task has expired. It must not run again."""
+    cluster = _ForgetfulCluster(101, limits=Limits(history_ms=20_000, failure_ms=20_000))
+    leader, world = cluster.leader(), cluster.world
+    site = cluster.others(leader)[0]
+    task = replace(cluster.new_task(site), args=HandlerBehavior(0.1, 0).encode())
+    world.network.stall(leader, site)
+    world.deliver_input(cluster.host(site), lambda peer: peer.outbox.accept([task], ReplyRecorder()))
+    cluster.run_until(lambda: cluster.find(leader, task.id) is not None, 5.0, "the task is delivered")
+    with cluster.partition(site):
+        cluster.run(120.0)
+        cluster.write(leader)  # An idle cluster keeps its recently ended tasks.
+        cluster.run(1.0)
+        require(cluster.find(leader, task.id) is None, SETUP, "the task has not expired")
+    world.network.unstall(leader, site)
+    cluster.run_until(lambda: not cluster.peer(site).outbox.waiting, 20.0, "the outbox is empty")
+    cluster.run(5.0)
+    again = cluster.find(leader, task.id)
+    require(again is not None and again.attempt == 0, "outbox_runs_once", "the task has run again")
+
+
 def _commit(cluster: ScenarioCluster, command: Command) -> None:
     leader, reply = cluster.leader(), ReplyRecorder()
     cluster.world.deliver_input(cluster.host(leader), lambda peer: peer.propose(command, peer.now() + 5.0, reply))
