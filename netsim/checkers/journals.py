@@ -10,14 +10,14 @@ Invariants:
 """
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 import msgspec
 from msgspec.structs import replace
 
 from quorate.consensus.fsm.records.sorted_index import SortedIndex
 from quorate.consensus.fsm.snapshot import CorruptStateError, StoreLoader
-from quorate.consensus.protocol.commands import AppendJournal
+from quorate.consensus.protocol.commands import AppendJournal, Finish, SetResult
 from quorate.consensus.protocol.events import Event, SessionEvent, TaskEvent
 from quorate.netsim.checkers.core.checker import Checker, EventChecker, LedgerChecker, TaskEventChecker
 from quorate.netsim.checkers.core.invariant import CheckTrigger
@@ -40,6 +40,8 @@ from quorate.scheduling.model.journal import (
 )
 from quorate.scheduling.model.task import TERMINAL_STATES, State, TaskId
 
+FINAL_WRITE = -1
+"""Stands for the number of the write that is committed with the result of a workflow."""
 RESTORE_EVERY = 4
 """The number of log entries between two restores."""
 WORKFLOW_INDEXES = (
@@ -67,14 +69,21 @@ class JournalsFenced(LedgerChecker):
 
     def read(self, entry: LedgerEntry) -> None:
         for command in entry.commands:
-            for record in map(_as_written, command.records) if isinstance(command, AppendJournal) else ():
-                assert isinstance(command, AppendJournal)
-                if self._running.get(command.task) == command.fence:
-                    self._current.setdefault((command.task, record), set()).add((command.fence, command.number))
-                elif not isinstance(record, Tick):  # The state machine appends these too.
-                    self._revoked.add((command.task, record))
+            if isinstance(command, AppendJournal):
+                self._read_write(command, command.number, command.records)
+            elif isinstance(command, Finish):
+                for op in command.ops:
+                    if isinstance(op, SetResult) and op.final_write is not None:
+                        self._read_write(command, FINAL_WRITE, op.final_write.records)
         for event in entry.tasks:
             self._running[event.task] = event.fence if event.state is State.RUNNING else 0
+
+    def _read_write(self, command: AppendJournal | Finish, number: int, records: Iterable[JournalEvent]) -> None:
+        for record in map(_as_written, records):
+            if self._running.get(command.task) == command.fence:
+                self._current.setdefault((command.task, record), set()).add((command.fence, number))
+            elif not isinstance(record, Tick):  # The state machine appends these too.
+                self._revoked.add((command.task, record))
 
     def end(self) -> None:
         counts = Counter((task, _as_written(event)) for task, _, event in self.world.workflows.appended)
