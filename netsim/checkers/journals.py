@@ -153,7 +153,8 @@ class CancellationsDelivered(TaskEventChecker):
     def step(self, host: SimHost) -> None:
         super().step(host)
         log = self.world.workflows
-        if host.live_peer.machine.index < log.applied:
+        # A peer that dies within a step has emitted events for entries that the copies of the journals still lack.
+        if host.live_peer.machine.index < max(log.applied, self.event_log.last_index):
             return
         for task in sorted(self._cancelling & log.journals.keys()):
             journal = log.journals[task][max(log.journals[task])]

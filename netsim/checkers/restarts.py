@@ -31,7 +31,7 @@ class RestartsInvisible(TaskEventChecker):
 
     def step(self, host: SimHost) -> None:
         super().step(host)
-        if host.live_peer.machine.index >= self.world.workflows.applied:
+        if host.live_peer.machine.index >= max(self.world.workflows.applied, self.event_log.last_index):
             self._check_children(host)
             self._check_progress(host)
 

@@ -1,0 +1,216 @@
+# The only peer that has applied a cancellation dies in the same step.
+name: all-faults 684
+seed: 684
+seconds: 7.0
+conditions: {step_delay_s: 0.00219, snapshot_entries: 42, keep_entries: 70, segment_bytes: 60838, workflows: true, large_share: 0.2}
+faults:
+  - {at: 2.1936, do: wipe, on: [b], for_s: 0.987}
+  - {at: 3.5789, do: disk_hang, on: [leader], for_s: 2.815, amount: all}
+  - {at: 3.675, do: disk_error, on: [a], for_s: 1.599}
+  - {at: 4.562, do: disk_slow, on: [leader], for_s: 2.217, amount: 0.1599}
+  - {at: 5.7953, do: one_way, on: [c], to: [b], for_s: 1.166}
+  - {at: 6.4739, do: drop, on: [leader], to: [a]}
+  - {at: 6.6993, do: kill_at, on: [leader], for_s: 2.303, amount: send.append}
+operations:
+  - {at: 0.2419, do: submit, via: c, key: k1, flow: {type: task, run_s: 0.1305, needs_success: true, namespace: tenant-1, priority: 10}}
+  - {at: 0.277, do: submit, via: a, key: k2, flow: {type: task, run_s: 0.0709, needs_success: true, namespace: tenant-1}}
+  - {at: 0.2891, do: get, via: c, key: k1}
+  - {at: 0.3148, do: get, via: a, key: k2}
+  - {at: 0.3496, do: submit, via: a, key: k3, flow: {type: task, run_s: 0.0247, namespace: tenant-3, priority: 20}}
+  - {at: 0.4278, do: get, via: c, key: k1}
+  - {at: 0.4449, do: submit, via: c, key: k4, flow: {type: parallel, parts: [{type: task, run_s: 0.0296, needs_success: true, namespace: tenant-1, priority: 10}, {type: task, run_s: 0.1617, needs_success: true, namespace: tenant-1}, {type: task, run_s: 0.1823, needs_success: true, namespace: tenant-1, priority: 10}]}}
+  - {at: 0.4597, do: submit, via: c, key: k5, flow: {type: task, run_s: 0.1679, priority: 20}}
+  - {at: 0.4914, do: submit, via: c, key: k6, flow: {type: task, run_s: 0.0026, namespace: tenant-1, priority: 10}}
+  - {at: 0.5401, do: get, via: a, key: k4}
+  - {at: 0.601, do: get, via: c, key: k1}
+  - {at: 0.62, do: submit, via: c, key: k7, flow: {type: task, run_s: 0.0022, namespace: tenant-2, priority: 20}}
+  - {at: 0.6337, do: submit, via: a, key: k8, flow: {type: task, run_s: 0.1331, needs_success: true, priority: 10}}
+  - {at: 0.6966, do: read, via: c}
+  - {at: 0.7414, do: submit, via: c, key: k9, flow: {type: task, run_s: 0.0599, namespace: tenant-1, priority: 10}}
+  - {at: 0.7414, do: submit, via: b, key: k9, flow: {type: task, run_s: 0.0599, namespace: tenant-1, priority: 10}}
+  - {at: 0.7508, do: read, via: a}
+  - {at: 0.7981, do: submit, via: c, key: k10, flow: {type: sequence, parts: [{type: task, run_s: 0.0726, needs_success: true, namespace: tenant-2, priority: 20}, {type: sequence, parts: [{type: parallel, parts: [{type: task, run_s: 0.1864, needs_success: true, namespace: tenant-2, priority: 10}, {type: task, run_s: 0.1301, failures: 2, namespace: tenant-2}, {type: task, run_s: 0.1377, failures: 5, namespace: tenant-2, priority: 10}]}, {type: task, run_s: 0.1063, namespace: tenant-2, priority: 10}]}, {type: parallel, parts: [{type: task, run_s: 0.1528, namespace: tenant-2, priority: 20}, {type: sequence, parts: [{type: task, run_s: 0.0085, namespace: tenant-2, priority: 10}]}]}]}}
+  - {at: 0.8495, do: submit, via: b, key: k11, flow: {type: task, run_s: 0.1397, namespace: tenant-3, priority: 20}}
+  - {at: 0.8795, do: submit, via: b, key: k12, flow: {type: task, run_s: 0.193}}
+  - {at: 0.9037, do: submit, via: b, key: k13, flow: {type: task, run_s: 0.0266, needs_success: true, namespace: tenant-1, priority: 10}}
+  - {at: 0.919, do: submit, via: c, key: k14, flow: {type: task, run_s: 0.0109, failures: 5, priority: 20}}
+  - {at: 0.9561, do: get, via: c, key: k9}
+  - {at: 1.0254, do: submit, via: a, key: k15, flow: {type: parallel, parts: [{type: task, run_s: 0.0852, namespace: tenant-3, priority: 10}]}}
+  - {at: 1.0645, do: submit, via: c, key: k16, flow: {type: task, run_s: 0.0889, needs_success: true, priority: 10}}
+  - {at: 1.0825, do: submit, via: b, key: k17, flow: {type: task, run_s: 0.1312, failures: 2, namespace: tenant-2, priority: 10}}
+  - {at: 1.1017, do: submit, via: b, key: k18, flow: {type: task, run_s: 0.0518, namespace: tenant-2, priority: 10}}
+  - {at: 1.1174, do: read, via: b}
+  - {at: 1.1484, do: submit, via: a, key: k19, flow: {type: task, run_s: 0.0686, needs_success: true, priority: 10}}
+  - {at: 1.1974, do: submit, via: a, key: k20, flow: {type: task, run_s: 0.1019, needs_success: true, namespace: tenant-2, priority: 20}}
+  - {at: 1.2048, do: submit, via: b, key: k21, flow: {type: task, run_s: 0.0302, namespace: tenant-2, priority: 10}}
+  - {at: 1.2631, do: get, via: a, key: k20}
+  - {at: 1.3459, do: submit, via: c, key: k22, flow: {type: task, run_s: 0.059, failures: 2, needs_success: true, priority: 20}}
+  - {at: 1.4162, do: submit, via: a, key: k23, flow: {type: task, run_s: 0.0547, needs_success: true, namespace: tenant-3}}
+  - {at: 1.4485, do: submit, via: c, key: k24, flow: {type: task, run_s: 0.1638, priority: 20}}
+  - {at: 1.48, do: submit, via: b, key: k25, flow: {type: task, run_s: 0.0834, failures: 5, namespace: tenant-2, priority: 20}}
+  - {at: 1.5109, do: read, via: b}
+  - {at: 1.518, do: submit, via: b, key: k26, flow: {type: task, run_s: 0.0618, needs_success: true, namespace: tenant-1, priority: 10}}
+  - {at: 1.5688, do: get, via: c, key: k19}
+  - {at: 1.5808, do: submit, via: b, key: k27, flow: {type: task, run_s: 0.0502, needs_success: true, namespace: tenant-1}}
+  - {at: 1.6382, do: list, via: a}
+  - {at: 1.6611, do: get, via: c, key: k7}
+  - {at: 1.702, do: get, via: a, key: k18}
+  - {at: 1.7067, do: submit, via: c, key: k28, flow: {type: sequence, parts: [{type: parallel, parts: [{type: parallel, parts: [{type: task, run_s: 0.0751, namespace: tenant-2, priority: 20}]}, {type: sequence, parts: [{type: task, run_s: 0.0189, namespace: tenant-2, priority: 20}, {type: task, run_s: 0.1247, failures: 5, namespace: tenant-2, priority: 10}, {type: task, run_s: 0.0356, namespace: tenant-2, priority: 10}]}, {type: task, run_s: 0.1627, needs_success: true, namespace: tenant-2, priority: 10}]}, {type: parallel, parts: [{type: task, run_s: 0.0159, namespace: tenant-2, priority: 10}]}]}}
+  - {at: 1.7067, do: submit, via: a, key: k28, flow: {type: sequence, parts: [{type: parallel, parts: [{type: parallel, parts: [{type: task, run_s: 0.0751, namespace: tenant-2, priority: 20}]}, {type: sequence, parts: [{type: task, run_s: 0.0189, namespace: tenant-2, priority: 20}, {type: task, run_s: 0.1247, failures: 5, namespace: tenant-2, priority: 10}, {type: task, run_s: 0.0356, namespace: tenant-2, priority: 10}]}, {type: task, run_s: 0.1627, needs_success: true, namespace: tenant-2, priority: 10}]}, {type: parallel, parts: [{type: task, run_s: 0.0159, namespace: tenant-2, priority: 10}]}]}}
+  - {at: 1.7496, do: get, via: c, key: k22}
+  - {at: 1.8076, do: read, via: c}
+  - {at: 1.8466, do: submit, via: b, key: k29, flow: {type: task, run_s: 0.1127, needs_success: true, namespace: tenant-3}}
+  - {at: 1.8943, do: submit, via: b, key: k30, flow: {type: sequence, parts: [{type: sequence, parts: [{type: parallel, parts: [{type: task, run_s: 0.0505, failures: 2, needs_success: true, priority: 10}, {type: task, run_s: 0.1562, needs_success: true, priority: 20}]}]}, {type: task, run_s: 0.1951, priority: 20}, {type: task, run_s: 0.1557, failures: 1, priority: 20}]}}
+  - {at: 1.8946, do: submit, via: c, key: k31, flow: {type: task, run_s: 0.1713, namespace: tenant-3, priority: 20}}
+  - {at: 1.9143, do: submit, via: b, key: k32, flow: {type: task, run_s: 0.1135, namespace: tenant-1, priority: 10}}
+  - {at: 1.9389, do: submit, via: c, key: k33, flow: {type: task, run_s: 0.1894, namespace: tenant-3, priority: 20}}
+  - {at: 1.9577, do: submit, via: a, key: k34, flow: {type: task, run_s: 0.0071, needs_success: true, priority: 10}}
+  - {at: 1.958, do: get, via: c, key: k24}
+  - {at: 2.0162, do: read, via: a}
+  - {at: 2.0188, do: submit, via: c, key: k35, flow: {type: task, run_s: 0.1988, namespace: tenant-2}}
+  - {at: 2.0188, do: submit, via: a, key: k35, flow: {type: task, run_s: 0.1988, namespace: tenant-2}}
+  - {at: 2.0631, do: submit, via: b, key: k36, flow: {type: task, run_s: 0.028, needs_success: true}}
+  - {at: 2.0996, do: get, via: c, key: k18}
+  - {at: 2.1001, do: submit, via: c, key: k37, flow: {type: task, run_s: 0.0973, namespace: tenant-1, priority: 20}}
+  - {at: 2.1201, do: get, via: b, key: k30}
+  - {at: 2.1838, do: submit, via: b, key: k38, flow: {type: task, run_s: 0.0758, namespace: tenant-3, priority: 20}}
+  - {at: 2.184, do: submit, via: a, key: k39, flow: {type: task, run_s: 0.1744, namespace: tenant-2}}
+  - {at: 2.2738, do: submit, via: b, key: k40, flow: {type: task, run_s: 0.1005, failures: 2, needs_success: true, namespace: tenant-3, priority: 10}}
+  - {at: 2.2867, do: read, via: a}
+  - {at: 2.3503, do: submit, via: a, key: k41, flow: {type: parallel, parts: [{type: parallel, parts: [{type: task, run_s: 0.1996, failures: 5, namespace: tenant-3, priority: 10}, {type: task, run_s: 0.1704, namespace: tenant-3, priority: 20}, {type: sequence, parts: [{type: task, run_s: 0.0943, namespace: tenant-3, priority: 10}, {type: task, run_s: 0.1966, needs_success: true, namespace: tenant-3, priority: 10}, {type: task, run_s: 0.0118, failures: 4, namespace: tenant-3}]}]}, {type: parallel, parts: [{type: sequence, parts: [{type: task, run_s: 0.0086, failures: 2, needs_success: true, namespace: tenant-3, priority: 20}]}]}]}}
+  - {at: 2.409, do: submit, via: a, key: k42, flow: {type: task, run_s: 0.1701, priority: 20}}
+  - {at: 2.452, do: list, via: b}
+  - {at: 2.498, do: list, via: b}
+  - {at: 2.5296, do: get, via: a, key: k42}
+  - {at: 2.5929, do: read, via: c}
+  - {at: 2.6471, do: get, via: c, key: k16}
+  - {at: 2.6521, do: submit, via: c, key: k43, flow: {type: sequence, parts: [{type: task, run_s: 0.0649, namespace: tenant-2}, {type: task, run_s: 0.0443, needs_success: true, namespace: tenant-2}, {type: parallel, parts: [{type: sequence, parts: [{type: task, run_s: 0.1375, failures: 4, namespace: tenant-2, priority: 20}]}, {type: task, run_s: 0.1821, needs_success: true, namespace: tenant-2, priority: 20}, {type: task, run_s: 0.1012, namespace: tenant-2, priority: 10}]}]}}
+  - {at: 2.6841, do: get, via: a, key: k36}
+  - {at: 2.7188, do: list, via: b}
+  - {at: 2.7719, do: read, via: a}
+  - {at: 2.8203, do: submit, via: b, key: k44, flow: {type: task, run_s: 0.1049, failures: 2, namespace: tenant-2}}
+  - {at: 2.8852, do: submit, via: a, key: k45, flow: {type: task, run_s: 0.1999}}
+  - {at: 2.945, do: submit, via: a, key: k46, flow: {type: parallel, parts: [{type: task, run_s: 0.0978, namespace: tenant-3}, {type: task, run_s: 0.1488, namespace: tenant-3, priority: 10}, {type: task, run_s: 0.091, namespace: tenant-3, priority: 20}]}}
+  - {at: 2.9732, do: submit, via: a, key: k47, flow: {type: task, run_s: 0.0458, needs_success: true, priority: 10}}
+  - {at: 2.9733, do: submit, via: b, key: k48, flow: {type: task, run_s: 0.1545, namespace: tenant-1}}
+  - {at: 3.0098, do: read, via: b}
+  - {at: 3.0183, do: read, via: c}
+  - {at: 3.0732, do: get, via: b, key: k44}
+  - {at: 3.1118, do: get, via: c, key: k23}
+  - {at: 3.1406, do: read, via: b}
+  - {at: 3.1534, do: submit, via: a, key: k49, flow: {type: task, run_s: 0.182, failures: 4, needs_success: true}}
+  - {at: 3.21, do: submit, via: a, key: k50, flow: {type: parallel, parts: [{type: task, run_s: 0.1244, namespace: tenant-3, priority: 10}, {type: task, run_s: 0.1089, namespace: tenant-3}]}}
+  - {at: 3.2197, do: get, via: b, key: k24}
+  - {at: 3.2469, do: submit, via: b, key: k51, flow: {type: sequence, parts: [{type: task, run_s: 0.1114}]}}
+  - {at: 3.2479, do: submit, via: a, key: k52, flow: {type: task, run_s: 0.0179, namespace: tenant-3}}
+  - {at: 3.3071, do: submit, via: a, key: k53, flow: {type: task, run_s: 0.0538, needs_success: true, namespace: tenant-2, priority: 20}}
+  - {at: 3.3553, do: submit, via: c, key: k54, flow: {type: task, run_s: 0.1428, needs_success: true, namespace: tenant-2, priority: 10}}
+  - {at: 3.3625, do: get, via: a, key: k40}
+  - {at: 3.4078, do: list, via: a}
+  - {at: 3.4672, do: get, via: a, key: k41}
+  - {at: 3.4844, do: submit, via: a, key: k55, flow: {type: task, run_s: 0.1988, needs_success: true, namespace: tenant-1, priority: 10}}
+  - {at: 3.5239, do: submit, via: b, key: k56, flow: {type: task, run_s: 0.1112, failures: 3, namespace: tenant-1}}
+  - {at: 3.5281, do: get, via: b, key: k47}
+  - {at: 3.5709, do: read, via: a}
+  - {at: 3.6069, do: get, via: a, key: k33}
+  - {at: 3.6088, do: submit, via: a, key: k57, flow: {type: task, run_s: 0.1903, needs_success: true, namespace: tenant-2, priority: 20}}
+  - {at: 3.6242, do: submit, via: a, key: k58, flow: {type: task, run_s: 0.125, namespace: tenant-2}}
+  - {at: 3.6762, do: submit, via: b, key: k59, flow: {type: task, run_s: 0.0258, failures: 1, needs_success: true, namespace: tenant-3, priority: 10}}
+  - {at: 3.6836, do: get, via: b, key: k31}
+  - {at: 3.7483, do: submit, via: c, key: k60, flow: {type: task, run_s: 0.0485, namespace: tenant-3, priority: 10}}
+  - {at: 3.7483, do: submit, via: a, key: k60, flow: {type: task, run_s: 0.0485, namespace: tenant-3, priority: 10}}
+  - {at: 3.7967, do: submit, via: b, key: k61, flow: {type: task, run_s: 0.1846, namespace: tenant-3}}
+  - {at: 3.816, do: submit, via: a, key: k62, flow: {type: task, run_s: 0.1663, needs_success: true, namespace: tenant-3}}
+  - {at: 3.8502, do: read, via: c}
+  - {at: 3.8884, do: submit, via: c, key: k63, flow: {type: task, run_s: 0.0551, needs_success: true, namespace: tenant-1}}
+  - {at: 3.9395, do: submit, via: b, key: k64, flow: {type: task, run_s: 0.0904, failures: 4, namespace: tenant-3, priority: 10}}
+  - {at: 3.9881, do: submit, via: a, key: k65, flow: {type: task, run_s: 0.0803, namespace: tenant-3, priority: 10}}
+  - {at: 4.0345, do: read, via: b}
+  - {at: 4.0771, do: submit, via: c, key: k66, flow: {type: task, run_s: 0.0323, namespace: tenant-2, priority: 20}}
+  - {at: 4.0825, do: submit, via: c, key: k67, flow: {type: task, run_s: 0.1265, namespace: tenant-2, priority: 20}}
+  - {at: 4.1112, do: submit, via: b, key: k68, flow: {type: task, run_s: 0.0207, needs_success: true, priority: 20}}
+  - {at: 4.1112, do: submit, via: c, key: k68, flow: {type: task, run_s: 0.0207, needs_success: true, priority: 20}}
+  - {at: 4.1132, do: get, via: a, key: k58}
+  - {at: 4.1734, do: read, via: b}
+  - {at: 4.2418, do: get, via: b, key: k68}
+  - {at: 4.3111, do: read, via: a}
+  - {at: 4.3273, do: read, via: b}
+  - {at: 4.3486, do: submit, via: c, key: k69, flow: {type: task, run_s: 0.1998, needs_success: true, namespace: tenant-3, priority: 10}}
+  - {at: 4.4098, do: get, via: b, key: k56}
+  - {at: 4.4688, do: get, via: b, key: k61}
+  - {at: 4.4778, do: get, via: b, key: k44}
+  - {at: 4.4964, do: get, via: c, key: k66}
+  - {at: 4.5099, do: submit, via: a, key: k70, flow: {type: task, run_s: 0.1912, namespace: tenant-2}}
+  - {at: 4.5134, do: get, via: b, key: k55}
+  - {at: 4.5422, do: submit, via: b, key: k71, flow: {type: sequence, parts: [{type: task, run_s: 0.1473, namespace: tenant-3}]}}
+  - {at: 4.6061, do: list, via: b}
+  - {at: 4.6163, do: get, via: c, key: k47}
+  - {at: 4.6518, do: submit, via: a, key: k72, flow: {type: task, run_s: 0.1684, needs_success: true}}
+  - {at: 4.7121, do: read, via: b}
+  - {at: 4.7575, do: get, via: b, key: k59}
+  - {at: 4.8752, do: get, via: b, key: k72}
+  - {at: 4.8785, do: read, via: b}
+  - {at: 4.8948, do: submit, via: c, key: k73, flow: {type: sequence, parts: [{type: sequence, parts: [{type: sequence, parts: [{type: task, run_s: 0.1955, failures: 5, namespace: tenant-3}]}, {type: sequence, parts: [{type: task, run_s: 0.1891, namespace: tenant-3, priority: 10}, {type: task, run_s: 0.0636, namespace: tenant-3}]}]}, {type: sequence, parts: [{type: task, run_s: 0.1254, namespace: tenant-3, priority: 10}, {type: parallel, parts: [{type: task, run_s: 0.069, needs_success: true, namespace: tenant-3}, {type: task, run_s: 0.0636, needs_success: true, namespace: tenant-3}]}, {type: sequence, parts: [{type: task, run_s: 0.0949, needs_success: true, namespace: tenant-3, priority: 10}, {type: task, run_s: 0.0242, needs_success: true, namespace: tenant-3, priority: 20}]}]}, {type: task, run_s: 0.0328, failures: 3, namespace: tenant-3, priority: 20}]}}
+  - {at: 4.9043, do: get, via: b, key: k62}
+  - {at: 4.9549, do: get, via: a, key: k56}
+  - {at: 5.0228, do: submit, via: c, key: k74, flow: {type: task, run_s: 0.099, namespace: tenant-3, priority: 10}}
+  - {at: 5.0517, do: submit, via: c, key: k75, flow: {type: task, run_s: 0.1716, needs_success: true, namespace: tenant-3}}
+  - {at: 5.067, do: submit, via: a, key: k76, flow: {type: task, run_s: 0.1036, namespace: tenant-3}}
+  - {at: 5.1169, do: read, via: b}
+  - {at: 5.1912, do: submit, via: a, key: k77, flow: {type: sequence, parts: [{type: task, run_s: 0.1509, needs_success: true, namespace: tenant-1}]}}
+  - {at: 5.2088, do: list, via: c}
+  - {at: 5.2338, do: get, via: b, key: k71}
+  - {at: 5.2727, do: submit, via: a, key: k78, flow: {type: sequence, parts: [{type: parallel, parts: [{type: sequence, parts: [{type: task, run_s: 0.0128, needs_success: true, namespace: tenant-1, priority: 20}]}, {type: task, run_s: 0.1827, failures: 4, namespace: tenant-1, priority: 20}]}]}}
+  - {at: 5.2955, do: get, via: b, key: k72}
+  - {at: 5.2963, do: get, via: b, key: k69}
+  - {at: 5.3409, do: submit, via: b, key: k79, flow: {type: task, run_s: 0.0643, needs_success: true, namespace: tenant-2, priority: 20}}
+  - {at: 5.39, do: submit, via: a, key: k80, flow: {type: task, run_s: 0.1449, failures: 1, namespace: tenant-3}}
+  - {at: 5.4094, do: submit, via: b, key: k81, flow: {type: parallel, parts: [{type: sequence, parts: [{type: sequence, parts: [{type: task, run_s: 0.1598, namespace: tenant-1, priority: 10}]}, {type: parallel, parts: [{type: task, run_s: 0.1083, namespace: tenant-1}]}]}]}}
+  - {at: 5.4727, do: list, via: c}
+  - {at: 5.4879, do: submit, via: a, key: k82, flow: {type: task, run_s: 0.0537, needs_success: true, namespace: tenant-1}}
+  - {at: 5.5726, do: get, via: c, key: k72}
+  - {at: 5.6104, do: read, via: b}
+  - {at: 5.6671, do: get, via: b, key: k68}
+  - {at: 5.7358, do: list, via: b}
+  - {at: 5.7601, do: read, via: a}
+  - {at: 5.8003, do: read, via: c}
+  - {at: 5.8012, do: submit, via: a, key: k83, flow: {type: task, run_s: 0.1676, namespace: tenant-1}}
+  - {at: 5.8184, do: submit, via: c, key: k84, flow: {type: task, run_s: 0.136, needs_success: true}}
+  - {at: 5.8337, do: read, via: c}
+  - {at: 5.8597, do: list, via: a}
+  - {at: 5.9334, do: submit, via: b, key: k85, flow: {type: sequence, parts: [{type: sequence, parts: [{type: task, run_s: 0.1449, priority: 20}, {type: sequence, parts: [{type: task, run_s: 0.153}]}, {type: task, run_s: 0.037, needs_success: true, priority: 10}]}, {type: task, run_s: 0.1616, priority: 10}, {type: task, run_s: 0.1587, needs_success: true, priority: 10}]}}
+  - {at: 5.9675, do: get, via: b, key: k56}
+  - {at: 6.0888, do: get, via: a, key: k70}
+  - {at: 6.125, do: read, via: b}
+  - {at: 6.1431, do: submit, via: c, key: k86, flow: {type: sequence, parts: [{type: sequence, parts: [{type: sequence, parts: [{type: task, run_s: 0.0224, namespace: tenant-1}, {type: task, run_s: 0.118, failures: 4, needs_success: true, namespace: tenant-1, priority: 10}, {type: task, run_s: 0.041, failures: 4, namespace: tenant-1, priority: 20}]}]}]}}
+  - {at: 6.1431, do: submit, via: b, key: k86, flow: {type: sequence, parts: [{type: sequence, parts: [{type: sequence, parts: [{type: task, run_s: 0.0224, namespace: tenant-1}, {type: task, run_s: 0.118, failures: 4, needs_success: true, namespace: tenant-1, priority: 10}, {type: task, run_s: 0.041, failures: 4, namespace: tenant-1, priority: 20}]}]}]}}
+  - {at: 6.1973, do: read, via: b}
+  - {at: 6.2482, do: get, via: b, key: k86}
+  - {at: 6.2516, do: submit, via: c, key: k87, flow: {type: task, run_s: 0.0525, needs_success: true, namespace: tenant-3, priority: 20}}
+  - {at: 6.2516, do: submit, via: a, key: k87, flow: {type: task, run_s: 0.0525, needs_success: true, namespace: tenant-3, priority: 20}}
+  - {at: 6.2888, do: get, via: c, key: k69}
+  - {at: 6.3463, do: get, via: a, key: k69}
+  - {at: 6.4159, do: submit, via: b, key: k88, flow: {type: task, run_s: 0.1051, needs_success: true, namespace: tenant-2, priority: 10}}
+  - {at: 6.4786, do: submit, via: c, key: k89, flow: {type: task, run_s: 0.1612, namespace: tenant-3}}
+  - {at: 6.5331, do: submit, via: b, key: k90, flow: {type: task, run_s: 0.042, namespace: tenant-2, priority: 10}}
+  - {at: 6.5924, do: get, via: a, key: k71}
+  - {at: 6.6242, do: submit, via: c, key: k91, flow: {type: task, run_s: 0.1131, failures: 4, priority: 10}}
+  - {at: 6.6726, do: get, via: c, key: k63}
+  - {at: 6.6792, do: submit, via: c, key: k92, flow: {type: task, run_s: 0.049, priority: 10}}
+  - {at: 6.7391, do: submit, via: c, key: k93, flow: {type: task, run_s: 0.127, needs_success: true, namespace: tenant-1, priority: 20}}
+  - {at: 6.7748, do: submit, via: a, key: k94, flow: {type: task, run_s: 0.0299, needs_success: true, namespace: tenant-2, priority: 20}}
+  - {at: 6.7944, do: submit, via: c, key: k95, flow: {type: task, run_s: 0.1133, needs_success: true, namespace: tenant-3, priority: 10}}
+  - {at: 6.7954, do: submit, via: c, key: k96, flow: {type: task, run_s: 0.0573, failures: 2, namespace: tenant-1, priority: 20}}
+  - {at: 6.8072, do: submit, via: c, key: k97, flow: {type: sequence, parts: [{type: parallel, parts: [{type: task, run_s: 0.0585, failures: 2, priority: 20}]}, {type: sequence, parts: [{type: sequence, parts: [{type: task, run_s: 0.0744, priority: 20}, {type: task, run_s: 0.1377, failures: 2, needs_success: true, priority: 10}]}, {type: parallel, parts: [{type: task, run_s: 0.0974}]}, {type: task, run_s: 0.1159, priority: 10}]}]}}
+  - {at: 6.8731, do: get, via: c, key: k68}
+  - {at: 6.8813, do: get, via: a, key: k78}
+  - {at: 6.8914, do: read, via: b}
+  - {at: 6.9234, do: get, via: c, key: k92}
+  - {at: 6.9863, do: submit, via: b, key: k98, flow: {type: task, run_s: 0.1837, namespace: tenant-3, priority: 10}}
+  - {at: 1.729, do: run_workflow, via: c, key: workflow0, params: {type: workflow, actions: [signal, signal], is_async: true, run_s: 1.0, signals: 4, stop: total_timeout, stop_s: 1.017, change_s: 0.0}}
+  - {at: 3.1731, do: run_workflow, via: b, key: workflow1, params: {type: workflow, actions: [send, spawn, signal, sleep], is_saga: true, needs_operator: true, run_s: 0.076, signals: 1, stop: total_timeout, stop_s: 2.164, change_s: 0.0}}
+  - {at: 3.3626, do: run_workflow, via: a, key: workflow2, params: {type: workflow, actions: [nested, restart, step, parallel, child], is_async: true, run_s: 0.145, signals: 1, stop: revive, stop_s: 1.527, change_s: 0.0, repeats_keys: true}}
+  - {at: 4.0563, do: run_workflow, via: c, key: workflow3, params: {type: workflow, actions: [send, nested, hang], is_async: true, is_saga: true, needs_operator: true, run_s: 0.235, signals: 1, stop: cancel, stop_s: 0.0, stop_at: 1, change_s: 0.0}}
+  - {at: 5.6159, do: run_workflow, via: c, key: workflow4, params: {type: workflow, actions: [race, child, spawn, nested, spawn, long_sleep], is_async: true, is_saga: true, run_s: 0.214, signals: 3, stop: cancel, stop_s: 0.794, stop_at: 5, change_s: 0.123, loses_worker: true}}
+  - {at: 5.9344, do: run_workflow, via: a, key: workflow5, params: {type: workflow, actions: [send, spawn, restart, step, fail], is_async: true, is_saga: true, run_s: 0.057, stop: rerun, stop_s: 0.751, change_s: 0.0}}
+  - {at: 6.7433, do: run_workflow, via: a, key: workflow6, params: {type: workflow, actions: [stage], is_async: true, is_saga: true, run_s: 0.121, signals: 1, stop: force, stop_s: 0.556, stop_at: 0, change_s: 0.0, priority: 5, repeats_keys: true}}
