@@ -243,6 +243,8 @@ class Compaction(RaftComponent):
 
     def on_durable(self, header: SnapshotHeader, size: int) -> None:
         """Record that a local or received snapshot is on disk."""
+        if header.index < self.newest[0]:  # A local and a received snapshot can become durable in either order.
+            self._superseded[header.index], self._drop_due = self._newest_began, True
         if header.index <= self.newest[0]:
             return
         if self.newest[0]:

@@ -425,3 +425,8 @@ def test_blob_is_registered_again_if_disks_are_replaced_while_it_is_being_copied
     scenario = parse_scenario(Path(__file__).with_name("blob_deleted_while_copied.yaml").read_text())
     assert play(scenario).violation is None
     assert max(waits_s) < 4.0
+
+
+def test_snapshot_that_becomes_durable_after_a_newer_one_is_deleted() -> None:
+    scenario = parse_scenario(Path(__file__).with_name("snapshot_overtaken_by_install.yaml").read_text())
+    assert play(scenario).violation is None
