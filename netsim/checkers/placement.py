@@ -13,6 +13,9 @@ from quorate.netsim.world.workers import HANDLER
 from quorate.scheduling.model.declaration import Signature
 from quorate.scheduling.model.task import State, TaskId, TaskOptions
 
+SessionKey = tuple[str, int]
+"""A peer ID and its incarnation."""
+
 
 class PlacementEnforced(LedgerChecker):
     """Checks placement constraints and resource limits against the scenario's host configuration.
@@ -71,7 +74,8 @@ class RolloutsEnforced(LedgerChecker):
     """Checks that each task runs the handler version that the rollout assigns, on a peer that has this version.
 
     The checker computes the assignment independently from the log. In a log entry that changes the rollout or a peer's
-    advertised versions, both the old and the new values are accepted.
+    advertised versions, both the old and the new values are accepted. A task may use the rollout's other version if,
+    while it was ready, every live peer with its own version rejected its arguments.
     """
 
     name = "rollouts_enforced"
@@ -81,8 +85,14 @@ class RolloutsEnforced(LedgerChecker):
     """The handler versions that each peer advertised when it opened its session."""
     _allowed: dict[tuple[TaskId, int], set[str]] = {}
     """The handler versions that each attempt may run, by (task, fencing token)."""
+    _open: set[SessionKey] = set()
+    _ready_at: dict[TaskId, int] = {}
+    """The log index at which each ready task became ready."""
+    _outdated_until: dict[str, int] = {}
+    """For each version, the last log entry before which it had live peers, and all of them were outdated."""
 
     def read(self, entry: LedgerEntry) -> None:
+        self._track_outdated_versions(entry)
         states = [self._rollout]
         advertised = dict(self._advertised)
         for logged in entry.commands:
@@ -102,14 +112,36 @@ class RolloutsEnforced(LedgerChecker):
                 states.append(RolloutModel(command.old, command.new, command.share))
         self._rollout = states[-1]
         rollouts = [rollout for rollout in states if rollout is not None]
-        if len(rollouts) < len(states):
-            return  # There was no rollout at some point of this entry, so any version is allowed.
         for event in entry.tasks:
-            if event.kind == "running" and event.handler == HANDLER:
+            # If there was no rollout at some point of this entry, any version is allowed.
+            if event.kind == "running" and event.handler == HANDLER and len(rollouts) == len(states):
                 self._check_grant(event, rollouts, advertised.get(event.peer, {DEFAULT_VERSION}))
+            if event.state is State.READY:
+                self._ready_at.setdefault(event.task, entry.at)
+            else:
+                self._ready_at.pop(event.task, None)
+
+    def _track_outdated_versions(self, entry: LedgerEntry) -> None:
+        outdated, current = set[str](), set[str]()
+        for peer, _ in self._open:
+            (outdated if peer in self.world.conditions.outdated else current).update(self._advertised.get(peer, ()))
+        self._outdated_until.update(dict.fromkeys(outdated - current, entry.at))
+        for event in entry.events:
+            if isinstance(event, SessionEvent) and event.kind == "opened":
+                self._open.add((event.peer, event.incarnation))
+            elif isinstance(event, SessionEvent) and event.kind != "renewed":
+                self._open.discard((event.peer, event.incarnation))
+
+    def _may_use_other_version(self, event: TaskEvent, version: str) -> bool:
+        """Return whether only outdated peers had a ready task's version. Their handler accepts no arguments."""
+        was_outdated = self._outdated_until.get(version, 0) > self._ready_at.get(event.task, self.index)
+        return was_outdated and bool(msgspec.json.decode(event.record.args))
 
     def _check_grant(self, event: TaskEvent, rollouts: list[RolloutModel], available: set[str]) -> None:
         expected = {_expected_version(rollout, event.record.key or event.task) for rollout in rollouts}
+        if any(self._may_use_other_version(event, version) for version in expected):
+            in_progress = [rollout for rollout in rollouts if 0 < rollout.share < 10_000]
+            expected |= {version for rollout in in_progress for version in (rollout.old, rollout.new)}
         if not expected & available:
             raise self.bad_entry(
                 f"assigns task {event.task} to peer {event.peer}, which has handler version "
@@ -140,8 +172,6 @@ def _format_versions(versions: set[str]) -> str:
     return " or ".join(sorted(versions))
 
 
-SessionKey = tuple[str, int]
-"""A peer ID and its incarnation."""
 HANDLER_OUTCOMES = ("succeeded", "retrying", "snoozed")
 """Event kinds which show that the attempt's handler ran."""
 

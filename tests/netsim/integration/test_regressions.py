@@ -430,3 +430,23 @@ def test_blob_is_registered_again_if_disks_are_replaced_while_it_is_being_copied
 def test_snapshot_that_becomes_durable_after_a_newer_one_is_deleted() -> None:
     scenario = parse_scenario(Path(__file__).with_name("snapshot_overtaken_by_install.yaml").read_text())
     assert play(scenario).violation is None
+
+
+def test_task_may_use_the_other_version_of_a_rollout_while_its_own_rejects_the_arguments() -> None:
+    scenario = parse_scenario(
+        """
+        name: only the outdated peer has the old version when the first task arrives
+        seed: 697
+        seconds: 0.844
+        conditions:
+          peers: 4
+          step_delay_s: 0.00193
+          snapshot_entries: 400
+          versions: {b: ['1', '2'], c: ['2'], d: ['1', '2']}
+          outdated: [a]
+        operations:
+          - {at: 0.0, do: submit, via: a, key: k4}
+          - {at: 0.8, do: roll_out, via: c, key: sim.work}
+        """
+    )
+    assert play(scenario).violation is None
