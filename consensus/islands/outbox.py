@@ -8,7 +8,8 @@ Invariants:
 - A task that ran during the network partition is not submitted to the cluster until its result has been uploaded.
 - This module delivers only to its own Raft group. The node delivers the entries for other shards.
 - An entry that may have reached its shard cannot be withdrawn. That is recorded on disk before the entry is sent.
-- If the cluster may have forgotten the keys of such an entry, its tasks are held.
+- If the cluster may have forgotten the keys of such an entry, its tasks are held, except debounced tasks and signals
+  with start.
 - A corrupt entry and its large values are retained until an operator deletes the entry.
 - A full outbox rejects submissions. Entry numbers are never reused.
 """

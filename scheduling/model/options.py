@@ -303,7 +303,7 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False, forbid_unknown_f
     own_options: OwnOptions = ()
     """The options in which the submission differed from its handler's declaration. A manual retry keeps them."""
     withheld_key: str = ""
-    """The unique key of a task that is in doubt. The task takes it when it is released, so that it stops no others."""
+    """The unique key of a task that is in doubt. Until the task is released or retried, other tasks can use the key."""
 
     @property
     def published_bytes(self) -> int:
