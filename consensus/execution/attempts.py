@@ -44,6 +44,7 @@ from quorate.consensus.protocol.commands import (
     StageBatch,
     StageTasks,
     Unknown,
+    WithdrawClaim,
 )
 from quorate.consensus.protocol.commands.outcomes import rejection_of
 from quorate.consensus.protocol.events import Event, TaskEvent
@@ -482,7 +483,9 @@ class AttemptManager(Tickable):
             self._reported_stops.add(fence)
             self._commit(ReportStop(task, fence, "", True), lambda _outcome: self._reported_stops.discard(fence))
 
-    def _commit(self, command: Finish | StageBatch | ReportStop, then: Callable[[Outcome], None]) -> None:
+    def _commit(
+        self, command: Finish | StageBatch | ReportStop | WithdrawClaim, then: Callable[[Outcome], None]
+    ) -> None:
         """Propose a command until the state machine has answered it, and pass that answer to `then`."""
 
         def on_outcome(outcome: Outcome, _index: int) -> None:
@@ -553,6 +556,8 @@ class AttemptManager(Tickable):
         elif isinstance(result, Succeeded) and result.staged:
             batches = StagedBatches(result, self._settings.atomic_tasks)
             self._finish_with_staged(task, fence, batches)
+        elif isinstance(result, Returned) and not result.has_started:
+            self._withdraw(task, fence, result.reason)
         elif isinstance(result, Restart):
             self._finish(task, fence, (result,), partial(self._fail_if_too_large, task, fence))
         else:
@@ -563,6 +568,11 @@ class AttemptManager(Tickable):
                 self._claim_in_advance(find_woken(self._replica.machine, task), self._replica.propose_reserved)
         if self._replica.machine.stopping and self._is_stopping(task, fence):
             self._report_if_stopped(task, fence)
+
+    def _withdraw(self, task: TaskId, fence: int, reason: str) -> None:
+        """Undo a claim for which there was no worker, so that the handler's first run is still attempt 1."""
+        self._finishing.add((task, fence))
+        self._commit(WithdrawClaim(task, fence, reason), lambda _outcome: self._finishing.discard((task, fence)))
 
     def _finish_with_staged(self, task: TaskId, fence: int, batches: StagedBatches) -> None:
         """Propose the next batch of the tasks that a handler submitted, or else the attempt's result.

@@ -387,9 +387,9 @@ class Planner:
             # Without a free worker for its handler, the task would start sooner on another peer.
             # A claim ends a task's expiry, so such a task is not prefetched.
             has_worker = taken[kind] < slots_for(handler) and (not task.can_expire or slots.has_idle_worker(me))
-            if has_worker and _is_isolated(task) and taken[kind] >= slots_for(ISOLATED_TASK):
+            if not slots_for(handler) or (_is_isolated(task) and taken[kind] >= slots_for(ISOLATED_TASK)):
                 seen[task.id] = observed
-                continue  # There are far fewer isolated workers than slots, which the tasks behind this one can use.
+                continue  # The task waits for a kind of worker, and the tasks behind it can use the free slots.
             if has_worker:
                 chosen.append(task)
                 taken[kind] += 1

@@ -219,7 +219,7 @@ class WorkerPort(Protocol):
         """Return how many tasks this peer should have claimed at once, counting running and prefetched tasks.
 
         The number depends on the handler of the next ready task. `handler` is `ISOLATED_TASK` if that task must run
-        in a worker of its own because it has lost a shared worker.
+        in a worker of its own because it has lost a shared worker. With 0, the peer passes over that task.
         """
 
     def short_slots_for(self, handler: str) -> int:

@@ -12,6 +12,7 @@ from quorate.netsim.checkers.attempts import (
     OneHolder,
     RetriesBounded,
     RetriesEnforced,
+    UnstartedNotCounted,
     WithdrawnNeverStarted,
 )
 from quorate.netsim.checkers.barriers import AtomicBarriers, IdempotentIncrements, VoteOutcome, WaitersServed
@@ -151,6 +152,7 @@ _CORE_CHECKERS: tuple[type[Checker], ...] = (
     *_LOG_CHECKERS,
     IncreasingFences,
     OneHolder,
+    UnstartedNotCounted,
     WithdrawnNeverStarted,
     IncreasingAttempts,
     OneResult,

@@ -5,7 +5,7 @@ Invariants:
   token.
 - A task is assigned only to a peer with an open session, and only while none of its attempts is running.
 - An attempt ends when its peer reports an outcome, when it times out or is cancelled, or when its peer's session ends.
-- A claim that is withdrawn never starts a handler.
+- A claim that is withdrawn never starts a handler, and one for which there was no worker is not counted.
 - A task's attempt number never decreases.
 """
 
@@ -19,7 +19,7 @@ from quorate.netsim.checkers.core.checker import Checker, LedgerChecker, TaskEve
 from quorate.netsim.checkers.core.invariant import CheckTrigger
 from quorate.netsim.checkers.core.ledger import LedgerEntry
 from quorate.netsim.world.host import SimHost
-from quorate.netsim.world.workers import HANDLER, StartedAttempt, is_result_of
+from quorate.netsim.world.workers import HANDLER, NO_WORKER, StartedAttempt, is_result_of
 from quorate.scheduling.model.lifecycle import RETRYING
 from quorate.scheduling.model.task import State, TaskId
 from quorate.scheduling.policy.retry import is_retryable
@@ -133,6 +133,19 @@ class OneHolder(Checker):
                 f"log entry {index} assigns task {event.task} to peer {event.peer}, whose session is not open"
             )
         self._holder[event.task] = session
+
+
+class UnstartedNotCounted(TaskEventChecker):
+    name = "unstarted_not_counted"
+
+    _returned: dict[TaskId, int] = {}
+    """The number of each task's latest attempt, if its peer had no worker for it."""
+
+    def on_task_event(self, event: TaskEvent) -> None:
+        if event.detail == NO_WORKER.reason:
+            self._returned[event.task] = event.attempt
+        elif event.kind == "running" and self._returned.pop(event.task, event.attempt) < event.attempt:
+            raise self.bad_entry(f"counts an attempt of task {event.task} for which there was no worker")
 
 
 class WithdrawnNeverStarted(TaskEventChecker):

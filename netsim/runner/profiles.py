@@ -272,7 +272,7 @@ _RANGES = {
         },
         always=("freeze",),
         rate=(10.0, 15.0),
-        conditions=Conditions(run_s=(0.2, 2.5), drift=0.01),
+        conditions=Conditions(run_s=(0.2, 2.5), drift=0.01, slow_workers=True),
     ),
     "scheduling": Profile(
         faults={**COMMON_FAULTS, "clock_jump": 0.5},
@@ -306,7 +306,7 @@ _RANGES = {
         controls={"workflows": 2.0, "updates": 0.5},
         snapshot_entries=FREQUENT_SNAPSHOTS,
         keep_entries=(5, 30),
-        conditions=Conditions(workflows=True, unknown_write_share=0.1, large_share=0.3),
+        conditions=Conditions(workflows=True, unknown_write_share=0.1, large_share=0.3, slow_workers=True),
     ),
     "site_clocks": Profile(
         faults={**COMMON_FAULTS, "clock_jump_all": 4.0, "clock_jump": 0.5, "kill_all": 1.0},

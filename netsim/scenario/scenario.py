@@ -100,6 +100,8 @@ class Conditions(StrictSpec, frozen=True):
     """Fraction of journal writes whose outcome is reported as unknown. Such a write arrives late or never."""
     workflows_only: bool = False
     """Whether to check only workflows and what they rely on, but more often. The scenario has no other operations."""
+    slow_workers: bool = False
+    """Whether a peer sometimes returns a claimed task because no worker has started in time."""
     large_share: Fraction = 0.0
     """Fraction of submissions with large arguments. Their results, checkpoints and workflow steps are large too."""
     raft_only: bool = False

@@ -36,7 +36,7 @@ from quorate.netsim.world.host import NEVER, NOT_OBSERVED, PeerObservation, SimH
 from quorate.netsim.world.network import NetworkPort, SimNetwork
 from quorate.netsim.world.releases import FAULTY_RELEASE, FaultyPeer
 from quorate.netsim.world.timeline import Timeline, periodic
-from quorate.netsim.world.workers import FinishedAttempt, SimWorkers, StartedAttempt
+from quorate.netsim.world.workers import NO_WORKER, FinishedAttempt, SimWorkers, StartedAttempt
 from quorate.netsim.world.workflows import WORKFLOWS, WorkflowChannel, WorkflowLog, WorkflowWorkers
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, Stopping, TaskId
 
@@ -523,7 +523,11 @@ class SimProcess:
             world.workflow_workers[host.id] = world.make_workflow_workers(self)
         files = host.blobs if world.conditions.large_share else None
         workflows = world.workflow_workers.get(host.id)
-        return SimWorkers(world.after, self.work_rng, self, workflows, files, world.conditions.run_s)
+        conditions = world.conditions
+        return SimWorkers(world.after, self.work_rng, self, workflows, files, conditions.run_s, conditions.slow_workers)
+
+    def on_unstarted(self, attempt: Attempt) -> None:
+        self._deliver(lambda peer: peer.on_work_done(attempt.task, attempt.fence, NO_WORKER))
 
     def on_start(self, attempt: Attempt) -> None:
         world, host = self.world, self.host

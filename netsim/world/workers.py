@@ -43,6 +43,9 @@ SLOTS = 8
 MERGE_S = 0.2
 SLOW_STOP_S = 1.5
 SNOOZE_MS = 150
+NO_WORKER = Returned("no worker has started in time", has_started=False)
+NO_WORKER_SHARE = 0.1
+WORKER_WAIT_S = (0.0, 0.3)
 WORKER_LOST = "the simulated worker was lost"
 VALUE_LOST = "ValueLostError"
 FETCH_AGAIN_S = 0.05
@@ -172,6 +175,8 @@ class WorkObserver(Protocol):
 
     def on_start(self, attempt: Attempt) -> None: ...
 
+    def on_unstarted(self, attempt: Attempt) -> None: ...
+
     def on_stopping(self, attempt: Attempt, report: Stopping) -> None: ...
 
     def on_finish(self, attempt: Attempt, label: str, outcome: AttemptOutcome) -> None: ...
@@ -188,6 +193,7 @@ class SimWorkers:
         workflows: The workers that run scripted workflows, if the scenario has any.
         files: The peer's blobs, if the handlers use large values.
         run_s: The range of run times for tasks that do not specify one.
+        are_slow: See `Conditions.slow_workers`.
         running: The running attempts that have not been asked to stop, by task and fencing token.
     """
 
@@ -197,12 +203,16 @@ class SimWorkers:
     workflows: WorkflowWorkers | None
     files: SimBlobFiles | None
     run_s: tuple[float, float]
+    are_slow: bool = False
     failure_rate: float = 0.1
     short_slots: int = 0
     lease_losses: int = 0
     running: dict[tuple[TaskId, int], Attempt] = field(default_factory=dict)
 
     def start(self, attempt: Attempt) -> None:
+        if self.are_slow and attempt.fence and self.rng.with_probability(NO_WORKER_SHARE):
+            self.schedule(self.rng.between(*WORKER_WAIT_S), self.observer.on_unstarted, attempt)
+            return
         if attempt.handler in WORKFLOWS and b'"loses_worker":true' in attempt.args and attempt.group_size != 1:
             # An async workflow stands for a suspect that is found by bisection.
             is_in_group = attempt.handler == ASYNC_WORKFLOW and not attempt.group_size

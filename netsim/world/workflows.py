@@ -322,7 +322,9 @@ class WorkflowChannel:
 
     def on_stopping(self, report: Stopping) -> Stopping:
         """Return the report for the peer."""
-        timeout = report.timeout and replace(report.timeout, error=_make_portable(report.timeout.error))
+        timeout = report.timeout
+        if isinstance(timeout, Failed):
+            timeout = replace(timeout, error=_make_portable(timeout.error))
         return Stopping("the stack of a workflow", timeout)
 
     def on_finish(self, attempt: Attempt, outcome: AttemptOutcome) -> AttemptOutcome:

@@ -29,7 +29,7 @@ EVENT_DESCRIPTIONS: dict[str, str] = {
     "failed": "the last attempt or a dependency failed, or its total timeout ran out",
     "requeued": "the attempt was lost with its peer",
     "handed_back": "the peer returned the task to the queue",
-    "withdrawn": "the chosen peer could not start the task, so the next attempt has the same number",
+    "withdrawn": "the peer could not start the task, so the next attempt has the same number",
     "quarantined": "too many peers failed while running the task",
     "cancelled": "cancelled",
     "retried": "a client retried the task",

@@ -305,7 +305,7 @@ class Task(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True
     @property
     def started_attempts(self) -> int:
         """The number of attempts, without a withdrawn claim. The next attempt reuses the number of that claim."""
-        return self.attempt - (self.delegated and not self.started_stamp)
+        return self.attempt - (self.attempt > 0 and not self.started_stamp)
 
     @property
     def producer(self) -> tuple[str, str]:
@@ -543,11 +543,12 @@ class Returned(msgspec.Struct, frozen=True, array_like=True, tag=True):
 
     Either the handler never started, or it was stopped because the task was cancelled, the peer lost its session or the
     peer is being drained. `group_size` is set if the attempt may have blocked or ended its shared worker, and becomes
-    the `Attempt.group_size` of the next ones.
+    the `Attempt.group_size` of the next ones. Without `has_started`, the claim is withdrawn and is not counted.
     """
 
     reason: str
     group_size: int = 0
+    has_started: bool = True
 
 
 NO_ROOM = Returned("the peer's disk has no room for a large value that the task needs")
@@ -557,11 +558,12 @@ NO_ROOM = Returned("the peer's disk has no room for a large value that the task 
 class Stopping(msgspec.Struct, frozen=True, tag=True):
     """A handler was asked to stop and is still running. Its outcome follows when it has stopped.
 
-    `stack` shows where it was. `timeout` is the failure to commit now if the attempt has timed out.
+    `stack` shows where it was. `timeout` is the outcome to commit now if the attempt has reached its timeout. It is
+    `Returned` if other attempts have used up that time.
     """
 
     stack: str
-    timeout: Failed | None = None
+    timeout: Failed | Returned | None = None
 
 
 AttemptOutcome = Succeeded | Failed | Snoozed | Returned | WorkflowOutcome

@@ -21,6 +21,7 @@ def repeat_fault(do: str, on: str, at: tuple[float, ...], for_s: float) -> tuple
 
 
 QUIET = Scenario(name="quiet", seed=3, seconds=5.0, load=Load(rate=25.0))
+SLOW_WORKERS = replace(QUIET, name="workers start slowly", conditions=Conditions(slow_workers=True))
 WORKFLOWS = Scenario(
     name="workflows run while the leader dies",
     seconds=6.0,

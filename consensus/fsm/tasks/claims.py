@@ -20,7 +20,6 @@ from quorate.consensus.fsm.tasks.transitions import check_fence
 from quorate.consensus.protocol.commands import (
     Claim,
     Done,
-    Rejection,
     WithdrawClaim,
 )
 from quorate.scheduling.model.options import TaskOptions, Throttle
@@ -83,12 +82,10 @@ def _is_blocked(store: Store, task: Task, session: PeerSession, version: str) ->
 
 
 def withdraw(store: Store, command: WithdrawClaim) -> None:
-    """Undo a delegated claim, and make placement avoid its peer until that peer updates its session."""
+    """Undo a claim. If it was delegated, make placement avoid its peer until that peer updates its session."""
     task = check_fence(store, command)
-    if not task.delegated:
-        raise Rejection("stale_fence", field="fence", fence=command.fence, task=task.id)
     session = store.sessions.records.get(task.peer)
-    if session is not None:
+    if session is not None and task.delegated:
         store.sessions.touch(session.peer)
         session.missed_claim = True
     transitions.requeue(store, task, "withdrawn", command.reason)

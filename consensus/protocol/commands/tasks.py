@@ -89,7 +89,7 @@ class Claim(SessionCommand, frozen=True, tag="claim"):
 
 
 class WithdrawClaim(AttemptCommand, frozen=True, tag="withdraw_claim"):
-    """Undo a delegated claim whose attempt has not started. The task is ready again and the attempt is not counted."""
+    """Undo a claim whose attempt has not started. The task is ready again and the attempt is not counted."""
 
     reason: str
 

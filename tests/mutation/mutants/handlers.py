@@ -13,6 +13,7 @@ from quorate.consensus.fsm.records.core import Tombstone
 from quorate.consensus.fsm.store.indexes import TaskTimers
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import failures, tombstones, transitions
+from quorate.consensus.protocol.commands import Requeue
 from quorate.consensus.protocol.events import Event
 from quorate.consensus.replica.divergence import DivergenceDetector
 from quorate.scheduling.model.task import State, Task
@@ -44,6 +45,13 @@ def forget_suspects(patch: Patcher) -> None:
     """Requeue a task that was lost with its worker without recording that it must run isolated."""
     hand_back = failures.hand_back
     patch.setattr(failures, "hand_back", lambda store, task, op: hand_back(store, task, replace(op, group_size=0)))
+
+
+def count_unstarted_attempts(patch: Patcher) -> None:
+    """Requeue a task for which there was no worker as if its handler had run."""
+    patch.setattr(
+        AttemptManager, "_withdraw", lambda self, task, fence, reason: self._finish(task, fence, (Requeue(reason),))
+    )
 
 
 def isolate_every_suspect(patch: Patcher) -> None:

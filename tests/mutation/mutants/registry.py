@@ -366,6 +366,13 @@ _ALL = (
         ("workflows_lose_their_workers",),
         checkers=[("suspects_isolated", LOST_WORKERS)],
     ),
+    Mutant(
+        handlers.count_unstarted_attempts,
+        "",
+        (),
+        (("long-work", 0),),
+        checkers=[("unstarted_not_counted", runs.SLOW_WORKERS)],
+    ),
     Mutant(handlers.start_attempt_twice, "", (), (("plain", 0),), checkers=[("valid_start", runs.QUIET)]),
     Mutant(
         handlers.skip_handler_cancellation, "", (), (("long-work", 0),), checkers=[("handlers_stopped", runs.FROZEN)]

@@ -44,7 +44,9 @@ def test_peer_is_avoided_from_a_withdrawal_until_it_updates_its_session() -> Non
     assert [*missed, log.machine.sessions["b"].missed_claim] == [True, False]
 
 
-def test_claim_that_a_peer_made_for_itself_cannot_be_withdrawn() -> None:
+def test_peer_that_withdraws_its_own_claim_uses_no_attempt_and_is_not_avoided() -> None:
     log = claimed_for_b(delegated=False)
-    log.rejected(WithdrawClaim(id_of(1), log.task(1).fence, "no response"), "stale_fence", "fence")
-    assert log.task(1).state == "running"
+    log.done(WithdrawClaim(id_of(1), log.task(1).fence, "no_worker"))
+    assert not log.machine.sessions["b"].missed_claim
+    log.claim(1, "b")
+    assert (log.task(1).state, log.task(1).attempt) == ("running", 1)
