@@ -62,6 +62,7 @@ workers:
   #cache_bytes: 134217728          # The estimated memory of those workflows, over all workers.
   #cache_idle_s: 900               # Evict a cached workflow after it has waited for this long.
   #processes: 4                    # Shared worker processes under CPU load. Defaults to the number of CPUs.
+  #start_method: fork              # With `spawn`, each worker is a new interpreter that imports the modules.
   #recycle_after_tasks: 10000      # Replace a worker after this many attempts. Off by default.
   #recycle_above_bytes: 1073741824 # Replace a worker above this resident memory. Off by default.
   #unresponsive_s: 5               # Replace a shared worker whose GIL or event loop is blocked for this long.

@@ -29,6 +29,7 @@ from quorate.node.config import ClusterConfig, ConfigError, ConfigProblem, PeerC
 from quorate.node.config.lone_peer import load_file_or_directory
 from quorate.node.handlers.import_probe import probe_imports
 from quorate.node.settings import file_budget, load_plugins
+from quorate.node.system.fork_safety import FORK_ADVICE
 from quorate.node.system.plugins import PluginError
 from quorate.platforms import flush_file
 
@@ -166,7 +167,7 @@ def _check_modules(config: ClusterConfig) -> Iterator[Diagnostic]:
     if not config.modules:
         return
     directory = Path(config.source.file).absolute().parent
-    errors, exit_code, unloaded = probe_imports(config.modules, directory)
+    errors, exit_code, unloaded, fork_obstacle = probe_imports(config.modules, directory)
     for position, name in enumerate(config.modules):
         subject = f"module {name}"
         if position > len(errors):
@@ -183,6 +184,9 @@ def _check_modules(config: ClusterConfig) -> Iterator[Diagnostic]:
     for name in unloaded:
         detail = "declares tasks that no peer serves, because no listed module imports it"
         yield Diagnostic("warning", f"module {name}", detail, "import it from a listed module, or add it to `modules`")
+    if fork_obstacle and any(config.workers_of(peer.id).start_method == "fork" for peer in config.peers):
+        detail = f"the imports have left {fork_obstacle}, so each worker must import the modules again"
+        yield Diagnostic("warning", "forked workers", detail, FORK_ADVICE)
 
 
 def _check_plugins(config: ClusterConfig) -> list[Diagnostic]:

@@ -360,7 +360,8 @@ class Node:
     def _host_status(self) -> HostStatus:
         restarts = self.pool.supervisor.restarts
         expires_at = min(self._tls.expiry_times().values()) if self._tls is not None else None
-        return HostStatus(sum(restarts.values()) - restarts["recycled"], expires_at, self._damaged_files.names)
+        lost_workers = sum(restarts.values()) - restarts["recycled"]
+        return HostStatus(lost_workers, expires_at, self._damaged_files.names, self.pool.supervisor.isolation_problem)
 
     def _readiness_checks(self) -> Mapping[str, ReadinessCheck]:
         """Return the readiness checks that the consensus layer cannot perform, such as disk space and loop lag."""

@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from quorate.node.handlers.discovery import list_unloaded
 from quorate.node.handlers.registry import DuplicateHandlerError, HandlerModuleError, HandlerRegistry
+from quorate.node.system.fork_safety import ForkGuard, supports_forks
 
 TIMEOUT_S = 60.0
 _PROGRAM = f"import json, sys; sys.path[:] = json.loads(sys.argv[1]); import {__name__} as probe; probe.main()"
@@ -26,6 +27,8 @@ class ImportResults(NamedTuple):
     """The exit code of the child process, or None if it timed out."""
     unloaded: list[str]
     """The modules of the project that declare tasks, but were not imported."""
+    fork_obstacle: str
+    """What the imports have left that prevents forks, or ""."""
 
 
 def probe_imports(modules: Sequence[str], directory: Path) -> ImportResults:
@@ -39,14 +42,16 @@ def probe_imports(modules: Sequence[str], directory: Path) -> ImportResults:
         except subprocess.TimeoutExpired:
             code = None
         lines = [json.loads(line) for line in report]
-        return ImportResults(lines[: len(modules)], code, lines[len(modules) :])
+        fork_obstacle, *unloaded = lines[len(modules) :] or [""]
+        return ImportResults(lines[: len(modules)], code, unloaded, fork_obstacle)
 
 
 def main() -> None:
-    """Run in the child process, and write one line to the report file for each module and each unloaded one."""
+    """Run in the child process, and report each module, the obstacle to forks and each unloaded module on a line."""
     _, _, path, *modules = sys.argv
     registry, is_complete = HandlerRegistry(()), True
     with Path(path).open("w", buffering=1, encoding="ascii") as report:
+        guard = ForkGuard() if supports_forks() else None
         for module in modules:
             try:
                 registry.load(module)
@@ -55,6 +60,7 @@ def main() -> None:
                 is_complete = False
             else:
                 report.write('""\n')
+        report.write(json.dumps(guard.prepare() if guard is not None and is_complete else "") + "\n")
         packages = {*modules, *(getattr(handler.function, "__module__", None) or "" for handler in registry)}
         for name in list_unloaded(Path(sys.path[0]), packages) if is_complete else ():
             report.write(json.dumps(name) + "\n")

@@ -131,6 +131,8 @@ class HostStatus(NamedTuple):
     """The first expiry among its certificates."""
     damaged_files: tuple[str, ...] = ()
     """The names of the files that repairs have kept."""
+    isolation_problem: str = ""
+    """Why no isolated worker can start."""
 
 
 IdentifyCertificate = Callable[[Mapping[str, object]], Certificate | None]

@@ -10,7 +10,7 @@ import re
 import site
 import time
 from pathlib import Path, PurePosixPath
-from typing import Annotated, Final
+from typing import Annotated, Final, Literal
 
 import msgspec
 from msgspec import Meta
@@ -42,8 +42,7 @@ class WorkersConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     max: Threads | None = None
     """Maximum number of synchronous attempts that the peer runs at once, over all of its workers.
 
-    Defaults to 8 per CPU and at least 16, limited by the available memory. The default rises by one for each
-    synchronous step that has run for `unresponsive_s`, up to twice its value.
+    Defaults to 8 per CPU and at least 16, limited by the available memory.
     """
     max_async: AsyncAttempts = 1_000
     """Maximum number of attempts of `async def` tasks and workflows that the peer runs at once."""
@@ -58,12 +57,18 @@ class WorkersConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A cached workflow is evicted when it has waited for this long."""
     processes: Threads | None = None
     """Maximum number of shared worker processes, which the peer adds under CPU load. Defaults to the number of CPUs."""
+    start_method: Literal["fork", "spawn"] = "fork"
+    """How worker processes are started.
+
+    With `fork`, one process imports the modules, and the workers are forked from it if that is safe. With `spawn`, and
+    always on macOS, each worker is a new interpreter that imports them.
+    """
     recycle_after_tasks: Count | None = None
     """Replace a worker process after it has run this many attempts. By default, there is no limit."""
     recycle_above_bytes: Bytes | None = None
     """Replace a worker process when its resident memory exceeds this size. By default, there is no limit."""
     unresponsive_s: Annotated[float, Meta(ge=1, le=86_400, description="seconds from 1 to 86,400")] = 5.0
-    """Replace a shared worker in which a handler holds the GIL, blocks the event loop or spins for this long."""
+    """Replace a shared worker in which a handler holds the GIL or blocks the event loop for this long."""
 
 
 class HostResources(msgspec.Struct, frozen=True):
@@ -101,12 +106,6 @@ def measure_usage(host: HostResources) -> HostUsage:
     if used is not None:
         return HostUsage(min(1.0, busy), min(1.0, used / host.memory_bytes))
     return HostUsage(min(1.0, busy), query_psutil(lambda psutil: psutil.virtual_memory().percent / 100, 0.0))
-
-
-def host_idle_s() -> float:
-    """Return the total time for which the host's cores have been idle since it booted, or 0 if that is unknown."""
-    times = query_psutil(lambda psutil: psutil.cpu_times(), None)
-    return getattr(times, "idle", 0.0) + getattr(times, "iowait", 0.0)
 
 
 def process_cpu_s(pid: int) -> float:

@@ -1,4 +1,4 @@
-"""The entry point of a worker process.
+"""The entry point of a new interpreter, which imports the application and becomes a worker or the fork server.
 
 Usage: python -P -m quorate.node.workers.child SOCKET_FD MEMORY_FD
 
@@ -31,14 +31,17 @@ from quorate.connections.callers import EMBEDDED_PEERS, EmbeddedPeer
 
 # Submitting a child needs these modules. If they were imported only then, they could come from another installation.
 from quorate.node.admission import decode, ready_made, tasks  # noqa: F401
-from quorate.node.handlers.registry import HandlerModuleError, HandlerRegistry
+from quorate.node.handlers.registry import HandlerManifest, HandlerModuleError, HandlerRegistry
+from quorate.node.system.fork_safety import ForkGuard
 from quorate.node.system.logs import configure_worker_logging
 from quorate.node.system.tuning import start_heap_trimmer
 from quorate.node.workers.attribution import record_crashes
+from quorate.node.workers.fork_server import serve_forks
 from quorate.node.workers.import_log import IMPORT_LOG_VARIABLE, ImportLog
 from quorate.node.workers.ipc import (
     DUMP_OFFSET,
     GREETING_PREFIX,
+    ForkUnsafe,
     FrameReader,
     FromWorker,
     InitWorker,
@@ -63,17 +66,17 @@ class PeerConnection:
     """The socket to the peer. The process exits when it closes."""
 
     def __init__(self, fd: int) -> None:
-        self._socket = socket.socket(fileno=fd)
-        self._socket.set_inheritable(False)
-        os.register_at_fork(after_in_child=lambda: self._socket.close())  # noqa: PLW0108 - `reopen` replaces it
+        self.socket = socket.socket(fileno=fd)
+        self.socket.set_inheritable(False)
+        os.register_at_fork(after_in_child=lambda: self.socket.close())  # noqa: PLW0108 - `reopen` replaces it
         self._frames: list[bytes] = []
         """Messages that wait to be sent. There is about one for each attempt that the worker holds."""
         self.reopen()
 
     def reopen(self) -> None:
         """Create the socket object and the locks again, in case a handler module has patched them, as gevent does."""
-        self._socket = socket.socket(fileno=self._socket.detach())
-        self._socket.settimeout(None)
+        self.socket = socket.socket(fileno=self.socket.detach())
+        self.socket.settimeout(None)
         self._write_lock = threading.Lock()
         self._has_batch = threading.Event()
 
@@ -88,6 +91,9 @@ class PeerConnection:
         while not (messages := reader.feed(self._read())):
             continue
         return messages[0]
+
+    def report_step(self, step: str) -> None:
+        self.send(WorkerStarting(os.getpid(), step), False)
 
     def start_threads(self, runner: AttemptRunner) -> None:
         threading.Thread(target=self._deliver, args=(runner,), name="quorate-reader", daemon=True).start()
@@ -113,7 +119,7 @@ class PeerConnection:
 
     def _read(self) -> bytes:
         with contextlib.suppress(OSError):
-            if data := self._socket.recv(READ_BYTES):
+            if data := self.socket.recv(READ_BYTES):
                 return data
         os._exit(1)
 
@@ -127,7 +133,7 @@ class PeerConnection:
             frames = self._frames[:]
             del self._frames[: len(frames)]
             try:
-                self._socket.sendall(b"".join(frames))
+                self.socket.sendall(b"".join(frames))
             except OSError:
                 os._exit(1)
 
@@ -163,6 +169,46 @@ class StopSignals:
 
 
 def main(socket_fd: int, memory_fd: int) -> None:
+    _prepare_process()
+    connection = PeerConnection(socket_fd)
+    os.set_inheritable(memory_fd, False)
+    init = connection.read_init()
+    sys.path[:] = init.import_path
+    del sys.argv[1:]
+    EMBEDDED_PEERS.append(EmbeddedPeer(None, init.settings.endpoints, init.settings.ca))
+    if import_log := os.environ.pop(IMPORT_LOG_VARIABLE, None):
+        ImportLog(Path(import_log)).start_recording()
+    stop_signals = StopSignals()
+    stop_signals.install()
+    install_record_factory()
+    capture_log_records()
+    guard = ForkGuard() if init.may_fork else None
+    registry = HandlerRegistry()
+    try:
+        registry.load_sources(init.sources, connection.report_step)
+        manifest = registry.manifest()
+    except (HandlerModuleError, ValueError) as error:
+        connection.send(WorkerFailed(str(error)), False)
+        return
+    connection.reopen()
+    stop_signals.install()  # An imported library may have replaced the signal handlers.
+    if guard is not None and (obstacle := guard.prepare()):
+        connection.send(ForkUnsafe(obstacle), False)
+    elif guard is not None:
+        os.close(memory_fd)
+        socket_fd, memory_fd = serve_forks(connection.socket)
+        # The rest of this function runs in each forked worker.
+        prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+        stop_signals.received = False
+        stop_signals.install()
+        guard.separate()
+        connection = PeerConnection(socket_fd)
+        os.set_inheritable(memory_fd, False)
+        init = connection.read_init()
+    _run_worker(init, registry, manifest, connection, memory_fd, stop_signals)
+
+
+def _prepare_process() -> None:
     prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
     gc.freeze()
     gc.enable()
@@ -172,24 +218,21 @@ def main(socket_fd: int, memory_fd: int) -> None:
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(line_buffering=True)  # Buffered lines would be lost if the worker is killed.
     faulthandler.enable(sys.stderr.fileno(), all_threads=False)
-    connection = PeerConnection(socket_fd)
-    init = connection.read_init()
+
+
+def _run_worker(
+    init: InitWorker,
+    registry: HandlerRegistry,
+    manifest: HandlerManifest,
+    connection: PeerConnection,
+    memory_fd: int,
+    stop_signals: StopSignals,
+) -> None:
+    """Run the start hooks, then the attempts until the peer stops the worker, and then the stop hooks."""
     state = SharedState(memory_fd)
-    os.set_inheritable(memory_fd, False)
     os.lseek(memory_fd, DUMP_OFFSET, os.SEEK_SET)
     faulthandler.register(signal.SIGWINCH, memory_fd, all_threads=True)
-    sys.path[:] = init.import_path
-    del sys.argv[1:]
-    EMBEDDED_PEERS.append(EmbeddedPeer(None, init.settings.endpoints, init.settings.ca))
-    if import_log := os.environ.pop(IMPORT_LOG_VARIABLE, None):
-        ImportLog(Path(import_log)).start_recording()
-    registry, stop_signals = HandlerRegistry(), StopSignals()
-    stop_signals.install()
-    install_record_factory()
-    capture_log_records()
     try:
-        registry.load_sources(init.sources, lambda step: connection.send(WorkerStarting(os.getpid(), step), False))
-        connection.reopen()
         runner = AttemptRunner(registry, init.settings, state, connection.send, init.isolated, stop_signals)
         # An application may configure logging when it is imported or in a start hook.
         configure_worker_logging(init.settings.logging)
@@ -199,13 +242,13 @@ def main(socket_fd: int, memory_fd: int) -> None:
     except (HandlerModuleError, ValueError) as error:
         connection.send(WorkerFailed(str(error)), False)
         return
-    stop_signals.install()  # An imported library may have replaced the signal handlers.
+    stop_signals.install()  # A start hook may have replaced the signal handlers.
     if init.isolated:
         signal.signal(signal.SIGURG, lambda _signum, frame: runner.on_interrupt_signal(frame))
     record_crashes(memory_fd)  # An earlier crash is reported on standard error.
     connection.start_threads(runner)
     start_heap_trimmer()
-    connection.send(WorkerReady(os.getpid(), registry.manifest()), False)
+    connection.send(WorkerReady(os.getpid(), manifest), False)
     runner.serve()
 
 

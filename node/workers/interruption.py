@@ -20,7 +20,7 @@ import subprocess
 import sys
 import threading
 import traceback
-from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Container, Iterator, Mapping, Sequence
 from itertools import compress, dropwhile
 from types import FrameType
 from typing import Any, TypeVar
@@ -144,15 +144,11 @@ def find_child_frames(context: Context, loop_thread: int | None) -> list[FrameTy
     return list(dropwhile(_is_forwarder, frames)) if owner is context else []
 
 
-def format_thread_stacks(threads: Iterable[int]) -> dict[int, str]:
-    """Return the stack of the handler or asyncio task that each thread is running."""
+def format_thread_stack(thread: int) -> str:
+    """Return the stack of the handler or asyncio task that a thread is running."""
     with _without_collection():
-        tops = sys._current_frames()
-    stacks = {}
-    for thread in threads:
-        frames = _find_stack(tops.get(thread))[1] or _find_stack(tops.get(thread), in_child_task=True)[1]
-        stacks[thread] = format_stack(frames, FAULT_STACK_HEADER)
-    return stacks
+        top = sys._current_frames().get(thread)
+    return format_stack(_find_stack(top)[1] or _find_stack(top, in_child_task=True)[1], FAULT_STACK_HEADER)
 
 
 def find_threads(context: Context, greenlet: Any = None, ignored: Container[int] = ()) -> dict[int, list[FrameType]]:

@@ -44,10 +44,6 @@ STUCK_STEP = "a step did not stop"
 """The reason in `AttemptStack` for a workflow whose steps can be ended only by killing the worker."""
 NAMESPACE_WORKERS = 4
 """The number of shared workers beyond `max_processes` that may be started to keep namespaces apart."""
-SUSPECT_WORKERS = 4
-"""The lowest value of `WorkerSettings.max_suspect_workers`."""
-DRAINING_WORKERS = 4
-"""The lowest value of `WorkerSettings.max_draining`."""
 
 GREETING_PREFIX = b"quorate-worker "
 """A greeting is this prefix, the worker's build and a newline. All releases must be able to read it."""
@@ -75,20 +71,13 @@ class WorkerSettings(WorkersConfig, frozen=True):
     """Whether even the last shared worker process is stopped when it is idle."""
 
     @property
-    def max_draining(self) -> int:
-        """No shared worker is started while this many wait for their attempts because of an interruption."""
-        return max(DRAINING_WORKERS, self.max_processes)
-
-    @property
-    def max_suspect_workers(self) -> int:
-        """The limit on the shared workers that run only suspects."""
-        return max(SUSPECT_WORKERS, self.max_processes)
-
-    @property
     def max_workers(self) -> int:
-        """The limit on all workers: an isolated one for each thread, the shared ones and their replacements."""
-        shared = 2 * self.max_processes + NAMESPACE_WORKERS + self.max_draining
-        return self.max_threads + shared + self.max_suspect_workers
+        """The limit on the shared workers, and on the isolated ones.
+
+        It leaves room for the workers that serve and their replacements, even if each synchronous attempt keeps a
+        retired worker alive. Draining workers do not count.
+        """
+        return self.max_threads + 2 * self.max_processes + NAMESPACE_WORKERS
 
 
 class _Message(msgspec.Struct, array_like=True, tag=True):
@@ -99,12 +88,16 @@ class _Message(msgspec.Struct, array_like=True, tag=True):
 
 
 class InitWorker(msgspec.Struct, frozen=True, tag=True):
-    """The first message to a worker process. An `isolated` worker receives one attempt at a time."""
+    """The first message to a worker process. An `isolated` worker receives one attempt at a time.
+
+    With `may_fork`, the process becomes the fork server instead of a worker, unless the imports make that unsafe.
+    """
 
     import_path: list[str]
     sources: HandlerSources
     settings: WorkerSettings
     isolated: bool
+    may_fork: bool
 
 
 class RunAttempt(_Message):
@@ -160,6 +153,48 @@ class LogFailure(_Message):
 
 class StopWorker(_Message):
     """Run the stop hooks and exit. The peer sends this only to a worker without running attempts."""
+
+
+# --- Between the peer and the fork server ---
+
+
+class ForkServerReady(_Message):
+    """The process has imported the modules and has become the fork server."""
+
+
+class ForkUnsafe(_Message):
+    """The process continues as a worker. `obstacle` continues the sentence "the imports have left"."""
+
+    obstacle: str
+
+
+class ForkWorker(_Message):
+    """Fork a worker. The frame carries the descriptors of its socket and its memory file."""
+
+
+class WorkerForked(_Message):
+    """The answer to `ForkWorker`, with the process ID of the new worker's reaper."""
+
+    pid: int
+
+
+class ForkFailed(_Message):
+    """The other answer to `ForkWorker`."""
+
+    problem: str
+
+
+class CollectWorker(_Message):
+    """Ask for the exit code of a worker's reaper."""
+
+    pid: int
+
+
+class WorkerCollected(_Message):
+    """The answer to `CollectWorker`. `exit_code` is None if the process has not exited yet."""
+
+    pid: int
+    exit_code: int | None
 
 
 # --- From a worker to the peer ---
@@ -230,10 +265,10 @@ class AttemptStack(_Message):
     stack: str
 
 
-class ThreadStacks(_Message):
-    """Where the threads are that have been in one activity for a while, by thread ID. It replaces earlier reports."""
+class LoopStack(_Message):
+    """Where the asyncio task is that has been blocking the event loop. It replaces earlier reports."""
 
-    stacks: dict[int, str]
+    stack: str
 
 
 class AttemptInterrupted(_Message):
@@ -264,16 +299,18 @@ class ProgressUpdate(_Message):
     progress: Progress
 
 
-_WorkerReport = WorkerStarting | WorkerReady | WorkerFailed | RetireWorker | ThreadRefused | ThreadStacks
+_WorkerReport = WorkerStarting | WorkerReady | WorkerFailed | RetireWorker | ThreadRefused | LoopStack
 _AttemptReport = AttemptStack | AttemptInterrupted | HandlerRequest | LogGrown | ProgressUpdate
-FromWorker = _WorkerReport | _AttemptReport | AttemptFinished
+_ForkReport = ForkServerReady | ForkUnsafe | WorkerForked | ForkFailed | WorkerCollected
+FromWorker = _WorkerReport | _AttemptReport | _ForkReport | AttemptFinished
 _AttemptOrder = RunAttempt | SignalAttempt | HandlerResponse | JournalNews
 ToWorker = _AttemptOrder | SetThreadLimit | EvictWorkflow | LogFailure | OutboxDelivery | StopWorker
+ToForkServer = ForkWorker | CollectWorker | StopWorker
 
 _encode = msgspec.msgpack.Encoder().encode
 
 
-def encode_frame(message: InitWorker | ToWorker | FromWorker) -> bytes:
+def encode_frame(message: InitWorker | ToWorker | ToForkServer | FromWorker) -> bytes:
     body = _encode(message)
     return len(body).to_bytes(_HEADER_BYTES) + body
 
@@ -331,7 +368,7 @@ class ActivityKind(enum.IntEnum):
     LOOP = 1
     """An asyncio task, until it next awaits."""
     BODY = 2
-    """The body of a workflow, until it next waits or receives a journal entry."""
+    """The body of a workflow, until it next waits."""
     STEP = 3
     """A synchronous step."""
     CALL = 4

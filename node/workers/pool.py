@@ -6,10 +6,9 @@ Invariants:
 - Every started attempt is reported exactly once, on the event-loop thread and never from inside `start`.
 - At most `max_threads` synchronous or isolated attempts and `max_async` async attempts run at once, over all workers.
   For a synchronous workflow, this counts its steps. Those of async workflows share the threads that are left.
-  `Containment.extra_threads` raises the limit.
 - The end of a worker fails an attempt only if the attempt was isolated. Attempts that ran in a shared worker are
   requeued without using a retry. `Containment` decides which of them are suspects.
-- Suspects that wait for a worker take no slot from other attempts. Those that are isolated get half of the threads.
+- An attempt that cannot start within `MAX_WAIT_S` is returned as one that has not started.
 - An outcome is reported only when the handler has stopped, except for an in-process handler at shutdown. Before that, a
   timeout or cancellation is reported as `Stopping`. After a timeout, the handler's own outcome is discarded.
 """
@@ -45,7 +44,7 @@ from quorate.node.handlers.registry import HandlerManifest, HandlerSources, Hand
 from quorate.node.system.clock import RunningClock
 from quorate.node.system.housekeeping import IDLE_INTERVAL_S, idle_delay_s
 from quorate.node.task_logs.files import LogId
-from quorate.node.workers.containment import MAX_EXTENSION_S, Containment, requeue_lost
+from quorate.node.workers.containment import MAX_EXTENSION_S, Containment, blame_for_exit, requeue_lost
 from quorate.node.workers.culprits import describe_location
 from quorate.node.workers.interruption import CLEANUP_S, join_stack, timeout_error
 from quorate.node.workers.ipc import (
@@ -65,7 +64,6 @@ from quorate.node.workers.ipc import (
     WorkerSettings,
 )
 from quorate.node.workers.supervisor import EXIT_WAIT_S, WorkerSupervisor, wait_until
-from quorate.node.workers.suspects import SuspectPlacement, may_isolate_suspect
 from quorate.node.workers.worker import SATURATED_CPU, STALL_S, RegistryLoader, Worker, WorkerJob
 from quorate.node.workers.workflow_cache import CachedWorkflows
 from quorate.scheduling.model.hooks import OutboxDelivery
@@ -130,11 +128,10 @@ RECOVERY_CHECK_S = 0.25
 """Intervals between checks while there are attempts, and while a worker is starting, stopping or silent."""
 NO_PROGRESS_S = 1.0
 """Attempts that wait for a thread are returned to the cluster if no attempt has finished for this long."""
-WORKER_WAIT_S = (3.0, 30.0)
-"""Bounds on how long an attempt waits for a worker to start, which is otherwise a tenth of its timeout.
-
-The cluster measures the timeout from the claim, so a long wait could make it revoke the attempt early.
-"""
+WORKER_WAIT_S = 1.0
+"""An attempt is returned to the cluster if it has waited this long for a worker to start."""
+MAX_WAIT_S = 3.0
+"""The same for any other wait. The cluster measures an attempt's timeout and its run time from the claim."""
 STACK_WAIT_S = 0.5
 """How long the pool waits for the stack of a handler that it has asked to stop."""
 CANCEL_GRACE_S = 2.0
@@ -185,7 +182,7 @@ class WorkerPool:
         self.clock = RunningClock()
         """Measures the time that handlers and workers have to stop."""
         self.supervisor = WorkerSupervisor(self)
-        self.containment = Containment(self)
+        self._containment = Containment(self.supervisor, self.clock, self.settings.unresponsive_s, self.on_attempt_lost)
         self.workflows = CachedWorkflows(self.settings)
         self._loop = asyncio.get_running_loop()
         self._jobs: dict[tuple[TaskId, int], WorkerJob] = {}
@@ -197,8 +194,8 @@ class WorkerPool:
         self._failures: deque[LogFailure] = deque()
         """Failures that wait for a responsive worker to log them."""
         self._async_jobs = 0
-        self._waiting_suspects = 0
-        """The number of attempts in the queue that wait for a worker for suspects."""
+        self._awaiting_start: set[str] = set()
+        """The handlers whose attempts were returned during a slow start. A new claim would only be returned again."""
         self._estimates: defaultdict[str, HandlerEstimate] = defaultdict(HandlerEstimate)
         self._overall = HandlerEstimate()
         self._progress_at = self._checked_at = time.monotonic()
@@ -235,10 +232,10 @@ class WorkerPool:
 
     def _reject(self, attempt: Attempt, traits: HandlerTraits | None) -> AttemptOutcome:
         if traits is not None:
-            return Returned(self._unavailable_reason())
+            return Returned(self._unavailable_reason(), has_started=False)
         if self.manifest.find(attempt.handler) is not None:
             # The cluster may have an outdated list of this peer's handler versions.
-            return Returned(f"this peer has no version {attempt.version} of {attempt.handler}")
+            return Returned(f"this peer has no version {attempt.version} of {attempt.handler}", has_started=False)
         message = f"this peer has no handler {attempt.handler!r}; see `modules` in its cluster file"
         return self._fail(attempt, TaskError("UnknownHandler", message))
 
@@ -289,21 +286,23 @@ class WorkerPool:
         if self._unavailable_reason():
             return 0
         async_slots = self.settings.max_async if self.manifest.has_async else 0
-        return self._max_threads + self._prefetch(self._overall) + async_slots + self._waiting_suspects
+        return self.settings.max_threads + self._prefetch(self._overall) + async_slots
 
     def slots_for(self, handler: str) -> int:
         """Return how many attempts the pool may hold in total if the next one has this handler."""
-        if self._unavailable_reason():
+        if self._unavailable_reason() or handler in self._awaiting_start:
             return 0
         traits = self.manifest.find(handler) or HandlerTraits(isolated=handler == ISOLATED_TASK)
-        if traits.isolated and not self.supervisor.can_isolate:
-            return 0
-        if handler == ISOLATED_TASK and not may_isolate_suspect(self._jobs.values(), self.settings):
+        if traits.isolated and self.supervisor.isolation_problem:
             return 0
         if traits.is_async and not traits.isolated:
-            return self._thread_jobs + self.settings.max_async + self._waiting_suspects
-        prefetch = 0 if traits.isolated else self._prefetch(self._estimates.get(handler, NO_ESTIMATE))
-        return self._async_jobs + self._max_threads + prefetch + self._waiting_suspects
+            return self._thread_jobs + self.settings.max_async
+        slots = self._async_jobs + self.settings.max_threads
+        if handler == ISOLATED_TASK:
+            # Culprits tend to run until their timeout, so they get only half of the threads.
+            suspects = sum([job.is_isolated_suspect for job in self._jobs.values()])
+            return min(slots, len(self._jobs) - suspects + max(1, self.settings.max_threads // 2))
+        return slots if traits.isolated else slots + self._prefetch(self._estimates.get(handler, NO_ESTIMATE))
 
     def short_slots_for(self, handler: str) -> int:
         """Return how many attempts of a handler count as short. None does once an attempt here has proved long."""
@@ -312,10 +311,6 @@ class WorkerPool:
             if (time.monotonic() - oldest.progress_at) * 1000 > min(SHORT_WORK_MS, expected_ms + OVERDUE_MS):
                 return 0
         return min(self._estimates.get(handler, NO_ESTIMATE).short_count, self.slots_for(handler))
-
-    @property
-    def _max_threads(self) -> int:
-        return self.settings.max_threads + self.containment.extra_threads
 
     @property
     def _thread_jobs(self) -> int:
@@ -336,7 +331,7 @@ class WorkerPool:
             return "draining"
         if len(self._jobs) >= self.max_jobs:
             return "full"
-        return "no_worker" if self.problem or self.supervisor.is_backed_up else ""
+        return "no_worker" if self.problem else ""
 
     # --- Assignment ---
 
@@ -348,14 +343,13 @@ class WorkerPool:
 
     def _dispatch(self) -> None:
         self._dispatch_scheduled = False
-        workers, max_threads = self.supervisor.workers, self._max_threads
+        workers, max_threads = self.supervisor.workers, self.settings.max_threads
         free_threads = max(0, max_threads - sum([worker.thread_limit for worker in workers]))
         for worker in workers:
             # Prefetched attempts have waited longer than those in the queue.
             granted = min(free_threads, worker.thread_jobs - worker.thread_limit)
             worker.thread_limit += granted
             free_threads -= granted
-        self._waiting_suspects = 0
         if self._queue:
             self._assign_queue(free_threads)
         if self._deliveries and (receiver := _choose_shared(self.supervisor.serving(isolated=False))):
@@ -376,17 +370,14 @@ class WorkerPool:
         may_prefetch, waiting_for_isolated = True, 0
         serving = self.supervisor.serving(isolated=False)
         waiting_namespaces: set[str] = set()
-        waiting_suspects: list[WorkerJob] = []
-        suspects = SuspectPlacement(self.supervisor, self.containment, self.settings, queue)
         for job in queue:
             if job.stop_reason:
-                self._report(job, Returned(job.stop_reason))
+                self._report(job, Returned(job.stop_reason, has_started=False))
                 continue
             worker = None
-            is_suspect = self.containment.is_suspect(job)
-            shared, is_fixed = self._select_shared(job, serving, suspects if is_suspect else None)
-            if (is_suspect and not shared) or (job.is_isolated_suspect and not suspects.has_isolated_worker(job)):
-                waiting_suspects.append(job)
+            shared, is_fixed = self._select_shared(job, serving)
+            if not shared and self._is_in_group(job):
+                self.supervisor.request_for_suspects()
             elif serving and not shared and not job.isolated:
                 waiting_namespaces.add(job.attempt.namespace)
             elif not job.needs_thread:
@@ -410,31 +401,28 @@ class WorkerPool:
             else:
                 self._assign(job, worker)
         self.supervisor.request_isolated(waiting_for_isolated)
-        self._waiting_suspects = len(waiting_suspects)
-        suspects.request_workers(waiting_suspects)
         if waiting_namespaces:
             self.supervisor.request_shared(len(waiting_namespaces))
 
     def _take_queue(self) -> list[WorkerJob]:
         """Remove and return the queued attempts in order, except those that wait for an earlier handler to return."""
-        queue, self._queue = sorted(self._queue, key=self._rank), []
+        queue = sorted(self._queue, key=lambda job: -max(0, job.attempt.priority))
+        self._queue = []
         taken: list[WorkerJob] = []
         for job in queue:
             must_wait = self.is_still_running(job.attempt.task) and not job.stop_reason
             (self._queue if must_wait else taken).append(job)
         return taken
 
-    def _rank(self, job: WorkerJob) -> tuple[int, bool]:
-        """Order the queue. Bystanders go first, because each culprit ahead of them would use up a worker."""
-        return -max(0, job.attempt.priority), not (job.attempt.group_size and self.containment.is_bystander(job))
+    def _is_in_group(self, job: WorkerJob) -> bool:
+        """Return whether an attempt is a suspect that shares a worker with other suspects."""
+        return job.attempt.group_size > 1 and not job.isolated and self.load_local is None
 
-    def _select_shared(
-        self, job: WorkerJob, serving: list[Worker], suspects: SuspectPlacement | None
-    ) -> tuple[list[Worker], bool]:
-        """Return the shared workers that may take an attempt, and whether a particular one has been chosen."""
+    def _select_shared(self, job: WorkerJob, serving: list[Worker]) -> tuple[list[Worker], bool]:
+        """Return the shared workers that may take an attempt, and whether it cannot wait for a better one."""
+        if self._is_in_group(job):
+            return self.supervisor.select_for_suspect(job), True
         holder = self.workflows.find_worker(job) if job.is_workflow else None
-        if suspects is not None:
-            return suspects.select_shared(job, holder), True
         if holder is not None and not holder.for_suspects:
             return [holder], True
         return self.supervisor.select_shared(job, serving), False
@@ -443,7 +431,7 @@ class WorkerPool:
         if job.is_workflow:
             self.workflows.on_assigned(job, worker)
         worker.assign(job)
-        self.supervisor.recycle_if_used_up(worker)
+        self.supervisor.on_assigned(worker, job)
 
     def _take_back(self, job: WorkerJob) -> bool:
         """Move an attempt that has not started from its worker to the queue. Return False if it has started."""
@@ -458,9 +446,11 @@ class WorkerPool:
         """Return those of the attempts that have not started to the cluster."""
         returned = dict.fromkeys([job for job in list(jobs) if self._take_back(job)])
         if returned:
+            # An attempt that has neither a worker nor a place in the queue waits in `_report_signalled_failure`.
+            unstarted = set(self._queue)
             self._queue = [job for job in self._queue if job not in returned]
             for job in returned:
-                self._report(job, Returned(job.stop_reason or reason))
+                self._report(job, Returned(job.stop_reason or reason, has_started=job not in unstarted))
 
     # --- Events from the supervisor ---
 
@@ -468,6 +458,9 @@ class WorkerPool:
         if self._check_interval_s == IDLE_INTERVAL_S and not self.is_stopping and not self.is_idle:
             self._schedule_check()
         self._dispatch()
+
+    def on_worker_ready(self) -> None:
+        self._awaiting_start.clear()
 
     def on_manifest(self, manifest: HandlerManifest) -> None:
         self.manifest = manifest
@@ -478,6 +471,7 @@ class WorkerPool:
         job = worker.release_slot(message.slot)
         if job is None:
             return
+        self._awaiting_start.discard(job.attempt.handler)  # The next attempt can take this one's place.
         if message.workflow is not None:
             self.workflows.on_finished(job, worker, message.workflow)
         outcome = self._end_at_timeout(job) if job.cancelled == "timeout" else message.outcome
@@ -570,7 +564,8 @@ class WorkerPool:
 
     def on_worker_lost(self, worker: Worker, description: str) -> None:
         self.workflows.on_worker_lost(worker)
-        self.containment.on_worker_lost(worker)
+        if not self.is_stopping and not worker.has_lost_server:
+            blame_for_exit(worker)
         self._release_stopping(worker)
         for job in list(worker.jobs.values()):
             if not self._take_back(job):
@@ -580,12 +575,13 @@ class WorkerPool:
         """Report a started attempt that can execute no more code, because its worker has ended or abandoned it."""
         assert job.worker is not None
         ran_ms = round((time.monotonic() - job.started_at) * 1000)
+        is_at_fault = job.isolated and not job.worker.has_lost_server
         job.worker.detach(job)
         if job.cancelled == "timeout" and not job.was_cut_short and (job.isolated or not job.attempt.fence):
-            self._report(job, self._time_out(job))
+            self._report(job, self._end_at_timeout(job))
         elif (is_stopped := job.stop_reason not in ("", "timeout")) or self.is_stopping:
             self._report(job, Returned(job.stop_reason if is_stopped else "draining"))
-        elif job.isolated:
+        elif is_at_fault:
             error = TaskError("ProcessDied", reason + describe_location(job.fault_stack), traceback=job.fault_stack)
             self._report(job, self._fail(job.attempt, error, ran_ms))
         elif job.attempt.fence:
@@ -599,9 +595,7 @@ class WorkerPool:
     def _release_stopping(self, worker: Worker) -> None:
         while worker.stopping:
             _, job = worker.stopping.popitem()
-            self._report(
-                job, job.timeout or (self._end_at_timeout(job) if job.was_cut_short else Returned(job.stop_reason))
-            )
+            self._report(job, job.timeout_outcome or Returned(job.stop_reason))
 
     # --- Reporting ---
 
@@ -621,17 +615,16 @@ class WorkerPool:
         worker.detach(job)
         worker.stopping[job.slot] = job
         self._forget(job)
-        if job.cancelled == "timeout" and not job.was_cut_short:
-            job.timeout = self._time_out(job)
-        self.on_done(job.attempt.task, job.attempt.fence, Stopping(job.stack, job.timeout))
+        if job.cancelled == "timeout":
+            job.timeout_outcome = self._end_at_timeout(job)
+        self.on_done(job.attempt.task, job.attempt.fence, Stopping(job.stack, job.timeout_outcome))
 
     def _end_at_timeout(self, job: WorkerJob) -> Failed | Returned:
+        if job.timeout_outcome is not None:
+            return job.timeout_outcome
         if job.was_cut_short:
             return Returned(f"other attempts blocked the worker for {job.delayed_s:.0f} s", job.next_group_size)
-        return self._time_out(job)
-
-    def _time_out(self, job: WorkerJob) -> Failed:
-        return job.timeout or self._fail(job.attempt, timeout_error(job.attempt, job.stack), job.attempt.timeout_ms)
+        return self._fail(job.attempt, timeout_error(job.attempt, job.stack), job.attempt.timeout_ms)
 
     def _fail(self, attempt: Attempt, error: TaskError, ran_ms: int = 0) -> Failed:
         self.log_failure(LogFailure(attempt.task, attempt.handler, attempt.attempt, error, attempt.trace))
@@ -644,7 +637,7 @@ class WorkerPool:
         self._schedule_dispatch()
 
     def _send_failures(self) -> None:
-        if self.problem or self.is_stopping or self.supervisor.is_backed_up:
+        if self.problem or self.is_stopping:
             self._log_failures_here()
         # A silent worker may be stuck, and would then lose the messages. It may also be idle, and will then beat soon.
         workers = [worker for worker in self.supervisor.serving(isolated=False) if worker.silent_s < STALL_S / 2]
@@ -677,7 +670,7 @@ class WorkerPool:
     @property
     def is_idle(self) -> bool:
         """Whether there is no attempt, and every worker is healthy."""
-        if self._jobs or self.problem or not self.supervisor.can_isolate:
+        if self._jobs or self.problem or self.supervisor.isolation_problem:
             return False
         return all(worker.serving and not worker.silent_s and not worker.stopping for worker in self.supervisor.workers)
 
@@ -700,20 +693,29 @@ class WorkerPool:
         elapsed_s, self._checked_at = min(now - self._checked_at, RECOVERY_CHECK_S), now
         self.workflows.cache.evict_idle(now - self.settings.cache_idle_s)
         self.supervisor.check(now, elapsed_s, sum([job.may_need_core for job in self._queue]))
-        self.containment.check(now, elapsed_s)
+        self._containment.check(now, elapsed_s)
         for worker in self.supervisor.workers:
             self._check_jobs(worker, now)
-        if self.problem or self.supervisor.is_backed_up:
-            self._return_waiting(self._jobs.values(), "no_worker")
-        elif (
-            self._thread_jobs > self._max_threads + self._waiting_suspects and now - self._progress_at >= NO_PROGRESS_S
-        ):
-            waiting = [job for job in self._jobs.values() if job.needs_thread and not job.started_at]
-            self._return_waiting(
-                waiting[self._max_threads + self._waiting_suspects - self._thread_jobs :], "no_free_thread"
-            )
-        self._return_waiting([job for job in self._queue if _has_waited_too_long(job, now)], "no_worker")
+        self._limit_waits(now)
         self.on_workers_changed()
+
+    def _limit_waits(self, now: float) -> None:
+        """Return the attempts that cannot start soon to the cluster, which does not count them."""
+        surplus = self._thread_jobs - self.settings.max_threads
+        if self.problem:
+            self._return_waiting(self._jobs.values(), "no_worker")
+        elif surplus > 0 and now - self._progress_at >= NO_PROGRESS_S:
+            waiting = [job for job in self._jobs.values() if job.needs_thread and not job.started_at]
+            self._return_waiting(waiting[-surplus:], "no_free_thread")
+        if self.supervisor.is_starting:
+            late = [job for job in self._queue if job.has_waited(WORKER_WAIT_S, now)]
+            self._awaiting_start.update(
+                ISOLATED_TASK if job.is_isolated_suspect else job.attempt.handler for job in late
+            )
+        else:
+            late = [job for job in self._queue if job.has_waited(MAX_WAIT_S, now)]
+            self._awaiting_start.clear()
+        self._return_waiting(late, "no_worker")
 
     def _check_jobs(self, worker: Worker, now: float) -> None:
         for job in list(worker.jobs.values()):
@@ -721,7 +723,7 @@ class WorkerPool:
             if not started_at:
                 if worker.is_stalled or worker.is_draining or worker.evacuation_reason:
                     self._take_back(job)
-                elif _has_waited_too_long(job, now):
+                elif job.has_waited(MAX_WAIT_S, now):
                     self._return_waiting([job], "no_free_thread")
             elif job.cancelled:
                 if self.clock.now() - job.stopped_at >= STACK_WAIT_S:
@@ -735,15 +737,15 @@ class WorkerPool:
                 self._stop_waiting_for_core(job.attempt.handler)
 
     def _stop_at_timeout(self, worker: Worker, job: WorkerJob) -> None:
+        if worker.is_gil_hold_unexamined:
+            return  # Within two seconds, the worker recovers, or the attempt is credited with the delay.
         job.was_cut_short = job.delayed_s >= MAX_EXTENSION_S
         is_held_up = job.was_cut_short and worker.watch.is_delaying
-        if is_held_up and worker.is_process and not worker.evacuation_reason:
-            return  # The attempt cannot stop now. Within `STALL_S`, the worker either recovers or is evacuated.
         if job.was_cut_short and not is_held_up:
             job.next_group_size = worker.half_size  # An attempt that hangs must eventually be alone, and time out.
         self._signal(job, cancelled="timeout")
         if is_held_up and not worker.is_process and job.executed_at < self._checked_at:
-            # The loop may stay blocked until the cluster fails the attempt. It is cancelled when the loop resumes.
+            # The loop may stay blocked for long, and the worker cannot be killed. It cancels the attempt when it can.
             worker.detach(job)
             self._report(job, self._end_at_timeout(job))
 
@@ -751,9 +753,7 @@ class WorkerPool:
         """Report a stopping attempt whose worker has not sent its stack, because a handler holds the GIL."""
         if worker.dumped_at < worker.state.thread_beat_at <= now - STACK_WAIT_S:
             worker.dump_stacks(now)
-        # An attempt that timed out beside others may have been starved by one of them.
-        is_suspect = job.cancelled == "timeout" and worker.has_neighbours
-        if now - worker.dumped_at >= BUSY_CHECK_S and not is_suspect:
+        if now - worker.dumped_at >= BUSY_CHECK_S:
             threads = [activity.thread for activity in worker.state.activities() if activity.slot == job.slot]
             job.stack = join_stack(worker.state.dumped_frames(threads[0]) if threads else [])
             self._report_stopping(worker, job)
@@ -808,12 +808,6 @@ def _choose_shared(workers: list[Worker], wants_own_core: bool = False) -> Worke
     if not candidates or (wants_own_core and candidates[0].core_jobs):
         return None
     return candidates[0]
-
-
-def _has_waited_too_long(job: WorkerJob, now: float) -> bool:
-    shortest_s, longest_s = WORKER_WAIT_S
-    tenth_s = job.attempt.timeout_ms / 10_000 or longest_s
-    return now - job.queued_at >= min(longest_s, max(shortest_s, tenth_s))
 
 
 def _bind_to_attempt(attempt: Attempt, request: RpcRequest) -> RpcRequest:

@@ -3,8 +3,9 @@
 Usage: python -I -S reaper.py PEER_PID PROGRAM [ARGUMENT ...]
 
 The reaper adopts the worker's orphaned descendants, including those that started a session of their own. When the
-worker exits, the peer exits or the peer sends `KILL_SIGNAL`, it kills all of them. It runs no user code, so it reacts
-even if a handler holds the GIL. It is a script that imports little, to keep it at about 3 MiB.
+worker or the reaper's parent exits, or on `KILL_SIGNAL`, it kills all of them. It runs no user code, so it reacts
+even if a handler holds the GIL. Above a new interpreter, it is a script that imports little, to keep it at about 3 MiB.
+Above a forked worker, it is another fork of the fork server, which calls `supervise`.
 
 macOS can neither adopt orphans nor signal the death of a parent. There, the reaper polls for the peer's exit and kills
 the worker's process group, so a descendant that started a session of its own survives.
@@ -39,12 +40,7 @@ def prctl(option: int, value: int) -> bool:
 def main(peer: int, command: list[str]) -> int:
     # Blocked signals stay pending, so a signal sent to every process of the service does not end this one.
     signal.pthread_sigmask(signal.SIG_SETMASK, signal.valid_signals())
-    signal.signal(signal.SIGCHLD, lambda *_: None)  # Without a handler, macOS discards the signal.
-    adopts = os.path.exists("/proc/self/stat") and prctl(PR_SET_CHILD_SUBREAPER, 1)
-    if not prctl(PR_SET_PDEATHSIG, KILL_SIGNAL):
-        signal.setitimer(signal.ITIMER_REAL, POLL_INTERVAL_S, POLL_INTERVAL_S)
-    if os.getppid() != peer:
-        return 0  # The peer exited before prctl() took effect.
+    adopts = adopt_descendants()
     worker = os.posix_spawn(
         command[0],
         command,
@@ -53,7 +49,20 @@ def main(peer: int, command: list[str]) -> int:
         setsigmask=STOP_SIGNALS,
         setsigdef=signal.valid_signals(),
     )
-    code = _wait_for(worker, peer)
+    return supervise(worker, peer, adopts=adopts)
+
+
+def adopt_descendants() -> bool:
+    """Become the parent of this process's orphaned descendants, and return whether the system supports that."""
+    return os.path.exists("/proc/self/stat") and prctl(PR_SET_CHILD_SUBREAPER, 1)
+
+
+def supervise(worker: int, parent: int, *, adopts: bool = True) -> int:
+    """Wait for a worker, kill its descendants and return the reaper's exit code. All signals must be blocked."""
+    signal.signal(signal.SIGCHLD, lambda *_: None)  # Without a handler, macOS discards the signal.
+    if not prctl(PR_SET_PDEATHSIG, KILL_SIGNAL):
+        signal.setitimer(signal.ITIMER_REAL, POLL_INTERVAL_S, POLL_INTERVAL_S)
+    code = _wait_for(worker, parent)
     if adopts:
         _kill_descendants()
     else:
@@ -61,14 +70,16 @@ def main(peer: int, command: list[str]) -> int:
     return SIGNAL_EXIT_BASE - code if code < 0 else code
 
 
-def _wait_for(worker: int, peer: int) -> int:
+def _wait_for(worker: int, parent: int) -> int:
     """Collect exited children until the worker is among them, and return its exit code."""
     while True:
-        if signal.sigwait({signal.SIGCHLD, signal.SIGALRM, KILL_SIGNAL}) == KILL_SIGNAL or os.getppid() != peer:
-            _kill(worker)
         while (exited := os.waitpid(-1, os.WNOHANG))[0]:
             if exited[0] == worker:
                 return os.waitstatus_to_exitcode(exited[1])
+        if os.getppid() != parent:
+            _kill(worker)
+        if signal.sigwait({signal.SIGCHLD, signal.SIGALRM, KILL_SIGNAL}) == KILL_SIGNAL:
+            _kill(worker)
 
 
 def _kill_descendants() -> None:
@@ -87,6 +98,10 @@ def _kill(pid: int) -> bool:
 
 
 def _list_children() -> list[int]:
+    try:
+        os.waitpid(-1, os.WNOHANG)
+    except ChildProcessError:
+        return []  # This is the usual case, and reading all of /proc would take longer than a fork.
     return [int(name) for name in os.listdir("/proc") if name.isdigit() and _read_parent(name) == os.getpid()]
 
 

@@ -67,7 +67,7 @@ from quorate.node.workers.interruption import (
     find_child_frames,
     find_threads,
     format_stack,
-    format_thread_stacks,
+    format_thread_stack,
     grace_s,
 )
 from quorate.node.workers.invocation import (
@@ -83,7 +83,6 @@ from quorate.node.workers.ipc import (
     DELIVERIES_MAX,
     NO_SLOT,
     STUCK_STEP,
-    Activity,
     ActivityKind,
     AttemptFinished,
     AttemptInterrupted,
@@ -95,6 +94,7 @@ from quorate.node.workers.ipc import (
     JournalNews,
     LogFailure,
     LogGrown,
+    LoopStack,
     ProgressUpdate,
     RetireWorker,
     RunAttempt,
@@ -103,7 +103,6 @@ from quorate.node.workers.ipc import (
     SignalAttempt,
     StopWorker,
     ThreadRefused,
-    ThreadStacks,
     ToWorker,
     WorkerSettings,
     WorkerStarting,
@@ -125,9 +124,8 @@ IDLE_HEARTBEAT_S = 0.8
 STOP_POLL_S = 0.02
 """Interval between tries to interrupt a handler that was asked to stop."""
 BLOCKED_LOOP_S = 0.5
-LONG_ACTIVITY_S = 0.4
-STACKS_S = 2.0
-"""The stack of an activity is sent when it has lasted `LONG_ACTIVITY_S`, and then at this interval."""
+LOOP_STACK_S = 0.4
+"""The stack of an asyncio task is sent with each heartbeat once it has blocked the event loop for this long."""
 DEFAULTS_MAX = 256
 RPC_GRACE_S = 2.0
 """Seconds that a handler keeps waiting after its request's timeout, so that the peer can report the timeout itself."""
@@ -344,11 +342,6 @@ class AttemptRunner:
 
         The event loop is among them only while it waits for a large value.
         """
-        self._replay_positions: dict[int, int] = {}
-        """How many entries each running body had received at the previous heartbeat, by slot."""
-        self._long_activities: set[Activity] = set()
-        """The activities whose stacks the peer has."""
-        self._stacks_sent_at = -math.inf
         self._stopping: dict[int, ActiveAttempt] = {}
         """The attempts that are still to be interrupted, by slot."""
         self._wake_monitor = threading.Event()
@@ -491,7 +484,8 @@ class AttemptRunner:
         parked = self.workflows.take(attempt, handler) if self.workflows.parked else None
         if handler is None:
             # This worker imported other code than the worker whose handlers the peer advertises.
-            self.send(AttemptFinished(slot, Returned(f"the worker has no handler {attempt.handler}")), True)
+            reason = f"the worker has no handler {attempt.handler}"
+            self.send(AttemptFinished(slot, Returned(reason, has_started=False)), True)
             return
         if parked is None:
             context = Context(attempt, self.settings.staging)
@@ -594,7 +588,7 @@ class AttemptRunner:
             "" if not self.is_draining and self.state.begin(active.slot) else "no_free_thread"
         )
         if reason:
-            self.finish(AttemptFinished(active.slot, Returned(reason)), True)
+            self.finish(AttemptFinished(active.slot, Returned(reason, has_started=False)), True)
             return False
         if self.isolated and self._process is not None:
             self._process.restore_working_directory()
@@ -736,7 +730,7 @@ class AttemptRunner:
             self._check_steps()
             self._retry_refused_threads()
             self.workflows.check(is_idle=self._monitor_is_idle and self._is_idle)  # An attempt may have just arrived.
-            self._check_activities()
+            self._check_loop()
             self.state.beat_from_thread()
             if not self._async_slots or self.loop.thread in self.awaiting_peer:
                 self.state.beat()
@@ -748,25 +742,16 @@ class AttemptRunner:
             if not self._stopped.is_set():
                 self._wake_monitor.wait(remaining_s if 0 < remaining_s < wait_s else wait_s)
 
-    def _check_activities(self) -> None:
-        """Renew the activities that are making progress, and send the stacks of others that have lasted a while."""
-        now, positions, long_activities = time.monotonic(), {}, set()
+    def _check_loop(self) -> None:
+        """Tell the peer where an asyncio task is blocking the event loop, so that it can name the place."""
+        now = time.monotonic()
         for activity in self.state.activities():
-            has_advanced = False
-            active = self._active.get(activity.slot)
-            if activity.kind == ActivityKind.BODY and active and (host := active.channel.workflow):
-                position = positions[activity.slot] = host.execution.replay.cursor
-                has_advanced = position != self._replay_positions.get(activity.slot, position)
-            if activity.kind.must_yield and (has_advanced or activity.thread in self.awaiting_peer):
+            if activity.kind != ActivityKind.LOOP:
+                continue
+            if activity.thread in self.awaiting_peer:
                 self.state.renew(activity)
-            elif activity.kind != ActivityKind.CALL and now - activity.since > LONG_ACTIVITY_S:
-                long_activities.add(activity)
-        self._replay_positions = positions
-        # A step is reported once. The stack of a body or an asyncio task is kept current, because they rarely last.
-        is_news = any(each.kind.must_yield for each in long_activities) and now - self._stacks_sent_at >= STACKS_S
-        if (is_news or long_activities - self._long_activities) and self.state.has_lease() and not self.isolated:
-            self._long_activities, self._stacks_sent_at = long_activities, now
-            self.send(ThreadStacks(format_thread_stacks({each.thread for each in long_activities})), True)
+            elif now - activity.since > LOOP_STACK_S and self.state.has_lease() and not self.isolated:
+                self.send(LoopStack(format_thread_stack(activity.thread)), True)
 
     def _signal_lost_lease(self, *, is_overdue: bool) -> None:
         for active in list(self._active.values()):

@@ -1,18 +1,17 @@
-"""Start, replace and stop a peer's workers, and decide when another shared worker is worth starting.
+"""Start, replace and stop a peer's workers and its fork server.
 
 A shared worker runs many attempts at once. An isolated worker runs one attempt at a time. Both are the same program.
 Suspects have shared workers of their own, which the other methods leave out unless they are asked for them.
 
-A new worker imports the application, and it adds throughput only if a core is free for it. On a host without idle
-cores, it merely gives this peer a larger share of the CPU, which pays off only if the load lasts.
-
 Invariants:
 - There is always one shared worker that serves or is starting, except while the peer waits to retry a failed start.
   With `stops_last_worker`, that holds only while there is work, and at least every `REST_S` if there are start hooks.
+  An isolated worker that is kept ready takes the place of a shared one that was never used.
 - A worker process that crashes, hangs during startup, stops responding or has a handler interrupted is replaced.
 - A worker is never killed because of a stopping handler while it runs a healthy attempt.
-- The number of workers is bounded.
-- While new worker processes have another build or cannot import Quorate, the peer claims no task and is not ready.
+- The number of workers is bounded by `max_workers`. A draining worker does not count, because it must not keep free
+  slots from being used. It holds an attempt or is about to end, so the number of attempts bounds those workers.
+- While new interpreters have another build or cannot import Quorate, the peer claims no task and is not ready.
 """
 
 import asyncio
@@ -25,7 +24,8 @@ from typing import TYPE_CHECKING
 import structlog
 
 from quorate.node.handlers.registry import HandlerModuleError
-from quorate.node.system.host import host_idle_s, is_process_stopped, process_memory_bytes
+from quorate.node.system.fork_safety import FORK_ADVICE, supports_forks
+from quorate.node.system.host import is_process_stopped, process_memory_bytes
 from quorate.node.system.import_path import pin_import_entry
 from quorate.node.workers.culprits import read_stack
 from quorate.node.workers.ipc import (
@@ -33,64 +33,29 @@ from quorate.node.workers.ipc import (
     AttemptFinished,
     AttemptInterrupted,
     AttemptStack,
+    ForkServerReady,
+    ForkUnsafe,
     FromWorker,
     InitWorker,
     LogGrown,
+    LoopStack,
     ProgressUpdate,
     RetireWorker,
     ThreadRefused,
-    ThreadStacks,
     WorkerFailed,
     WorkerReady,
     WorkerStarting,
 )
-from quorate.node.workers.worker import LocalWorker, ProcessWorker, Worker, WorkerJob
+from quorate.node.workers.processes import ForkServer, ProcessWorker, spawn_interpreter
+from quorate.node.workers.worker import LocalWorker, Worker, WorkerJob
 
 if TYPE_CHECKING:
     from quorate.node.workers.pool import WorkerPool
 
-MIN_IDLE_CORES = 0.5
-"""The number of cores that must be idle on average for a worker to be added promptly."""
-MIN_IDLE_S = 0.15
-"""The idle core time that must have been observed. Less than that may be a gap between two attempts."""
-SUSTAINED_S = 2.0
-"""A worker is added even without idle cores once the demand has lasted this long."""
-
-
-class ScaleUpTimer:
-    """Measures how long the shared workers have been overloaded, and how much core time went unused meanwhile.
-
-    Args:
-        read_idle_s: Returns the total time for which the host's cores have been idle.
-    """
-
-    def __init__(self, read_idle_s: Callable[[], float]) -> None:
-        self._read_idle_s = read_idle_s
-        self._since: tuple[float, float] | None = None
-        """The monotonic time and the host's idle time when the demand began."""
-        self._demand_s = 0.0
-        """The time with demand minus the time without, so that a brief pause does not restart the measurement."""
-
-    def update(self, now: float, elapsed_s: float, *, has_demand: bool) -> bool:
-        """Record whether another worker could have been used in the last `elapsed_s`. Return True to add workers."""
-        self._demand_s = max(0.0, self._demand_s + (elapsed_s if has_demand else -elapsed_s))
-        if not has_demand:
-            if not self._demand_s:
-                self._since = None
-            return False
-        total_idle_s = self._read_idle_s()
-        began_at, idle_before_s = self._since = self._since or (now, total_idle_s)
-        has_idle_core = total_idle_s - idle_before_s >= max(MIN_IDLE_S, MIN_IDLE_CORES * (now - began_at))
-        if not has_idle_core and self._demand_s < SUSTAINED_S:
-            return False
-        self._since, self._demand_s = None, 0.0
-        return True
-
-
+OVERLOAD_S = 0.15
+"""How long the shared workers must be CPU-bound before another is added. Less may be a burst of short tasks."""
 EXIT_WAIT_S = 1.0
 """Time that a killed worker has to exit."""
-NAMESPACE_IDLE_TIMEOUT_S = 600.0
-"""The idle timeout of a worker that was started for a namespace, whose next task would have to wait for another."""
 SCHEDULE_SOON_S = 300.0
 """The last worker stays if a schedule is due this soon, because importing the application costs more than idling."""
 REST_S = 900.0
@@ -126,8 +91,12 @@ class WorkerSupervisor:
         self._clock = pool.clock
         self._settings = pool.settings
         self._max_shared = pool.settings.max_processes if pool.load_local is None else 1
-        self._max_draining = pool.settings.max_draining
-        self._scale_up = ScaleUpTimer(host_idle_s)
+        self._may_fork = pool.settings.start_method == "fork" and supports_forks()
+        self._server: ForkServer | None = None
+        """While it is set, all worker processes are its forks."""
+        self._has_isolated_tasks = False
+        """Whether the peer has run a task that asks for isolation."""
+        self._overloaded_s = 0.0
         self._lease_until = float("-inf")
         self._first_result = asyncio.Event()
         self._is_required = False
@@ -135,7 +104,7 @@ class WorkerSupervisor:
         self._start_timeout_s = START_TIMEOUT_S[0]
         self._start_problem = ""
         self._installation_problem = ""
-        self._isolated_start_failed = False
+        self._isolated_start_problem = ""
         self._restart_delay_s = 0.0
         self._restart_at = 0.0
         self._served_at = float("-inf")
@@ -151,7 +120,7 @@ class WorkerSupervisor:
             HandlerModuleError: `wait_s` is None, which requires a worker, and the worker failed.
         """
         self._is_required = wait_s is None
-        self._spawn(isolated=False)
+        self._start_worker(isolated=False)
         await self.wait_for_first_start(wait_s)
         if self._is_required:
             raise HandlerModuleError(self._start_problem)
@@ -167,12 +136,17 @@ class WorkerSupervisor:
                 worker.kill("the peer is stopping")
             elif worker.stop_deadline is None:
                 worker.stop(self._clock.now() + timeout_s)
+        deadline = time.monotonic() + timeout_s
         await wait_until(self._changed, lambda: not self.workers, timeout_s)
+        self._stop_unused_server(timeout_s)
+        await wait_until(self._changed, lambda: not self.workers, max(0.0, deadline - time.monotonic()))
         for worker in self.workers:
             if timeout_s:
                 self.kill(worker, "its stop hooks or other threads did not finish in time")
             else:
                 worker.kill("the peer is stopping")  # The worker had no time, so it is not at fault.
+        if self._server is not None:
+            self._server.process.kill("the peer is stopping")
         await wait_until(self._changed, lambda: not self.workers, EXIT_WAIT_S)
 
     def set_lease(self, valid_until: float) -> None:
@@ -207,18 +181,25 @@ class WorkerSupervisor:
     @property
     def draining(self) -> int:
         """The number of shared workers that wait for their attempts after a handler was interrupted or got stuck."""
-        return sum([worker.is_draining and not (worker.isolated or worker.for_suspects) for worker in self.workers])
+        return sum([worker.is_draining and not worker.isolated for worker in self.workers])
 
     @property
-    def is_backed_up(self) -> bool:
-        """Whether the peer must claim no tasks until a draining worker has exited. It stays ready meanwhile."""
-        limit = self._max_draining
-        return len(self.workers) >= limit and self.draining >= limit and not self.serving(isolated=False)
+    def is_crowded(self) -> bool:
+        """Whether at most one more shared worker can be started."""
+        return self._count_free_places(isolated=False) <= 1
+
+    def _count_free_places(self, *, isolated: bool) -> int:
+        used = sum([worker.isolated == isolated and not worker.is_draining for worker in self.workers])
+        return self._settings.max_workers - used
 
     @property
-    def can_isolate(self) -> bool:
-        """Whether an isolated worker exists or can be expected to start."""
-        return not self._isolated_start_failed or bool(self.serving(isolated=True))
+    def is_starting(self) -> bool:
+        return any(not worker.ready for worker in self.workers)
+
+    @property
+    def isolation_problem(self) -> str:
+        """The reason why the peer cannot run isolated attempts, or "" if it has a worker for them or can start one."""
+        return "" if not self._isolated_start_problem or self.serving(isolated=True) else self._isolated_start_problem
 
     def serving(self, *, isolated: bool, for_suspects: bool = False) -> list[Worker]:
         kind = isolated, for_suspects
@@ -236,54 +217,61 @@ class WorkerSupervisor:
     def select_shared(self, job: WorkerJob, serving: list[Worker]) -> list[Worker]:
         """Return the workers that may take an attempt. If there are none, `request_shared` can start one."""
         suitable = [worker for worker in serving if worker.suits(job)]
-        if suitable or (self.can_grow(0) and len(self.workers) < self._settings.max_workers):
+        if suitable or (self.can_grow(0) and not self.is_crowded):
             return suitable
         return [worker for worker in serving if not worker.is_reserved] or serving[-1:]
 
     def request_shared(self, count: int) -> None:
         """Start workers for `count` namespaces that no serving worker suits."""
         for _ in range(min(count, self._spare_shared) - self._count_starting(isolated=False)):
-            if (worker := self._spawn(isolated=False)) is not None:
-                worker.idle_timeout_s = NAMESPACE_IDLE_TIMEOUT_S
+            self._start_worker(isolated=False)
 
     def find_isolated(self, job: WorkerJob) -> Worker | None:
         """Return an idle isolated worker. One that does not suit the attempt is used only if no other should start."""
         idle = [worker for worker in self.serving(isolated=True) if not worker.jobs and not worker.stopping]
         suitable = next((worker for worker in idle if not job.is_async or worker.suits(job)), None)
-        is_full = len(idle) >= NAMESPACE_WORKERS or len(self.workers) >= self._settings.max_workers
-        return suitable or (idle[-1] if idle and (is_full or self._isolated_start_failed) else None)
+        is_full = len(idle) >= NAMESPACE_WORKERS or self._count_free_places(isolated=True) <= 0
+        return suitable or (idle[-1] if idle and (is_full or self._isolated_start_problem) else None)
 
     def request_isolated(self, count: int) -> None:
         """Start workers for `count` attempts that wait for an isolated worker, but at most one per core at a time."""
         for _ in range(min(count, self._settings.max_processes) - self._count_starting(isolated=True)):
-            self._spawn(isolated=True)
+            self._start_worker(isolated=True)
 
-    def request_for_suspects(self, *, shared: bool, isolated: bool) -> None:
-        """Start a worker for waiting suspects. They may crash one after another, so starts get half of the cores."""
-        starting = sum([not worker.ready for worker in self.workers])
-        has_place = len(self.workers) < self._settings.max_workers - 1  # The last one is for the innocent.
-        if starting >= max(1, self._settings.max_processes // 2) or not has_place:
-            return
-        # A worker that is retired but keeps a step running counts toward `max_threads` instead.
-        existing = sum([worker.for_suspects and not worker.retired for worker in self.workers])
-        if shared and existing < self._settings.max_suspect_workers:
-            if (worker := self._spawn(isolated=False)) is not None:
-                worker.for_suspects = True
-        elif isolated:
-            self._spawn(isolated=True)
+    def select_for_suspect(self, job: WorkerJob) -> list[Worker]:
+        """Return the workers that can take a suspect without exceeding the `group_size` of any of their attempts."""
+        return [
+            worker
+            for worker in self.serving(isolated=False, for_suspects=True)
+            if all(len(worker.jobs) < each.attempt.group_size for each in (job, *worker.jobs.values()))
+        ]
 
-    def _ensure_shared(self) -> None:
+    def request_for_suspects(self) -> None:
+        """Start a worker for waiting suspects, but leave the last place to the innocent."""
+        if not self.is_crowded and not any(worker.for_suspects and not worker.ready for worker in self.workers):
+            self._start_worker(isolated=False, for_suspects=True)
+
+    def _replenish(self) -> None:
+        """Start the workers that the peer keeps ready."""
+        if self._keeps_isolated and all(worker.retired or not worker.isolated for worker in self.workers):
+            self._start_worker(isolated=True)
         if self._is_resting and not (self._pool.has_work or self.problem or self._are_start_hooks_due):
             return
         if not self.serving(isolated=False) and not self._count_starting(isolated=False):
-            self._spawn(isolated=False)
+            self._start_worker(isolated=False)
+
+    @property
+    def _keeps_isolated(self) -> bool:
+        """Whether an isolated worker stays ready, as in Celery's pool. A fork shares most of its memory."""
+        return self._has_isolated_tasks and self._server is not None and not self._settings.stops_last_worker
 
     @property
     def _are_start_hooks_due(self) -> bool:
-        return self._pool.manifest.has_start_hooks and time.monotonic() - self._served_at >= REST_S
+        has_rested = not self._keeps_isolated and time.monotonic() - self._served_at >= REST_S
+        return has_rested and self._pool.manifest.has_start_hooks
 
-    def _add_shared(self, now: float, elapsed_s: float, waiting: int) -> None:
-        """Add shared workers if all are CPU-bound and have attempts to share, and `ScaleUpTimer` agrees."""
+    def _add_shared(self, elapsed_s: float, waiting: int) -> None:
+        """Add shared workers if all have been CPU-bound for `OVERLOAD_S`, and have attempts to share."""
         serving = self.serving(isolated=False)
         # An idle worker that is reserved for another namespace cannot relieve the busiest one.
         busiest = max(serving, key=lambda worker: (worker.saturated, len(worker.jobs)), default=None)
@@ -292,36 +280,80 @@ class WorkerSupervisor:
         excess = waiting + sum([max(0, len(worker.jobs) - 1) for worker in serving])
         wanted = min(excess, len(serving), self._max_shared - len(serving), self._spare_shared)
         wanted -= self._count_starting(isolated=False)
-        has_demand = wanted > 0 and all(worker.saturated for worker in serving)
-        if self._scale_up.update(now, elapsed_s, has_demand=has_demand):
+        if wanted <= 0 or not all(worker.saturated for worker in serving):
+            self._overloaded_s = max(0.0, self._overloaded_s - elapsed_s)  # A brief pause does not restart the wait.
+            return
+        self._overloaded_s += elapsed_s
+        if self._overloaded_s >= OVERLOAD_S:
+            self._overloaded_s = 0.0
             for _ in range(wanted):
-                self._spawn(isolated=False)
+                self._start_worker(isolated=False)
 
     def _count_starting(self, *, isolated: bool) -> int:
         return sum([not each.ready and each.isolated == isolated and not each.for_suspects for each in self.workers])
 
-    def _spawn(self, *, isolated: bool) -> Worker | None:
-        if (
-            self._pool.is_stopping
-            or time.monotonic() < self._restart_at
-            or len(self.workers) >= self._settings.max_workers
-        ):
-            return None
-        if not isolated and self.draining >= self._max_draining:
-            return None
+    def _start_worker(self, *, isolated: bool, for_suspects: bool = False) -> None:
+        if self._pool.is_stopping or time.monotonic() < self._restart_at:
+            return
+        if self._count_free_places(isolated=isolated) <= 0:
+            return
         worker: Worker
         if self._pool.load_local is not None and not isolated:
             worker = LocalWorker(self._pool.load_local, self._settings, self)
+        elif self._is_server_starting:
+            return
         else:
             import_path = [pin_import_entry(str(entry)) for entry in sys.path]
+            init = InitWorker(import_path, self._pool.sources, self._settings, isolated, self._may_fork)
             try:
-                worker = ProcessWorker(InitWorker(import_path, self._pool.sources, self._settings, isolated), self)
+                worker = ProcessWorker(init, spawn_interpreter if self._server is None else self._server.fork, self)
             except OSError as error:
                 self._on_start_failed(f"cannot start a worker process: {error}", isolated=isolated)
-                return None
+                return
+        worker.for_suspects = for_suspects
         worker.state.set_lease(self._lease_until)
         self.workers.append(worker)
-        return worker
+
+    # --- The fork server ---
+
+    @property
+    def _is_server_starting(self) -> bool:
+        """Whether a new interpreter is importing the application, and may become the fork server."""
+        return self._may_fork and self._server is None and any(not each.ready for each in self._processes)
+
+    @property
+    def _processes(self) -> list[Worker]:
+        return [worker for worker in self.workers if worker.is_process]
+
+    def _on_server_ready(self, process: ProcessWorker) -> None:
+        """Fork the worker for which this process was started."""
+        if process.kill_reason:
+            return
+        self.workers.remove(process)
+        process.ready = True
+        self._server = ForkServer(process)
+        self._start_worker(isolated=process.isolated, for_suspects=process.for_suspects)
+
+    def _on_fork_unsafe(self, obstacle: str) -> None:
+        self._may_fork = False
+        cause = f"the imports have left {obstacle}, so each worker must import the modules again"
+        log.warning("fork_unsafe", cause=cause, hint=FORK_ADVICE)
+
+    def _stop_unused_server(self, timeout_s: float) -> None:
+        """Let the fork server exit if it has no workers. Until it has, it is supervised like a stopping worker."""
+        if self._server is not None and not self._processes:
+            self.workers.append(self._server.process)
+            self._server.process.stop(self._clock.now() + timeout_s)
+            self._server = None
+
+    def _on_server_lost(self, server: ForkServer, description: str) -> None:
+        self._server = None
+        server.on_exit()
+        for worker in self._processes:
+            worker.has_lost_server = True
+            worker.kill(f"the fork server {description}")
+        if not self._pool.is_stopping:
+            self._on_start_failed(f"the fork server {description}", isolated=self._pool.load_local is not None)
 
     # --- Health ---
 
@@ -337,22 +369,32 @@ class WorkerSupervisor:
             elif worker.is_process and self._clock.now() >= (worker.stop_deadline or 0.0):
                 self.kill(worker, "its stop hooks or other threads did not finish in time")
         shared = self.serving(isolated=False)
-        if shared or self.is_backed_up:
+        if shared:
             self._served_at = now
-        for worker in (*shared[1:], *self.serving(isolated=True), *self.serving(isolated=False, for_suspects=True)):
+        self._retire_idle(shared, now)
+        self._replenish()
+        if self.isolation_problem or (shared and self._installation_problem):
+            self.request_isolated(1)  # The peer claims no task that would ask for one.
+        self._add_shared(elapsed_s, waiting_for_core)
+        if self._settings.stops_last_worker:
+            self._stop_unused_server(STOP_TIMEOUT_S)
+
+    def _retire_idle(self, shared: list[Worker], now: float) -> None:
+        isolated = self.serving(isolated=True)
+        spare_isolated = isolated[1:] if self._keeps_isolated else isolated
+        for worker in (*shared[1:], *spare_isolated, *self.serving(isolated=False, for_suspects=True)):
             if worker.has_idled(now):
                 worker.retired = True
-        may_rest = self._settings.stops_last_worker and len(shared) == 1 and shared[0].is_process
-        if may_rest and shared[0].has_idled(now) and not self._expects_work:
+        if len(shared) == 1 and shared[0].is_process and shared[0].has_idled(now) and self._may_rest(shared[0]):
             shared[0].retired = self._is_resting = True
-        self._ensure_shared()
-        if not self.can_isolate or (shared and self._installation_problem):
-            self.request_isolated(1)  # The peer claims no task that would ask for one.
-        self._add_shared(now, elapsed_s, waiting_for_core)
 
-    @property
-    def _expects_work(self) -> bool:
-        return self._pool.has_work or self._pool.find_next_schedule_s() <= SCHEDULE_SOON_S
+    def _may_rest(self, last: Worker) -> bool:
+        """Return whether the peer can do without its last shared worker."""
+        if self._pool.has_work:
+            return False
+        if self._keeps_isolated:
+            return not last.assigned_count  # If all tasks are isolated, it would only use memory.
+        return self._settings.stops_last_worker and self._pool.find_next_schedule_s() > SCHEDULE_SOON_S
 
     def _check_start(self, worker: Worker, now: float, elapsed_s: float) -> None:
         worker.sample_start(elapsed_s)
@@ -362,12 +404,10 @@ class WorkerSupervisor:
             log.warning("worker_start_slow", waited_s=round(age_s), step=worker.start_step)
         # A thread cannot be killed, and a second one would run the hooks concurrently on the same module globals.
         if worker.is_process and worker.start_waited_s > self._start_timeout_s:
-            self._extend_start_timeout(2 * worker.start_waited_s)
+            self._start_timeout_s = min(START_TIMEOUT_S[1], 2 * worker.start_waited_s)
             self._abort_start(worker, f"it was still {worker.start_step} after {age_s:.0f} s", is_hung=True)
-
-    def _extend_start_timeout(self, timeout_s: float) -> None:
-        shortest_s, longest_s = START_TIMEOUT_S
-        self._start_timeout_s = min(longest_s, max(shortest_s, timeout_s))
+            if self._server is not None and self._server.is_silent:
+                self._server.process.kill("it did not respond")
 
     def _abort_start(self, worker: Worker, problem: str, *, is_hung: bool = False) -> None:
         self._on_start_failed(problem, isolated=worker.isolated, is_hung=is_hung)
@@ -400,9 +440,11 @@ class WorkerSupervisor:
             if used > limit:
                 self.retire(worker, f"it uses {used:,} bytes of memory")
 
-    def recycle_if_used_up(self, worker: Worker) -> None:
+    def on_assigned(self, worker: Worker, job: WorkerJob) -> None:
+        self._has_isolated_tasks |= job.isolated and not job.is_isolated_suspect
         if worker.is_process and worker.assigned_count == self._settings.recycle_after_tasks:
-            self.retire(worker, f"it has run {worker.assigned_count:,} attempts")
+            self.retire(worker, "it has reached `recycle_after_tasks`")
+            self._replenish()
 
     def retire(self, worker: Worker, reason: str) -> None:
         if not worker.retired:
@@ -421,8 +463,6 @@ class WorkerSupervisor:
         if worker.is_process and not worker.is_draining:
             worker.is_draining = True
             self.retire(worker, reason)
-            if self.is_backed_up:
-                log.warning("too_many_draining_workers", count=self.draining)
 
     # --- Events from workers ---
 
@@ -435,10 +475,14 @@ class WorkerSupervisor:
         self._abort_start(worker, problem)
 
     def on_messages(self, worker: Worker, messages: list[FromWorker]) -> None:
+        if self._server is not None and worker is self._server.process:
+            for message in messages:
+                self._server.on_message(message)
+            return
         for message in messages:
             # A handler that blocks the event loop can still cause these messages, so they are no heartbeats.
             if not isinstance(
-                message, (LogGrown, ProgressUpdate, AttemptStack, AttemptInterrupted, ThreadRefused, ThreadStacks)
+                message, (LogGrown, ProgressUpdate, AttemptStack, AttemptInterrupted, ThreadRefused, LoopStack)
             ):
                 worker.silent_s = 0.0
             match message:
@@ -446,22 +490,32 @@ class WorkerSupervisor:
                     # Workers can run attempts, so the delay between failed starts begins anew.
                     self._restart_delay_s = self._restart_delay_s if self._start_problem else 0.0
                     self._pool.on_finished(worker, message)
-                case WorkerStarting(pid, step):
-                    worker.pid, worker.start_step = pid, step
-                case WorkerReady():
-                    self._on_ready(worker, message)
-                case WorkerFailed(problem):
-                    self._abort_start(worker, problem)
+                case _ if not worker.ready:
+                    self._on_startup_message(worker, message)
                 case RetireWorker(reason) if worker.is_process:
                     self.retire(worker, reason)
-                case ThreadStacks(stacks):
-                    worker.watch.stacks = stacks
+                case LoopStack(stack):
+                    worker.watch.loop_stack = stack
                 case ThreadRefused():
                     self._pool.workflows.on_thread_refused(worker)
                 case _:
                     self._pool.on_attempt_message(worker, message)
         self._check_memory(worker)
         self._pool.on_workers_changed()
+
+    def _on_startup_message(self, worker: Worker, message: FromWorker) -> None:
+        match message:
+            case WorkerStarting(pid, step):
+                worker.pid = pid
+                worker.start_step = step
+            case ForkServerReady() if isinstance(worker, ProcessWorker):
+                self._on_server_ready(worker)
+            case ForkUnsafe(obstacle):
+                self._on_fork_unsafe(obstacle)
+            case WorkerReady():
+                self._on_ready(worker, message)
+            case WorkerFailed(problem):
+                self._abort_start(worker, problem)
 
     def _on_ready(self, worker: Worker, message: WorkerReady) -> None:
         if worker.kill_reason:
@@ -470,11 +524,12 @@ class WorkerSupervisor:
         if self._start_problem:
             log.info("worker_started", pid=worker.pid)
         self._start_problem, self._is_required = "", False
-        self._isolated_start_failed &= not worker.isolated
+        if worker.isolated:
+            self._isolated_start_problem = ""
         self._is_resting &= worker.isolated or worker.for_suspects
         self._served_at = self._served_at if worker.isolated else worker.active_at
-        self._extend_start_timeout(3 * worker.start_waited_s)
         self._first_result.set()
+        self._pool.on_worker_ready()
         if worker.isolated and self._pool.load_local is not None:
             return  # This worker has only the handlers that cannot run in the application's process.
         if message.manifest != self._pool.manifest:
@@ -485,9 +540,13 @@ class WorkerSupervisor:
 
     def on_exit(self, worker: Worker, description: str) -> None:
         """Handle the end of a worker. `description` continues a sentence that begins with "the worker process"."""
+        worker.has_exited = True
+        if self._server is not None and worker is self._server.process:
+            self._on_server_lost(self._server, description)
+            return
         self.workers.remove(worker)
         self._changed.set()
-        if worker.stop_deadline is None and not self._pool.is_stopping:
+        if worker.stop_deadline is None and not self._pool.is_stopping and not worker.has_lost_server:
             if not worker.ready or (not worker.assigned_count and self._restart_delay_s):
                 self._on_start_failed(f"the worker process {description} during startup", isolated=worker.isolated)
             elif not worker.kill_reason:
@@ -496,14 +555,17 @@ class WorkerSupervisor:
                 log.warning("worker_died", pid=worker.pid, reason=f"the worker process {description}", stack=stack)
                 # A second worker that dies before it has run anything counts as a failed start.
                 self._restart_delay_s = 0.0 if worker.assigned_count else RESTART_DELAY_S[0]
+        if not worker.ready:
+            self._stop_unused_server(STOP_TIMEOUT_S)  # The next try imports the code again, which may have been fixed.
         self._pool.on_worker_lost(worker, description)
-        self._ensure_shared()
+        self._replenish()
         self._pool.on_workers_changed()
 
     def _on_start_failed(self, problem: str, *, isolated: bool, is_hung: bool = False) -> None:
         first_s, longest_s = RESTART_DELAY_S
         self._start_problem = problem
-        self._isolated_start_failed |= isolated
+        if isolated:
+            self._isolated_start_problem = problem
         self._restart_delay_s = min(longest_s, max(first_s, 2 * self._restart_delay_s))
         self._restart_at = time.monotonic() + self._restart_delay_s
         if is_hung or not self._is_required:

@@ -1,4 +1,4 @@
-"""The peer's handle on one worker: the attempts that it holds and the connection to it.
+"""The peer's handle on one worker and on the attempts that it holds.
 
 Invariants:
 - All methods run on the event-loop thread and never block.
@@ -12,33 +12,22 @@ import importlib
 import math
 import os
 import signal
-import socket
-import subprocess
-import sys
 import threading
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, cast
-
-import msgspec
+from typing import Protocol
 
 from quorate.consensus.protocol.telemetry import Progress
 from quorate.node.handlers.registry import HandlerRegistry
-from quorate.node.system.build import BUILD
-from quorate.node.system.host import child_environment, process_cpu_s
-from quorate.node.workers import reaper
+from quorate.node.system.host import process_cpu_s
 from quorate.node.workers.culprits import ActivityWatch
 from quorate.node.workers.interruption import find_silence_limit_s
 from quorate.node.workers.invocation import copy_variables
 from quorate.node.workers.ipc import (
-    GREETING_MAX_BYTES,
-    GREETING_PREFIX,
     SLOTS,
-    FrameReader,
     FromWorker,
-    InitWorker,
     RunAttempt,
     SetThreadLimit,
     SharedState,
@@ -48,16 +37,10 @@ from quorate.node.workers.ipc import (
     WorkerReady,
     WorkerSettings,
     WorkerStarting,
-    create_memory_file,
-    encode_frame,
 )
 from quorate.node.workers.output import capture_log_records, copy_printed_lines, install_record_factory
 from quorate.node.workers.runner import AttemptRunner
-from quorate.platforms.streams import child_output
-from quorate.scheduling.model.task import Attempt, Failed, TaskId
-
-if TYPE_CHECKING:
-    from quorate.node.workers.supervisor import WorkerSupervisor
+from quorate.scheduling.model.task import Attempt, Failed, Returned, TaskId
 
 STALL_S = 1.0
 """A worker without a heartbeat for this long receives no attempts until it responds again."""
@@ -66,11 +49,8 @@ DELAYED_AFTER_S = 0.35
 SATURATED_CPU = 0.5
 """A worker that uses this share of a core is limited by the GIL. It is below 1 because the host may be busy too."""
 CPU_SAMPLE_S = 0.04
-SEND_BUFFER_BYTES = 4 * 1024 * 1024
-"""A worker receives no further attempts while this much data waits to be sent to it."""
-EXIT_POLL_S = 0.005
 IDLE_TIMEOUT_S = 30.0
-"""Workers beyond the first are stopped after being idle for this long."""
+"""Workers beyond the first of each kind are stopped after being idle for this long."""
 BUSY_START_CPU = 0.02
 BUSY_START_WEIGHT = 0.1
 """While a starting worker uses at least `BUSY_START_CPU` of a core, only this share of the time counts as waiting."""
@@ -106,20 +86,19 @@ class WorkerJob:
     """The time on the pool's `RunningClock` at which the attempt was asked to stop."""
     stuck_at: float = math.inf
     """The time after which the handler is no longer expected to stop."""
-    timeout: Failed | None = None
+    timeout_outcome: Failed | Returned | None = None
+    """What was reported at the attempt's timeout, while its handler was still running."""
     stack: str = ""
     """Where the handler was when it was asked to stop."""
     executed_at: float = -math.inf
-    """When a thread was last seen executing the attempt's code."""
+    """When a thread was last seen in the attempt's synchronous handler or step."""
     delayed_s: float = 0.0
     """How long its neighbours have held up the attempt."""
     was_cut_short: bool = False
     """Whether the attempt was stopped at its timeout although it was owed time, so that it must run again."""
     fault: str = ""
-    """What the attempt has done to its worker. It continues the sentence "this attempt"."""
+    """What the attempt has done to its worker, if it is a culprit. It continues the sentence "this attempt"."""
     fault_stack: str = ""
-    logged_faults: frozenset[str] = frozenset()
-    is_culprit: bool = False
     next_group_size: int = 0
     """The `Attempt.group_size` with which the task is requeued if the attempt is lost."""
 
@@ -131,6 +110,10 @@ class WorkerJob:
             return now - self.started_at >= self.attempt.timeout_ms / 1000 + extension_s
         silent_s = now - max(self.started_at, self.progress_at)
         return silent_s >= find_silence_limit_s(self.attempt, self.step_timeout_ms) + extension_s
+
+    def has_waited(self, limit_s: float, now: float) -> bool:
+        """Return whether the attempt was queued `limit_s` ago. Without a quorum, no cluster could take it back."""
+        return now - self.queued_at >= limit_s and self.attempt.fence != 0
 
     @property
     def key(self) -> tuple[TaskId, int]:
@@ -151,6 +134,18 @@ class WorkerJob:
         return self.cancelled or ("lost" if self.lost and self.attempt.on_partition == "stop" else "")
 
 
+class WorkerListener(Protocol):
+    """Receives the events of workers. `WorkerSupervisor` implements it."""
+
+    def on_messages(self, worker: "Worker", messages: list[FromWorker]) -> None: ...
+
+    def on_exit(self, worker: "Worker", description: str) -> None: ...
+
+    def on_installation_verified(self) -> None: ...
+
+    def on_installation_faulty(self, worker: "Worker", problem: str) -> None: ...
+
+
 class Worker(ABC):
     """A worker is starting until it is `ready`, and serves attempts until it is `retired`."""
 
@@ -159,19 +154,21 @@ class Worker(ABC):
     """Whether the worker is a shared one that runs only suspects."""
     evacuation_reason = ""
     has_victims = False
-    """Whether the worker held innocent attempts when its evacuation began. It is then killed instead of stopped."""
+    """Whether its evacuation has left innocent attempts behind. It is then killed instead of stopped."""
+    has_exited = False
+    has_lost_server = False
+    """Whether the worker has ended with the fork server, so that none of its attempts is at fault."""
     threads_silent_s = 0.0
     """Like `silent_s`, but a blocked event loop does not count."""
-    cpu_share = 0.0
     dumped_at = 0.0
 
-    def __init__(self, state: SharedState, supervisor: "WorkerSupervisor", *, isolated: bool) -> None:
+    def __init__(self, state: SharedState, listener: WorkerListener, *, isolated: bool) -> None:
         self.state = state
         self.isolated = isolated
         self.watch = ActivityWatch(state)
         self.pid = 0
         self.ready = False
-        self.start_step = "starting its interpreter"
+        self.start_step = "starting its process"
         self.is_slow = False
         """Whether a warning about the slow start has been logged."""
         self.start_waited_s = 0.0
@@ -192,7 +189,6 @@ class Worker(ABC):
         """The namespace of all attempts so far. It is "" before the first attempt, and None if there were several."""
         self.is_reserved = False
         """Whether the worker has run an async handler, and should therefore stay with its one namespace."""
-        self.idle_timeout_s = IDLE_TIMEOUT_S
         self.assigned_count = 0
         self.thread_jobs = 0
         """The number of `jobs` that need a thread."""
@@ -208,7 +204,7 @@ class Worker(ABC):
         self.saturated = False
         self.cpu_window = (0.0, 0.0)
         """The monotonic times between which `saturated` was measured."""
-        self._supervisor = supervisor
+        self._listener = listener
         self._loop = asyncio.get_running_loop()
         self._free_slots: list[int] = []
         self._used_slots = 0
@@ -231,6 +227,12 @@ class Worker(ABC):
         return self.threads_silent_s >= STALL_S
 
     @property
+    def is_gil_hold_unexamined(self) -> bool:
+        """Whether one of several attempts seems to hold the GIL, and the peer has yet to find out which."""
+        hold = self.watch.gil_hold
+        return self.threads_silent_s >= DELAYED_AFTER_S and self.has_neighbours and not (hold and hold.is_examined)
+
+    @property
     def half_size(self) -> int:
         """The group size for an attempt of this worker if any of its attempts may be at fault."""
         return max(1, len(self.jobs) // 2)
@@ -248,8 +250,8 @@ class Worker(ABC):
         return [job for job in self.jobs.values() if job.started_at]
 
     def has_idled(self, now: float) -> bool:
-        """Return whether the worker has held no attempt for its idle timeout."""
-        return not self.jobs and not self.stopping and now - self.active_at >= self.idle_timeout_s
+        """Return whether the worker has held no attempt for `IDLE_TIMEOUT_S`."""
+        return not self.jobs and not self.stopping and now - self.active_at >= IDLE_TIMEOUT_S
 
     # --- Attempts ---
 
@@ -327,8 +329,7 @@ class Worker(ABC):
         since = self.cpu_window[1]
         if now - since >= CPU_SAMPLE_S:
             cpu_s = process_cpu_s(self.pid)
-            self.cpu_share = (cpu_s - self._cpu_s) / (now - since)
-            self.saturated = self.cpu_share >= SATURATED_CPU
+            self.saturated = (cpu_s - self._cpu_s) / (now - since) >= SATURATED_CPU
             self.cpu_window, self._cpu_s = (since, now), cpu_s
 
     def sample_start(self, elapsed_s: float) -> None:
@@ -363,115 +364,13 @@ class Worker(ABC):
     def _kill(self) -> None: ...
 
 
-class ProcessWorker(Worker, asyncio.Protocol):
-    """A worker in a process of its own."""
-
-    is_process = True
-
-    def __init__(self, init: InitWorker, supervisor: "WorkerSupervisor") -> None:
-        """Start the process. Raises OSError."""
-        with contextlib.ExitStack() as stack, contextlib.ExitStack() as on_error:
-            memory_fd = create_memory_file()
-            stack.callback(os.close, memory_fd)
-            super().__init__(SharedState(memory_fd), supervisor, isolated=init.isolated)
-            own_end, worker_end = socket.socketpair()
-            stack.enter_context(worker_end)
-            on_error.enter_context(own_end)
-            self._reaper = _spawn(worker_end.fileno(), memory_fd)
-            on_error.pop_all()
-        self._init = init
-        self._greeting: bytes | None = b""
-        """The part of the greeting that has arrived, or None once the greeting has been accepted."""
-        self._reader = FrameReader[FromWorker](msgspec.msgpack.Decoder(FromWorker))
-        self._transport: asyncio.Transport | None = None
-        self._congested = False
-        self._connecting = self._loop.create_task(self._loop.create_unix_connection(lambda: self, sock=own_end))
-
-    @property
-    def has_room(self) -> bool:
-        return not self._congested and super().has_room
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast("asyncio.Transport", transport)
-        self._transport.set_write_buffer_limits(SEND_BUFFER_BYTES)
-
-    def pause_writing(self) -> None:
-        self._congested = True
-
-    def resume_writing(self) -> None:
-        self._congested = False
-        self._supervisor.on_messages(self, [])
-
-    def data_received(self, data: bytes) -> None:
-        if self._greeting is not None:
-            self._read_greeting(self._greeting + data)
-            return
-        try:
-            messages = self._reader.feed(data)
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-            self.kill(f"it sent an invalid message ({error})")
-            assert self._transport is not None
-            self._transport.abort()
-        else:
-            self._supervisor.on_messages(self, messages)
-
-    def _read_greeting(self, received: bytes) -> None:
-        assert self._transport is not None
-        self._greeting = received
-        has_prefix = GREETING_PREFIX.startswith(received[: len(GREETING_PREFIX)])
-        line, newline, _ = received[:GREETING_MAX_BYTES].partition(b"\n")
-        if has_prefix and not newline and len(line) < GREETING_MAX_BYTES:
-            return
-        build = line.removeprefix(GREETING_PREFIX).decode(errors="replace") if has_prefix else "an unknown build"
-        if build == BUILD:
-            self._greeting = None
-            self._transport.write(encode_frame(self._init))
-            self._supervisor.on_installation_verified()
-            return
-        problem = f"this peer runs Quorate {BUILD}, but {build} has been installed over it; restart the peer"
-        self._supervisor.on_installation_faulty(self, problem)
-        self._transport.abort()
-
-    def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 - the exit code says more
-        # The reaper keeps the socket open, so the worker and its descendants have normally exited by now.
-        self.retired = True
-        self._transport = None
-        self._kill()
-        self._await_exit()
-
-    def _await_exit(self) -> None:
-        code = self._reaper.poll()
-        if code is None:
-            self._loop.call_later(EXIT_POLL_S, self._await_exit)
-            return
-        if code < 0:
-            # The reaper itself was killed, so the worker's children may remain.
-            with contextlib.suppress(OSError):
-                os.killpg(self._reaper.pid, signal.SIGKILL)
-        description = f"was killed because {self.kill_reason}" if self.kill_reason else _describe_exit(code)
-        if self._greeting is not None and not self.kill_reason and 0 <= code < reaper.SIGNAL_EXIT_BASE:
-            advice = "see its output in the peer's log, repair the installation and restart the peer"
-            problem = f"the worker process {description} before it had imported Quorate; {advice}"
-            self._supervisor.on_installation_faulty(self, problem)
-        self._supervisor.on_exit(self, description)
-        self.state.close()
-
-    def _transmit(self, messages: list[ToWorker]) -> None:
-        if self._transport is not None and not self._transport.is_closing():
-            self._transport.write(b"".join([encode_frame(message) for message in messages]))
-
-    def _kill(self) -> None:
-        self._reaper.send_signal(reaper.KILL_SIGNAL)
-        self._reaper.send_signal(signal.SIGCONT)
-
-
 class LocalWorker(Worker):
     """A worker in the peer's own process, which an embedded peer uses by default. Its threads cannot be killed."""
 
     is_process = False
 
-    def __init__(self, load: RegistryLoader, settings: WorkerSettings, supervisor: "WorkerSupervisor") -> None:
-        super().__init__(SharedState(), supervisor, isolated=False)
+    def __init__(self, load: RegistryLoader, settings: WorkerSettings, listener: WorkerListener) -> None:
+        super().__init__(SharedState(), listener, isolated=False)
         install_record_factory()
         capture_log_records()
         copy_printed_lines()
@@ -522,7 +421,7 @@ class LocalWorker(Worker):
         messages = self._inbox[:]
         del self._inbox[: len(messages)]
         if not self._exited:
-            self._supervisor.on_messages(self, messages)
+            self._listener.on_messages(self, messages)
 
     def _transmit(self, messages: list[ToWorker]) -> None:
         if self._runner is not None:
@@ -536,26 +435,4 @@ class LocalWorker(Worker):
     def _exit(self) -> None:
         if not self._exited:
             self._exited = True
-            self._supervisor.on_exit(self, "stopped")
-
-
-def _spawn(socket_fd: int, memory_fd: int) -> "subprocess.Popen[bytes]":
-    """Start a new interpreter under a reaper. Unlike a fork, it shares no locks, sockets or handlers with the peer."""
-    worker = [sys.executable, "-P", "-m", "quorate.node.workers.child", str(socket_fd), str(memory_fd)]
-    return subprocess.Popen(
-        [sys.executable, "-I", "-S", reaper.__file__, str(os.getpid()), *worker],
-        stdin=subprocess.DEVNULL,
-        stdout=child_output(1),
-        stderr=child_output(2),
-        pass_fds=(socket_fd, memory_fd),
-        env=child_environment(),
-        # Ctrl-C and signals to the peer's process group must not reach the subprocesses of handlers.
-        start_new_session=True,
-    )
-
-
-def _describe_exit(code: int) -> str:
-    signum = -code if code < 0 else code - reaper.SIGNAL_EXIT_BASE
-    if 0 < signum <= signal.SIGSYS:
-        return f"was killed by {signal.Signals(signum).name}"
-    return f"ended with exit code {code}"
+            self._listener.on_exit(self, "stopped")

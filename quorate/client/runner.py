@@ -134,7 +134,7 @@ def _close(core: ClientCore, backend: BlockingBackend) -> None:
 
 
 @atexit.register
-def _release_at_exit() -> None:
+def release_at_exit() -> None:
     """Release the locks of all open clients. The clients remain usable by exit handlers that run later."""
     for core, backend in list(_open_cores.items()):
         core.detect_fork()

@@ -50,7 +50,8 @@ EXEMPT_DECODERS = {
     "node.http.shards.listing": "a cursor that cannot be decoded is rejected, and the client starts again",
     "node.transport.handshake": "the sample `peer frames` has a rejection",
     "node.workers.child": "a peer uses only workers of its own build",
-    "node.workers.worker": "a peer uses only workers of its own build",
+    "node.workers.fork_server": "a peer uses only workers of its own build",
+    "node.workers.processes": "a peer uses only workers of its own build",
 }
 EXEMPT_LAYOUTS = {
     "node.workers.ipc": "a peer uses only workers of its own build",

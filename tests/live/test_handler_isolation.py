@@ -101,8 +101,9 @@ def test_peer_process_imports_no_handler_module(start: Start, tmp_path: Path) ->
     )
     cluster, client = start(more="modules: [counted]\n")
     worker = client.run("c.pid")
-    assert worker != cluster.processes["a"].pid
-    assert (tmp_path / "imports").read_text().split() == [str(worker)]
+    (importer,) = map(int, (tmp_path / "imports").read_text().split())
+    assert importer in list_descendants(cluster.processes["a"].pid)
+    assert worker in list_descendants(importer)
 
 
 def test_multiprocessing_pool_does_not_stop_the_peer_or_its_worker(start: Start) -> None:
@@ -144,14 +145,15 @@ def test_peer_keeps_running_tasks_after_many_ignored_timeouts(start: Start) -> N
     errors = [handle.exception(60) for handle in [client.submit(handlers.hang) for _ in range(12)]]
     assert {getattr(error, "type", None) for error in errors} == {"TimeoutError"}
     assert client.run(handlers.good, 1) == 2
-    eventually(lambda: len(list_descendants(cluster.processes["a"].pid)) == 2, 60, "only a reaper and a worker remain")
+    peer = cluster.processes["a"].pid
+    eventually(lambda: len(list_descendants(peer)) == 4, 60, "only the fork server, a worker and their reapers remain")
 
 
 def test_peer_is_not_ready_while_no_worker_can_start(start: Start, tmp_path: Path) -> None:
     module = tmp_path / "fragile.py"
     source = "import os, quorate\n@quorate.task('f.pid')\ndef pid(): return os.getpid()\n"
     module.write_text(source)
-    cluster, client = start(more="modules: [fragile]\n")
+    cluster, client = start(more="modules: [fragile]\nworkers: {start_method: spawn}\n")
     worker = client.run("f.pid")
     module.write_text("raise RuntimeError('broken deploy')")
     os.kill(worker, signal.SIGKILL)
@@ -160,6 +162,42 @@ def test_peer_is_not_ready_while_no_worker_can_start(start: Start, tmp_path: Pat
     waiting = client.submit("f.pid")
     module.write_text(source)
     assert waiting.result(60) != worker
+
+
+SLOW_START = """
+import pathlib, time, quorate
+
+@quorate.on_worker_start
+def connect():
+    while pathlib.Path(__file__).with_name("slow").exists():
+        time.sleep(0.01)
+    assert not pathlib.Path(__file__).with_name("down").exists(), "the database is down"
+
+@quorate.task("s.alone", isolation="process", timeout=2)
+def alone(): return quorate.current().attempt
+
+@quorate.task("s.shared")
+def shared(): return "shared"
+"""
+
+
+@pytest.mark.parametrize("obstacle", ["slow", "down"])
+def test_task_that_waits_for_a_worker_uses_no_attempt_and_holds_up_no_other(
+    start: Start, tmp_path: Path, obstacle: str
+) -> None:
+    (tmp_path / "hooked.py").write_text(SLOW_START)
+    cluster, client = start(more="modules: [hooked]\n")
+    (tmp_path / obstacle).touch()
+    handle = client.submit("s.alone")
+    timeline = f"/v1/tasks/{handle.id}/events"
+    eventually(lambda: "withdrawn" in str(cluster.request("a", "GET", timeline)[1]), 30, "the claim is withdrawn")
+    assert client.run("s.shared") == "shared"
+    if obstacle == "down":
+        health = str(cluster.request("a", "GET", "/v1/health")[1])
+        assert "cannot start isolated workers" in health
+        assert "the database is down" in health
+    (tmp_path / obstacle).unlink()
+    assert handle.result(60) == 1
 
 
 def test_handler_learns_of_lost_lease_while_its_peer_is_frozen(start: Start, tmp_path: Path) -> None:

@@ -38,13 +38,13 @@ def wait():
 
 
 class Site:
-    """One peer that runs from a copy of the package."""
+    """One peer that runs from a copy of the package. Its workers are new interpreters, which see a new installation."""
 
     def __init__(self, directory: Path) -> None:
         self.tree = directory / "installed"
         shutil.copytree(ROOT / "quorate", self.tree / "quorate", ignore=shutil.ignore_patterns("*.pyc.*"))
         (directory / "app.py").write_text(APPLICATION)
-        self.cluster = LiveCluster(directory, "a", "modules: [app]\n")
+        self.cluster = LiveCluster(directory, "a", "modules: [app]\nworkers: {start_method: spawn}\n")
         self.client = quorate.Client(self.cluster.url("a"), timeout=PATIENCE_S)
 
     def install(self, module: str, addition: str = "") -> None:

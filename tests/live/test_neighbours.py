@@ -8,7 +8,6 @@ import pytest
 
 import quorate
 from bench import culprits
-from quorate.node.system.host import default_max_threads, detect_resources
 from tests.live.processes import LiveCluster
 from tests.polling import eventually
 
@@ -16,11 +15,20 @@ pytestmark = pytest.mark.slow
 
 HEALTHY = 30
 CULPRITS = 3
+TIMEOUT_S = 4
+
+approved = quorate.Signal[None]("approved")
+
+
+@quorate.workflow
+def wait_for_approval() -> str:
+    approved.get()
+    return "approved"
 
 
 @contextmanager
 def run_peer(directory: Path) -> Iterator[tuple[LiveCluster, quorate.Client]]:
-    settings = f"modules: [{culprits.__name__}]\nworkers: {{processes: 1, unresponsive_s: 2}}\n"
+    settings = f"modules: [{culprits.__name__}, {__name__}]\nworkers: {{processes: 1, unresponsive_s: 2}}\n"
     cluster = LiveCluster(directory, "a", settings + "timeouts: {shutdown_s: 1}\n")
     with cluster.running(), quorate.Client(cluster.url("a")) as client:
         yield cluster, client
@@ -36,11 +44,8 @@ def submit_healthy(client: quorate.Client) -> list[quorate.Handle[None]]:
     [
         ("bench.bad_async", "loop", "block"),
         ("bench.bad_sync", "loop", "spin"),
-        ("bench.bad_async", "body", "spin"),
-        ("bench.bad_sync", "body", "block"),
         ("bench.bad_async", "body", "exit_process"),
         ("bench.bad_sync", "body", "sleep_with_gil"),
-        ("bench.bad_async", "step", "spin"),
         ("bench.bad_async", "step", "compute_with_gil"),
         ("bench.bad_sync", "step", "segfault"),
     ],
@@ -50,8 +55,8 @@ def test_healthy_workflows_succeed_and_a_culprit_is_named(tmp_path: Path, handle
         client.submit("bench.export")
         witness = client.submit("bench.healthy_async", 600)
         healthy = submit_healthy(client)
-        bad = [client.submit(handler, place, fault) for _ in range(CULPRITS)]
-        quorate.gather([*healthy, *submit_healthy(client)], timeout=60)
+        bad = [client.options(timeout=TIMEOUT_S).submit(handler, place, fault) for _ in range(CULPRITS)]
+        quorate.gather([*healthy, *submit_healthy(client)], timeout=100)
 
         def list_named() -> list[str]:
             return [line for line in cluster.log("a").splitlines() if "culprit_found" in line]
@@ -62,13 +67,30 @@ def test_healthy_workflows_succeed_and_a_culprit_is_named(tmp_path: Path, handle
         assert witness.state in ("ready", "running")
 
 
-def test_steps_that_hang_on_every_thread_do_not_stall_other_workflows(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("handler", "place", "fault"),
+    [("bench.bad_async", "body", "spin"), ("bench.bad_sync", "body", "block"), ("bench.bad_async", "step", "spin")],
+)
+def test_slow_code_runs_until_its_timeout_which_shows_its_stack(
+    tmp_path: Path, handler: str, place: str, fault: str
+) -> None:
     with run_peer(tmp_path) as (cluster, client):
-        slots = default_max_threads(detect_resources())
-        for _ in range(slots + 1):
-            client.submit("bench.bad_sync", "step", "block")
-        quorate.gather(submit_healthy(client), timeout=60)
-        eventually(lambda: "slow_steps_hold_all_threads" in cluster.log("a"), 30, "the steps are reported")
+        healthy = submit_healthy(client)
+        for _ in range(CULPRITS):
+            client.options(timeout=TIMEOUT_S).submit(handler, place, fault)
+        quorate.gather([*healthy, *submit_healthy(client)], timeout=100)
+        eventually(lambda: f"in {fault}" in cluster.log("a"), 60, "a timeout is logged with its stack")
+
+
+def test_waiting_workflow_continues_in_another_worker_while_a_step_holds_the_gil(tmp_path: Path) -> None:
+    with run_peer(tmp_path) as (cluster, client):
+        waiting = client.submit(wait_for_approval)
+        eventually(lambda: waiting.state == "blocked", 30, "the workflow waits")
+        holder = client.submit("bench.bad_sync", "step", "sleep_with_gil")
+        eventually(lambda: "culprit_found" in cluster.log("a"), 30, "the step holds the GIL")
+        waiting.signal(approved)
+        assert waiting.result(60) == "approved"
+        assert (holder.state, holder.info().attempt) == ("running", 1)
 
 
 def test_culprit_that_shares_its_handler_with_healthy_workflows_is_held_alone(tmp_path: Path) -> None:

@@ -12,6 +12,7 @@ from email.utils import formatdate
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from importlib.metadata import EntryPoint
 from pathlib import Path
+from typing import Any
 
 import pytest
 from msgspec import structs
@@ -26,6 +27,7 @@ from quorate.node.security import certs
 from quorate.node.security.tls import ReloadableTls
 from quorate.node.settings import file_budget
 from quorate.node.system import plugins
+from quorate.node.system.host import WorkersConfig
 from tests.node.security.certificates import cluster
 
 EXAMPLE = Path(__file__).resolve().parents[2] / "cluster.example.yaml"
@@ -191,6 +193,20 @@ def test_module_with_tasks_that_nothing_imports_is_a_warning(tmp_path: Path) -> 
     config = structs.replace(config, source=structs.replace(config.source, file=str(tmp_path / "cluster.yaml")))
     levels = {each.subject: each.level for each in doctor.check(config, "a") if each.subject.startswith("module")}
     assert levels == {"module shopx.tasks": "ok", "module shopx.reports": "warning"}
+
+
+@pytest.mark.parametrize(("start_method", "levels"), [("fork", ["warning"]), ("spawn", [])])
+def test_import_that_prevents_forks_is_a_warning_with_its_cause(
+    tmp_path: Path, start_method: Any, levels: list[str]
+) -> None:
+    thread = "threading.Thread(target=threading.Event().wait, name='poller', daemon=True).start()"
+    (tmp_path / "polling.py").write_text(f"import quorate, threading\n{thread}\n@quorate.task\ndef charge(): ...\n")
+    config = structs.replace(plaintext_config(tmp_path), modules=("polling",))
+    config = structs.replace(config, workers=WorkersConfig(start_method=start_method))
+    config = structs.replace(config, source=structs.replace(config.source, file=str(tmp_path / "cluster.yaml")))
+    findings = [each for each in doctor.check(config, "a") if each.subject == "forked workers"]
+    assert [each.level for each in findings] == levels
+    assert all("the thread 'poller'" in each.detail for each in findings)
 
 
 def test_listed_peers_that_do_not_vote_are_a_warning(tmp_path: Path) -> None:

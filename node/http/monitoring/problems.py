@@ -103,6 +103,8 @@ def _check_host(service: HttpService, status: PeerStatus) -> Iterator[Finding]:
     checks = {**status.checks, **service.extra_checks()}
     if "workers" in checks and not checks["workers"].ok:
         checks.pop("session", None)  # A peer opens its session when its first worker has started.
+    elif problem := service.monitor.host_status().isolation_problem:
+        yield "workers_unavailable", f"Peer {status.peer} cannot start isolated workers: {problem}."
     for name, check in checks.items():
         if not check.ok and (has_quorum or name in _KIND_BY_CHECK):
             kind = _KIND_BY_CHECK.get(name, "not_ready")

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import psutil
 import pytest
 
-from quorate.node.system.host import HostResources, default_max_threads, detect_resources, host_idle_s, measure_usage
+from quorate.node.system.host import HostResources, default_max_threads, detect_resources, measure_usage
 
 GIB = 1024**3
 
@@ -30,13 +30,6 @@ CGROUP = "sys__fs__cgroup__"
 
 def test_host_memory_is_used_without_cgroup(tmp_path: Path) -> None:
     assert detect_resources(fake_root(tmp_path)).memory_bytes == 8 * GIB
-
-
-def test_idle_time_includes_waiting_for_io_and_is_zero_if_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(psutil, "cpu_times", lambda: SimpleNamespace(idle=4.0, iowait=0.5))
-    assert host_idle_s() == 4.5
-    monkeypatch.setattr(psutil, "cpu_times", Path("/proc/missing").read_text)
-    assert host_idle_s() == 0
 
 
 def test_cgroup_v2_limits_apply(tmp_path: Path) -> None:

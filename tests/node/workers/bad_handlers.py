@@ -1,6 +1,7 @@
 """Async tasks that block or end their worker, and their neighbours."""
 
 import asyncio
+import ctypes
 import os
 import time
 from pathlib import Path
@@ -34,6 +35,13 @@ async def block_until(path: str) -> None:
 async def block_then_wait(seconds: float) -> None:
     time.sleep(seconds)  # noqa: ASYNC251
     await asyncio.Event().wait()
+
+
+@task("b.hold_gil_until_opened")
+def hold_gil_until_opened(path: str) -> int:
+    """Open a named pipe without releasing the GIL. The signal for a dump of the stacks restarts the call."""
+    ctypes.PyDLL(None).open(path.encode(), os.O_RDONLY)
+    return os.getpid()
 
 
 @task("b.wait_forever")

@@ -1,6 +1,7 @@
 """Helpers that run a worker pool and record the outcomes of its attempts."""
 
 import asyncio
+import math
 import tempfile
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
@@ -8,13 +9,14 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
+import pytest
 
 from quorate.node.handlers.registry import HandlerRegistry, HandlerSources
 from quorate.node.workers.ipc import WorkerSettings
 from quorate.node.workers.pool import WorkerPool
 from quorate.node.workers.worker import Worker
 from quorate.scheduling.model.effects import SavedCheckpoint
-from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, Stopping, Succeeded, TaskId
+from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, Returned, Stopping, Succeeded, TaskId
 from tests.node.workers import handlers
 from tests.polling import eventually_async
 
@@ -157,16 +159,22 @@ async def pool_harness(
     registry: HandlerRegistry | None = None,
     modules: tuple[str, ...] = (handlers.__name__,),
     wait_s: float | None = None,
+    limits_waits: bool = False,
     **settings: Any,
 ) -> AsyncIterator[PoolHarness]:
-    """Open a pool whose shared workers run in this process or, with `processes`, in their own."""
+    """Open a pool whose shared workers run in this process or, with `processes`, in their own.
+
+    A cluster would claim a returned attempt again. The harness does not, so attempts wait unless `limits_waits` is set.
+    """
     sources = HandlerSources(modules)
     settings.setdefault("max_threads", 4)
     if registry is None and not processes:
         registry = HandlerRegistry()
         registry.load_sources(sources)
     load = None if registry is None else lambda _on_step: registry
-    with tempfile.TemporaryDirectory() as directory:
+    with tempfile.TemporaryDirectory() as directory, pytest.MonkeyPatch.context() as patch:
+        for limit in () if limits_waits else ("WORKER_WAIT_S", "MAX_WAIT_S"):
+            patch.setattr(f"quorate.node.workers.pool.{limit}", math.inf)
         harness = PoolHarness(Path(directory))
         harness.pool = WorkerPool(sources, WorkerSettings(**settings), harness.on_done, load)
         harness.pool.supervisor.set_lease(float("inf"))
@@ -194,6 +202,10 @@ def is_alive(pid: int) -> bool:
 def value_of(outcome: AttemptOutcome) -> Any:
     assert isinstance(outcome, Succeeded), outcome
     return msgspec.json.decode(outcome.result)
+
+
+def unstarted(reason: str) -> Returned:
+    return Returned(reason, has_started=False)
 
 
 def error_type(outcome: AttemptOutcome) -> str:

@@ -3,19 +3,21 @@
 import asyncio
 import os
 import signal
+from typing import Any
 
 import pytest
 from structlog.testing import capture_logs
 
 from quorate.node.system.host import ThreadUsage
 from quorate.node.workers import culprits
-from quorate.node.workers.culprits import ActivityWatch, describe_location
-from quorate.node.workers.ipc import ABANDONED, NOTES, ActivityKind, SharedState
-from quorate.scheduling.model.task import AttemptOutcome, Returned
+from quorate.node.workers.culprits import GilHold, describe_location
+from quorate.node.workers.ipc import ABANDONED, NOTES, Activity, ActivityKind, SharedState
+from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, Returned
 from tests.node.workers import bad_handlers, handlers
-from tests.node.workers.harness import error_type, is_alive, pool_harness, value_of
+from tests.node.workers.harness import PoolHarness, error_type, is_alive, pool_harness, value_of
 
 MODULES = (handlers.__name__, bad_handlers.__name__)
+CALL, STEP, LOOP = ActivityKind.CALL, ActivityKind.STEP, ActivityKind.LOOP
 
 
 def requeued(outcome: AttemptOutcome) -> Returned:
@@ -45,28 +47,22 @@ def test_threads_beyond_the_limit_run_without_a_note() -> None:
 
 
 @pytest.mark.parametrize(
-    ("wakes_per_s", "worker_cpu", "is_blocked"),
+    ("threads", "holders"),
     [
-        pytest.param(0, 0.0, True, id="sleeps"),
-        pytest.param(0, 1.0, True, id="sleeps beside threads that compute"),
-        pytest.param(100, 0.01, True, id="polls"),
-        pytest.param(200, 1.0, False, id="waits for the GIL"),
+        pytest.param([(CALL, "sleeps"), (CALL, "computes"), (LOOP, "sleeps")], [1], id="one computes"),
+        pytest.param([(CALL, "waits"), (CALL, "sleeps"), (STEP, "sleeps")], [1, 2], id="several sleep"),
+        pytest.param([(CALL, "sleeps"), (LOOP, "sleeps")], [1], id="only one may not sleep"),
+        pytest.param([(CALL, "waits")], [], id="all wait for it"),
     ],
 )
-def test_body_that_waits_for_the_gil_does_not_count_as_blocked(
-    monkeypatch: pytest.MonkeyPatch, wakes_per_s: int, worker_cpu: float, is_blocked: bool
+def test_holder_of_the_gil_is_found_from_the_usage_of_the_threads(
+    monkeypatch: pytest.MonkeyPatch, threads: list[tuple[ActivityKind, str]], holders: list[int]
 ) -> None:
-    now_s = 0
-    monkeypatch.setattr(culprits, "thread_usage", lambda _pid, _thread: ThreadUsage(0.0, wakes_per_s * now_s))
-    monkeypatch.setattr(culprits, "process_cpu_s", lambda _pid: worker_cpu * now_s)
-    state = SharedState()
-    state.enter(7, ActivityKind.BODY)
-    watch, found_at = ActivityWatch(state), []
-    for now_s in range(8):
-        watch.sample(os.getpid(), 1.0)
-        if watch.find_blocked(ActivityKind.BODY, 5.0):
-            found_at.append(now_s)
-    assert found_at == ([6, 7] if is_blocked else [])
+    after_one_second = {"sleeps": ThreadUsage(0.0, 0), "computes": ThreadUsage(0.5, 0), "waits": ThreadUsage(0.01, 200)}
+    monkeypatch.setattr(culprits, "thread_usage", lambda _pid, _thread: ThreadUsage(0.0, 0))
+    hold = GilHold(0, [Activity(slot, slot, slot, 0.0, kind) for slot, (kind, _) in enumerate(threads)], now=0.0)
+    monkeypatch.setattr(culprits, "thread_usage", lambda _pid, thread: after_one_second[threads[thread][1]])
+    assert [activity.slot for activity in hold.find_holders(now=1.0)] == holders
 
 
 def test_location_names_the_innermost_frames_of_the_application_first() -> None:
@@ -150,11 +146,11 @@ async def test_brief_block_postpones_the_timeout_of_a_neighbour_but_not_of_the_c
 async def test_unexplained_loss_halves_the_group_and_starts_no_worker_per_suspect() -> None:
     async with pool_harness(processes=True, modules=MODULES) as harness:
         size = 0
-        for expected in (32, 8, 2):  # Each round spreads the attempts over four workers.
+        for expected in (32, 16, 8):
             attempts = [harness.start("b.wait_forever", group_size=size) for _ in range(size * 2 or 64)]
             await harness.wait_until_started(*attempts)
             busy = [worker for worker in harness.workers if worker.jobs]
-            assert len(busy) == (4 if size else 1)
+            assert len(busy) == (2 if size else 1)
             assert all(worker.for_suspects == bool(size) for worker in busy)
             await harness.wait_until(lambda: not any(each.state.activities() for each in harness.workers), "all wait")
             for worker in busy:
@@ -164,33 +160,84 @@ async def test_unexplained_loss_halves_the_group_and_starts_no_worker_per_suspec
 
 
 @pytest.mark.slow
-async def test_handler_of_a_culprit_stays_out_of_the_ordinary_worker() -> None:
-    async with pool_harness(processes=True, modules=MODULES) as harness:
-        await harness.run("b.on_loop", {"fault": "segfault"})
+async def test_culprit_without_victims_finishes_in_its_worker() -> None:
+    async with pool_harness(processes=True, modules=MODULES, unresponsive_s=1.0) as harness:
+        culprit = harness.start_gated(handler="b.block_until")
+        await harness.wait_until(lambda: bool(harness.workers[0].evacuation_reason), "the worker is replaced")
+        assert value_of(await harness.run("t.pid")) != harness.pid_of(culprit)
+        harness.open_gates()
+        assert value_of(await harness.outcome(culprit)) is None
+
+
+@pytest.mark.slow
+async def test_culprits_without_victims_do_not_use_up_the_workers() -> None:
+    async with pool_harness(processes=True, modules=MODULES, unresponsive_s=1.0, max_threads=1) as harness:
+        blockers = [harness.start_gated(handler="b.block_until") for _ in range(harness.pool.settings.max_workers)]
+        await harness.wait_until(lambda: bool(harness.outcomes), "a culprit has lost its worker")
+        assert all(requeued(outcome).group_size == 1 for [outcome] in harness.outcomes.values())
+        assert value_of(await harness.run("t.pid"))
+        assert not all((each.task, each.fence) in harness.outcomes for each in blockers)
+
+
+# --- Synchronous handlers that hold the GIL ---
+
+
+def start_holding(harness: PoolHarness, **fields: Any) -> Attempt:
+    """Start a handler that holds the GIL until `release_gil` is called."""
+    os.mkfifo(harness.directory / "gil")
+    return harness.start("b.hold_gil_until_opened", {"path": str(harness.directory / "gil")}, **fields)
+
+
+def release_gil(harness: PoolHarness) -> None:
+    os.close(os.open(harness.directory / "gil", os.O_WRONLY))
+
+
+@pytest.mark.slow
+async def test_handler_that_holds_the_gil_within_its_timeout_repeats_neither_itself_nor_its_neighbours() -> None:
+    async with pool_harness(processes=True, modules=MODULES, unresponsive_s=1.0) as harness:
+        neighbours = [harness.start_gated(), harness.start_gated(handler="t.async_gate")]
+        await harness.wait_until_started(*neighbours)
+        (worker,) = harness.workers
+        with capture_logs() as events:
+            holder = start_holding(harness)
+            await harness.wait_until(lambda: worker.silent_s > 3, "the worker is overdue")
+        (named,) = [event for event in events if event["event"] == "culprit_found"]
+        assert named["task"] == holder.task
+        assert "in hold_gil_until_opened" in named["stack"]
+        assert value_of(await harness.run("t.pid")) != worker.pid
+        release_gil(harness)
+        harness.open_gates()
+        assert all([value_of(await harness.outcome(attempt)) for attempt in (holder, *neighbours)])
+        await harness.wait_until(lambda: not is_alive(worker.pid), "the worker has been replaced")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("handler", ["t.gate", "t.async_gate"])
+async def test_neighbour_that_reaches_its_timeout_during_a_gil_hold_is_requeued_and_the_holder_stays(
+    handler: str,
+) -> None:
+    async with pool_harness(processes=True, modules=MODULES, unresponsive_s=600.0) as harness:
+        neighbour = harness.start_gated(handler=handler, timeout_s=3)
+        await harness.wait_until_started(neighbour)
+        pid = harness.pid_of(neighbour)
+        holder = start_holding(harness)
+        assert isinstance((await harness.stopping(neighbour)).timeout, Returned)
+        assert not harness.outcomes, "the next attempt must wait for the frozen handler"
+        release_gil(harness)
+        assert value_of(await harness.outcome(holder)) == pid
+        assert "other attempts blocked the worker" in requeued(await harness.outcome(neighbour)).reason
+
+
+@pytest.mark.slow
+async def test_handler_that_holds_the_gil_beyond_its_timeout_fails_and_its_neighbour_is_requeued(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("quorate.node.workers.pool.CLEANUP_S", 0.5)
+    async with pool_harness(processes=True, modules=MODULES, unresponsive_s=600.0) as harness:
         neighbour = harness.start_gated()
         await harness.wait_until_started(neighbour)
-        assert requeued(await harness.run("b.on_loop", {"fault": "segfault"})).group_size == 1
-        harness.open_gates()
-        assert value_of(await harness.outcome(neighbour))
-
-
-@pytest.mark.slow
-async def test_first_doubt_about_a_few_attempts_isolates_none_of_them() -> None:
-    async with pool_harness(processes=True, modules=MODULES) as harness:
-        attempts = [harness.start_gated(name) for name in ("first", "second")]
-        await harness.wait_until_started(*attempts)
-        os.kill(harness.pid_of(attempts[0]), signal.SIGKILL)
-        assert [requeued(await harness.outcome(attempt)).group_size for attempt in attempts] == [2, 2]
-
-
-@pytest.mark.slow
-async def test_bystander_does_not_wait_for_the_attempts_of_a_suspected_handler() -> None:
-    async with pool_harness(processes=True, modules=MODULES) as harness:
-        await harness.run("b.on_loop", {"fault": "segfault"})
-        culprits = [harness.start("b.on_loop", {"fault": "segfault"}) for _ in range(20)]
-        bystander = harness.start("b.wait_forever", group_size=2)
-        await harness.wait_until_started(bystander)
-        job = harness.pool._jobs[bystander.task, bystander.fence]
-        assert job.worker is not None
-        assert list(job.worker.jobs.values()) == [job]
-        assert any((culprit.task, culprit.fence) in harness.pool._jobs for culprit in culprits)
+        outcome = await harness.outcome(start_holding(harness, timeout_s=1))
+        assert isinstance(outcome, Failed)
+        assert outcome.error.type == "TimeoutError"
+        assert "in hold_gil_until_opened" in outcome.error.traceback
+        assert requeued(await harness.outcome(neighbour)).group_size == 0

@@ -9,6 +9,7 @@ import pytest
 import quorate
 from quorate.node.workers.ipc import LogFailure
 from quorate.node.workers.supervisor import REST_S, SCHEDULE_SOON_S
+from quorate.node.workers.worker import IDLE_TIMEOUT_S
 from quorate.scheduling.model.task import TaskError, TaskId
 from tests.live.processes import LiveCluster
 from tests.node.workers.harness import PoolHarness, pool_harness, value_of
@@ -18,12 +19,13 @@ pytestmark = pytest.mark.slow
 
 def end_idle_timeout(harness: PoolHarness) -> None:
     for worker in harness.workers:
-        worker.idle_timeout_s = 0.0
+        worker.active_at -= IDLE_TIMEOUT_S
 
 
 async def rest(harness: PoolHarness) -> None:
     end_idle_timeout(harness)
-    await harness.wait_until(lambda: not harness.workers, "the worker has stopped")
+    supervisor = harness.pool.supervisor
+    await harness.wait_until(lambda: not supervisor.workers and supervisor._server is None, "all have stopped")
 
 
 async def test_peer_without_a_worker_stays_ready_and_starts_one_for_the_next_attempt() -> None:

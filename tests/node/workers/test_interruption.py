@@ -3,7 +3,7 @@
 import pytest
 
 from quorate.consensus.protocol.handler_rpc import ValueReply
-from quorate.scheduling.model.task import Attempt, Returned
+from quorate.scheduling.model.task import Attempt
 from tests.node.workers.harness import PoolHarness, error_type, is_alive, pool_harness, value_of
 
 pytestmark = pytest.mark.timeout(120)
@@ -94,17 +94,15 @@ async def test_worker_finishes_its_healthy_attempts_and_is_replaced(
 
 
 @pytest.mark.slow
-async def test_pool_takes_no_work_while_too_many_workers_drain(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.node.workers.ipc.DRAINING_WORKERS", 2)
-    async with pool_harness(processes=True) as harness:
+async def test_free_slots_are_used_however_many_workers_drain() -> None:
+    async with pool_harness(processes=True, max_threads=2) as harness:
         healthy = []
-        for _ in range(2):
-            healthy.append(harness.start_gated())
+        for _ in range(harness.pool.settings.max_workers + 1):
+            healthy.append(harness.start_gated(handler="t.async_gate"))
             await harness.wait_until_started(healthy[-1])
             await harness.outcome(start_repeating(harness, "nap"))
-        assert (harness.pool.slots, harness.pool.problem, len(harness.workers)) == (0, "", 2)
-        assert await harness.run("t.pid") == Returned("no_worker")
-        harness.open_gates()
-        assert len({value_of(await harness.outcome(attempt)) for attempt in healthy}) == 2
-        await harness.wait_until(lambda: harness.pool.slots > 0, "a worker has exited")
+        assert harness.pool.supervisor.draining == len(healthy)
+        assert harness.pool.slots_for("t.pid") > len(healthy)
         assert value_of(await harness.run("t.pid"))
+        harness.open_gates()
+        assert all([value_of(await harness.outcome(attempt)) for attempt in healthy])

@@ -14,7 +14,7 @@ from quorate.node.system.clock import BOOT_CLOCK
 from quorate.node.workers.ipc import FromWorker
 from quorate.node.workers.pool import SHORT_WORK_MS, HandlerEstimate
 from quorate.scheduling.model.task import Returned
-from tests.node.workers.harness import PoolHarness, error_type, pool_harness, value_of
+from tests.node.workers.harness import PoolHarness, error_type, pool_harness, unstarted, value_of
 
 OpenPool = Callable[..., AbstractAsyncContextManager[PoolHarness]]
 
@@ -42,7 +42,7 @@ async def test_attempt_for_unknown_handler_version_is_requeued() -> None:
     """The leader may assign a task based on an outdated list of the peer's handler versions."""
     async with pool_harness() as harness:
         outcome = await harness.run("t.add", {"a": 1}, version="7")
-        assert outcome == Returned("this peer has no version 7 of t.add")
+        assert outcome == unstarted("this peer has no version 7 of t.add")
 
 
 async def test_attempts_started_together_are_sent_in_one_batch(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -70,7 +70,7 @@ async def test_at_most_max_threads_attempts_run_at_once(open_pool: OpenPool) -> 
     async with open_pool(max_threads=4, max_processes=2) as harness:
         attempts = [harness.start_gated() for _ in range(6)]
         await harness.wait_until_started(*attempts[:4])
-        assert [await harness.outcome(attempt) for attempt in attempts[4:]] == [Returned("no_free_thread")] * 2
+        assert [await harness.outcome(attempt) for attempt in attempts[4:]] == [unstarted("no_free_thread")] * 2
         harness.open_gates()
         assert all([value_of(await harness.outcome(attempt)) for attempt in attempts[:4]])
 
@@ -80,7 +80,7 @@ async def test_prefetched_attempts_are_requeued_when_all_threads_stay_busy(open_
         await harness.run("t.add", {"a": 1})
         await harness.wait_until_started(harness.start_gated(), harness.start_gated())
         waiting = [harness.start("t.add", {"a": n}) for n in range(3)]
-        assert [await harness.outcome(attempt) for attempt in waiting] == [Returned("no_free_thread")] * 3
+        assert [await harness.outcome(attempt) for attempt in waiting] == [unstarted("no_free_thread")] * 3
 
 
 async def test_attempt_waits_for_a_thread_if_the_host_refuses_another(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -131,7 +131,6 @@ async def test_timeout_does_not_affect_other_attempts(open_pool: OpenPool) -> No
 
 
 async def test_queue_time_does_not_count_toward_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.node.workers.pool.WORKER_WAIT_S", (60.0, 60.0))
     monkeypatch.setattr("quorate.node.workers.pool.NO_PROGRESS_S", 60.0)
     async with pool_harness(max_threads=1) as harness:
         harness.start_gated()
@@ -154,7 +153,7 @@ async def test_in_process_pool_refuses_work_while_too_many_timed_out_handlers_ru
             await harness.stopping(harness.start_gated(timeout_s=0.05))
         assert harness.pool.problem == "3 handlers are still running after a timeout or cancellation"
         assert harness.pool.slots == 0
-        assert await harness.run("t.add", {"a": 1}) == Returned("no_worker")
+        assert await harness.run("t.add", {"a": 1}) == unstarted("no_worker")
         harness.open_gates()
         await harness.wait_until(lambda: not harness.pool.problem, "the stuck handlers ended")
         assert value_of(await harness.run("t.add", {"a": 1})) == 2
@@ -181,7 +180,7 @@ async def test_attempt_cancelled_while_queued_never_runs(open_pool: OpenPool) ->
         harness.start_gated()
         waiting = harness.start("t.add", {"a": 1})
         harness.pool.cancel(waiting.task, waiting.fence)
-        assert await harness.outcome(waiting) == Returned("cancelled")
+        assert await harness.outcome(waiting) == unstarted("cancelled")
 
 
 async def test_sleeping_handler_wakes_on_cancellation(open_pool: OpenPool) -> None:
@@ -238,7 +237,7 @@ async def test_attempts_beyond_max_jobs_are_requeued() -> None:
         for _ in range(harness.pool.max_jobs):
             harness.start_gated()
         assert harness.pool.slots == 0
-        assert await harness.run("t.add", {"a": 1}) == Returned("full")
+        assert await harness.run("t.add", {"a": 1}) == unstarted("full")
 
 
 async def test_drain_finishes_running_attempts_and_requeues_the_rest(open_pool: OpenPool) -> None:
@@ -247,11 +246,11 @@ async def test_drain_finishes_running_attempts_and_requeues_the_rest(open_pool: 
         await harness.wait_until_started(running)
         waiting = harness.start("t.add", {"a": 1})
         drained = asyncio.create_task(harness.pool.drain(20.0))
-        assert await harness.outcome(waiting) == Returned("draining")
+        assert await harness.outcome(waiting) == unstarted("draining")
         harness.open_gates()
         await drained
         assert value_of(await harness.outcome(running))
-        assert await harness.run("t.add", {"a": 1}) == Returned("draining")
+        assert await harness.run("t.add", {"a": 1}) == unstarted("draining")
 
 
 @pytest.mark.slow
@@ -305,7 +304,7 @@ async def test_pool_does_not_prefetch_again_after_it_has_returned_attempts(monke
         for _ in range(50):
             await harness.run("t.add", {"a": 1})
         await harness.wait_until_started(harness.start_gated())
-        assert await harness.run("t.add", {"a": 1}) == Returned("no_free_thread")
+        assert await harness.run("t.add", {"a": 1}) == unstarted("no_free_thread")
         assert harness.pool.slots_for("t.add") == 1
 
 

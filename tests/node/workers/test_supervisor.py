@@ -12,7 +12,7 @@ import pytest
 from quorate.node.handlers.registry import HandlerModuleError
 from quorate.node.workers import supervisor
 from quorate.scheduling.model.task import AttemptOutcome, Failed, Returned
-from tests.node.workers.harness import PoolHarness, error_type, is_alive, pool_harness, value_of
+from tests.node.workers.harness import PoolHarness, error_type, is_alive, pool_harness, unstarted, value_of
 from tests.polling import eventually
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -59,7 +59,7 @@ async def test_attempts_that_had_not_started_survive_a_crash() -> None:
         crash, queued = harness.start("t.crash"), harness.start("t.add", {"a": 1})
         assert suspect_reason(await harness.outcome(crash))
         outcome = await harness.outcome(queued)
-        assert outcome == Returned("no_free_thread") or value_of(outcome) == 2
+        assert outcome == unstarted("no_free_thread") or value_of(outcome) == 2
 
 
 @pytest.mark.slow
@@ -80,16 +80,12 @@ async def test_death_of_an_idle_worker_does_not_affect_the_next_attempt(isolated
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("handler", "args", "bystander"),
-    [("t.hold_gil", {"seconds": 600}, "t.gate"), ("t.block_loop", {}, "t.async_gate")],
-)
-async def test_unresponsive_worker_is_replaced(handler: str, args: dict[str, int], bystander: str) -> None:
+async def test_worker_with_a_blocked_loop_is_replaced() -> None:
     async with pool_harness(processes=True, unresponsive_s=1.5) as harness:
-        waiting = harness.start_gated(handler=bystander)
+        waiting = harness.start_gated(handler="t.async_gate")
         await harness.wait_until_started(waiting)
         pid = harness.pid_of(waiting)
-        assert f" in {handler.removeprefix('t.')} (handlers.py:" in suspect_reason(await harness.run(handler, args))
+        assert " in block_loop (handlers.py:" in suspect_reason(await harness.run("t.block_loop"))
         assert "was killed because" in innocent_reason(await harness.outcome(waiting))
         assert value_of(await harness.run("t.pid")) != pid
         assert not is_alive(pid)
@@ -102,15 +98,6 @@ async def test_attempt_that_holds_the_gil_alone_may_finish_while_another_worker_
         await harness.wait_until(lambda: harness.workers[0].silent_s > 0.5, "the handler holds the GIL")
         other = value_of(await harness.run("t.pid"))
         assert value_of(await harness.outcome(holder)) != other
-
-
-@pytest.mark.slow
-async def test_attempt_does_not_time_out_because_another_holds_the_gil() -> None:
-    async with pool_harness(processes=True, unresponsive_s=4.0) as harness:
-        innocent = harness.start_gated(timeout_s=3)
-        await harness.wait_until_started(innocent)
-        harness.start("t.hold_gil", {"seconds": 600})
-        assert "did not respond" in innocent_reason(await harness.outcome(innocent))
 
 
 @pytest.mark.slow
@@ -293,7 +280,7 @@ async def test_failure_of_a_required_first_worker_prevents_startup(module: Path,
 @pytest.mark.slow
 async def test_pool_reports_a_problem_until_a_replacement_starts_and_then_serves_the_new_code(module: Path) -> None:
     write(module, MODULE.format(name="old"))
-    async with pool_harness(processes=True, modules=("deployed",)) as harness:
+    async with pool_harness(processes=True, modules=("deployed",), start_method="spawn") as harness:
         assert "deployed" not in sys.modules
         advertised: list[tuple[str, ...]] = []
         harness.pool.manifest_listener = lambda: advertised.append(harness.pool.manifest.names())
