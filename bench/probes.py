@@ -162,12 +162,12 @@ def resident_mb(process: int, *, peak: bool = False) -> float:
     raise ValueError(f"process {process} has no {field} in /proc")
 
 
-def resident_mb_of_tree(process: int) -> float:
-    """Return the resident memory of a process and all its descendants in decimal megabytes."""
-    children = [
-        child for file in Path(f"/proc/{process}/task").glob("*/children") for child in file.read_text().split()
-    ]
-    return resident_mb(process) + sum(resident_mb_of_tree(int(child)) for child in children)
+def pss_mb(roots: Sequence[int]) -> float:
+    """Return the proportional set size of the processes and their descendants in decimal megabytes.
+
+    A sum of resident sizes would count the pages of the fork server again for each worker and each reaper.
+    """
+    return sum(read_counters(roots, "smaps_rollup", "Pss")) * 1024 / 1e6
 
 
 def read_counters(roots: Sequence[int], file: str, field: str) -> Iterator[int]:

@@ -18,6 +18,7 @@ import psutil
 import quorate
 from bench.cluster import IDS, BenchCluster
 from bench.handlers import echo, increment, increment_async, size
+from bench.probes import pss_mb
 
 RETENTION_S = 60
 WAITING = 30
@@ -88,7 +89,7 @@ def _measure(cluster: BenchCluster) -> tuple[float, ...]:
     sizes = [each for name in IDS for each in _list_file_sizes(cluster.directory / name)]
     return (
         sum(process.memory_info().rss for process in peers) / 1e6,
-        sum(process.memory_info().rss for process in workers) / 1e6,
+        pss_mb([child.pid for peer in peers for child in peer.children()]),
         sum(sizes) / 1e6,
         len(sizes),
         sum(process.num_threads() for process in peers + workers),

@@ -12,7 +12,7 @@ from bench.cluster import BenchCluster
 from bench.http_client import JsonClient
 from bench.measurement import Measurement
 from bench.paced_load import QUIET_S, GroupClient, UsageMeter, measure_idle, run_paced
-from bench.probes import monitor_host, resident_mb, resident_mb_of_tree
+from bench.probes import monitor_host, pss_mb, resident_mb
 
 SIZES = (3, 5, 9, 15)
 WORKLOADS = (("single tasks", 1, 45, 15.0), ("batches of 100", 100, 15, 3.0))
@@ -71,6 +71,6 @@ def measure_group(directory: Path, size: int) -> Values:
         return values | {
             ("commit through the leader, p50", "ms"): statistics.median(commits_ms),
             ("resident memory per peer", "MB"): statistics.mean(map(resident_mb, pids)),
-            ("resident memory per peer, with its workers", "MB"): statistics.mean(map(resident_mb_of_tree, pids)),
+            ("memory (PSS) per peer, with its workers", "MB"): pss_mb(pids) / len(pids),
             ("elections", ""): cluster.status(leader)["term"] - term,
         }

@@ -15,8 +15,9 @@ from bench.cases import BenchOptions
 from bench.cluster import IDS, BenchCluster, wait_until
 from bench.measurement import Measurement
 from bench.paced_load import UsageMeter, measure_idle
-from bench.probes import monitor_host, read_counters, resident_mb, resident_mb_of_tree
+from bench.probes import monitor_host, pss_mb, read_counters, resident_mb
 from quorate.node.system.host import default_max_threads, detect_resources
+from quorate.platforms.launcher import list_descendants
 
 STEPS = 10
 SLOTS = len(IDS) * default_max_threads(detect_resources())
@@ -89,7 +90,7 @@ def sleeping_workflows(options: BenchOptions) -> Iterator[Measurement]:
     growth_mb = max(after.peer_mb[name] - before.peer_mb[name] for name in IDS)
     row = partial(Measurement, "sleeping-workflows", host=monitor.host)
     yield row(f"memory per workflow and peer, of {count:,} (RSS growth)", growth_mb * 1e6 / count, "bytes", target=3000)
-    yield row("memory of one peer's workers, with a full cache", before.workers_mb, "MB")
+    yield row("memory (PSS) of one peer's workers, with a full cache", before.workers_mb, "MB")
     yield row("  growth with the further workflows", after.workers_mb - before.workers_mb, "MB")
     yield row("threads of all workers and peers", after.threads, "")
     yield row("idle disk writes", after.written_per_s, "bytes/s", target=0)
@@ -119,7 +120,7 @@ def _measure_footprint(cluster: BenchCluster) -> Footprint:
     written_bytes = sum(read_counters(roots, "io", "write_bytes")) - written_bytes
     return Footprint(
         peer_mb={name: resident_mb(pid) for name, pid in pids.items()},
-        workers_mb=max(resident_mb_of_tree(pid) - resident_mb(pid) for pid in roots),
+        workers_mb=max(pss_mb(list_descendants(pid, recursive=False)) for pid in roots),
         threads=sum(read_counters(roots, "status", "Threads")),
         cpu_percent=idle.cpu_percent,
         written_per_s=written_bytes / idle.duration_s,

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import quorate
 from bench.cluster import BenchCluster, wait_until
-from bench.probes import precise_cpu_s_of_tree, read_counters
+from bench.probes import precise_cpu_s_of_tree, pss_mb
 from bench.rivals.apps import quorate_app
 from bench.rivals.systems import start_celery
 from quorate.node.workers.worker import IDLE_TIMEOUT_S
@@ -30,7 +30,7 @@ def main() -> None:
     ):
         peer = cluster.processes["a"].pid
         client.run(quorate_app.noop)
-        wait_until(lambda: not list(list_descendants(peer)), 2 * IDLE_TIMEOUT_S, "the worker to stop")
+        wait_until(lambda: not list(list_descendants(peer)), 2 * IDLE_TIMEOUT_S, "the fork server to stop")
         _print_idle_cost({"Quorate": [peer], "Celery and Redis": [server.pid for server in celery.servers.values()]})
         started = time.perf_counter()
         client.run(quorate_app.noop)
@@ -42,8 +42,7 @@ def _print_idle_cost(systems: dict[str, list[int]]) -> None:
     time.sleep(IDLE_S)
     for name, roots in systems.items():
         cpu_percent = 100 * (sum(map(precise_cpu_s_of_tree, roots)) - before_s[name]) / IDLE_S
-        memory_mb = sum(read_counters(roots, "smaps_rollup", "Pss")) * 1024 / 1e6
-        print(f"{name}: {cpu_percent:.3f}% of a core, {memory_mb:.0f} MB (PSS)")
+        print(f"{name}: {cpu_percent:.3f}% of a core, {pss_mb(roots):.0f} MB (PSS)")
 
 
 if __name__ == "__main__":

@@ -2,6 +2,8 @@
 
 import os
 import socket
+import subprocess
+import sys
 import time
 from collections import Counter
 from pathlib import Path
@@ -11,7 +13,7 @@ import pytest
 import quorate
 from bench.cases import group_size, shards
 from bench.paced_load import Usage
-from bench.probes import precise_cpu_s_of_tree
+from bench.probes import precise_cpu_s_of_tree, pss_mb
 from bench.traffic import BEHIND_PROXIES, CLIENT, UNKNOWN, Route, bytes_by_connection, counting_proxies
 from tests.polling import eventually
 
@@ -23,6 +25,14 @@ def test_usage_above_idle_scales_the_idle_cost_to_the_interval() -> None:
 
 def test_precise_cpu_time_includes_the_running_process() -> None:
     assert time.process_time() <= precise_cpu_s_of_tree(os.getpid())
+
+
+def test_memory_of_forked_processes_counts_their_shared_pages_once() -> None:
+    program = "import os; data = b'x' * 100_000_000; os.fork(); os.fork(); os.write(1, b'.'); os.read(0, 1)"
+    with subprocess.Popen([sys.executable, "-c", program], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as root:
+        assert root.stdout is not None
+        assert root.stdout.read(4) == b"...."
+        assert 100 < pss_mb([root.pid]) < 150
 
 
 @pytest.mark.parametrize(("source", "crosses"), [("north", False), (CLIENT, False), ("south", True), (UNKNOWN, True)])
