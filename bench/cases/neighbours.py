@@ -1,7 +1,8 @@
 """The time that 1,000 healthy workflows take beside 20 that block, spin or crash their worker, on one peer.
 
-The detection time lasts from the submission until the peer names the first culprit. The ratio is the time of the
-healthy workflows, less the detection time, divided by their time without culprits.
+A culprit may delay the healthy workflows, so their time has no target, but none of them may fail. The detection time
+lasts from the submission until the peer first logs a culprit or its suspects. A culprit that only occupies its own
+thread is not logged, and runs until its timeout.
 """
 
 import math
@@ -23,11 +24,12 @@ from quorate.platforms.launcher import list_descendants
 
 HEALTHY = 1_000
 CULPRITS = 20
+CULPRIT_TIMEOUT_S = 10.0
 SYNC_EVERY = 10
 """Every tenth healthy workflow is synchronous."""
 ASYNC_STEP_S = 2.0
 SYNC_STEP_S = 0.05
-DETECTION = re.compile("culprit_found|culprit_unknown|slow_steps_hold_all_threads")
+DETECTION = re.compile("culprit_found|culprit_unknown")
 POLL_S = 0.1
 TIMEOUT_S = 120.0
 
@@ -76,8 +78,9 @@ QUICK_SCENARIOS = 6
 
 class Run(NamedTuple):
     healthy_s: float
-    """Infinite unless every healthy workflow has succeeded within `TIMEOUT_S`."""
-    detection_s: float
+    """Infinite unless every healthy workflow has ended within `TIMEOUT_S`."""
+    failed: int
+    detection_s: float | None
     peak_workers: int
 
 
@@ -89,8 +92,10 @@ def neighbours(options: BenchOptions) -> Iterator[Measurement]:
         with monitor_host(options.directory) as monitor:
             run = run_scenario(options.directory, scenario)
         row = partial(Measurement, "neighbours", host=monitor.host)
-        yield row(f"{scenario.title}: ratio", (run.healthy_s - run.detection_s) / usual.healthy_s, "x", target=2)
-        yield row("  detection time", run.detection_s, "s")
+        yield row(scenario.title, run.healthy_s, "s")
+        yield row("  healthy workflows that failed", run.failed, "", target=0)
+        if run.detection_s is not None:
+            yield row("  detection time", run.detection_s, "s")
         yield row("  peak number of workers", run.peak_workers, "")
 
 
@@ -103,15 +108,22 @@ def run_scenario(directory: Path, scenario: Scenario) -> Run:
         quorate.gather(client.submit_many([_create_healthy(number, 0.0) for number in range(SYNC_EVERY)]), timeout=60)
         if scenario.has_long_task:
             client.submit(culprits.export)
-        started_at, detection_s, peak_workers = time.monotonic(), 0.0, 0
+        started_at = time.monotonic()
+        detection_s = None
+        peak_workers = 0
         healthy = executor.submit(_run_healthy, client, scenario)
         while not healthy.done():
-            if not detection_s and DETECTION.search(cluster.processes.read_log("a")):
+            if detection_s is None and DETECTION.search(cluster.processes.read_log("a")):
                 detection_s = time.monotonic() - started_at
-            # Each worker has a reaper above it.
-            peak_workers = max(peak_workers, len(list(list_descendants(cluster.processes["a"].pid))) // 2)
+            peak_workers = max(peak_workers, _count_workers(cluster.processes["a"].pid))
             time.sleep(POLL_S)
-        return Run(healthy.result() - started_at, detection_s, peak_workers)
+        ended_at, failed = healthy.result()
+        return Run(ended_at - started_at, failed, detection_s, peak_workers)
+
+
+def _count_workers(peer: int) -> int:
+    """The fork server and each worker have a reaper above them."""
+    return len(list_descendants(peer)) // 2 - 1
 
 
 def _create_healthy(number: int, scale: float = 1.0) -> Request:
@@ -120,17 +132,19 @@ def _create_healthy(number: int, scale: float = 1.0) -> Request:
     return {"handler": "bench.healthy_async", "args": {"seconds": scale * ASYNC_STEP_S}}
 
 
-def _run_healthy(client: quorate.Client, scenario: Scenario) -> float:
-    """Submit the culprits evenly among the healthy workflows, and return the time at which those have succeeded."""
+def _run_healthy(client: quorate.Client, scenario: Scenario) -> tuple[float, int]:
+    """Submit the culprits evenly among the healthy workflows. Return when those have ended, and how many failed."""
     requests: list[tuple[Request, bool]] = []
     for number in range(HEALTHY):
         requests.append((_create_healthy(number), True))
         if scenario.culprit and number % (HEALTHY // CULPRITS) == 0:
-            requests.append((scenario.culprit, False))
+            requests.append((scenario.culprit | {"timeout": CULPRIT_TIMEOUT_S}, False))
     handles = client.submit_many([request for request, _ in requests])
     healthy = [handle for handle, (_, is_healthy) in zip(handles, requests, strict=True) if is_healthy]
+    failed = 0
     try:
-        quorate.gather(healthy, timeout=TIMEOUT_S)
-    except (TimeoutError, quorate.QuorateError):
-        return math.inf
-    return time.monotonic()
+        for handle in quorate.as_completed(healthy, timeout=TIMEOUT_S):
+            failed += handle.exception() is not None
+    except TimeoutError:
+        return math.inf, failed
+    return time.monotonic(), failed
