@@ -10,7 +10,7 @@ OTHER = "other"
 """The system that stands for another checkout of Quorate."""
 TITLES = {"quorate": "Quorate", OTHER: "Other checkout", "celery": "Celery", "dramatiq": "Dramatiq", "dbos": "DBOS"}
 
-Setup = Literal["tasks", "one-peer", "slow-disk", "backlog", "workflows"]
+Setup = Literal["tasks", "one-peer", "slow-disk", "backlog", "isolated", "recycled", "workflows"]
 """How the servers are started. Rows with the same setup share their servers."""
 Pace = Literal["short", "long", "once"]
 """A row with short bursts gets all rounds. One with long bursts can end early, and others have only one value."""
@@ -75,6 +75,11 @@ def _single_call(title: str, setup: Setup, required: Target | None, systems: tup
     return Row(title, "ms", "lower", required, systems=systems, setup=setup, workload="latency")
 
 
+def _prefork(title: str, unit: str, setup: Setup) -> Row:
+    better: Literal["higher", "lower"] = "higher" if unit.endswith("/s") else "lower"
+    return Row(title, unit, better, Target(1, "celery"), systems=_WITH_CELERY, setup=setup, pace="long")
+
+
 def _workflow(title: str, unit: str, required: Target | None, goal: Target | None = None, pace: Pace = "short") -> Row:
     return Row(title, unit, "higher" if unit.endswith("/s") else "lower", required, goal, ENGINES, "workflows", pace)
 
@@ -107,6 +112,8 @@ ROWS = {
         "`submit(f).result()`", "Python calls", "lower", Target(2_000), Target(1_000), ("quorate",), pace="once"
     ),
     "rejoin": Row("Restart of a peer under load", "s", "lower", Target(5), Target(3), ("quorate",), pace="long"),
+    "quiet-minute": _prefork("Isolated task after a quiet minute", "ms", "isolated"),
+    "process-per-task": _prefork("One process per task", "tasks/s", "recycled"),
     "workflow": _workflow("One workflow of ten steps", "ms", Target(1, "dbos"), Target(0.6, "dbos")),
     "workflows": _workflow("100 workflows of ten steps", "steps/s", Target(2, "dbos"), Target(4, "dbos")),
     "signal-200": _workflow("Signal after 200 steps", "ms", Target(1, "dbos")),

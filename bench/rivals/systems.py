@@ -27,6 +27,8 @@ WORKER_PROCESSES = os.cpu_count() or 1
 RESULT_TIMEOUT_MS = 120_000
 FLUSH_DELAY_S = 0.002
 """The time that the setup `slow-disk` adds to each flush."""
+PREFORK_SETUPS = ("isolated", "recycled")
+"""In these setups, the workers also import `apps.large`, and each process runs one task at a time."""
 
 
 @dataclass(frozen=True)
@@ -35,7 +37,7 @@ class System:
 
     Attributes:
         servers: Every process except the client. Their descendants also belong to the system.
-        noop: The task that returns 1.
+        noop: The task that returns 1. In the setup `recycled`, it does so only as the first task of its process.
         cpu: The CPU-bound task.
         submit: Submits a task with one argument and returns a handle.
         result: Waits for the result of a handle.
@@ -78,7 +80,15 @@ def start_quorate(directory: Path, setup: Setup) -> Iterator[System]:
     from bench.rivals.apps import quorate_app as app
 
     module = (slow_disk.__name__, str(FLUSH_DELAY_S)) if setup == "slow-disk" else (calls.__name__,)
-    peers = BenchCluster(directory, module, [app.__name__], peers=IDS[:1] if setup == "one-peer" else IDS)
+    if setup in PREFORK_SETUPS:
+        noop = app.number_in_process if setup == "recycled" else app.isolated_noop
+        workers = {"max": WORKER_PROCESSES, "recycle_after_tasks": 1 if setup == "recycled" else None}
+        peers = BenchCluster(
+            directory, modules=["bench.rivals.apps.quorate_large_app"], settings={"workers": workers}, peers=IDS[:1]
+        )
+    else:
+        noop = app.noop
+        peers = BenchCluster(directory, module, [app.__name__], peers=IDS[:1] if setup == "one-peer" else IDS)
     with peers as cluster, quorate.Client(cluster.urls) as client:
 
         def run_chain(length: int) -> object:
@@ -89,12 +99,12 @@ def start_quorate(directory: Path, setup: Setup) -> Iterator[System]:
 
         yield System(
             cluster.processes,
-            app.noop,
+            noop,
             app.cpu,
             submit=client.submit,
             result=lambda handle: handle.result(),
-            run=lambda: client.run(app.noop),
-            run_bulk=lambda count: list(client.map(app.noop, range(count))),
+            run=lambda: client.run(noop),
+            run_bulk=lambda count: list(client.map(noop, range(count))),
             run_chain=run_chain,
             cluster=cluster,
         )
@@ -108,17 +118,23 @@ def start_celery(directory: Path, setup: Setup) -> Iterator[System]:
         from bench.rivals.apps import celery_app as app
 
         command = [sys.executable, "-m", "celery", "-A", app.__name__, "worker", "-c", str(WORKER_PROCESSES)]
+        noop = app.noop
+        if setup in PREFORK_SETUPS:
+            command += ["--include", "bench.rivals.apps.large"]
+        if setup == "recycled":
+            command += ["--max-tasks-per-child", "1"]
+            noop = app.number_in_process
         servers.start("celery", command, cwd=directory)
-        _wait_until_ready(servers, "celery", app.noop.delay().ready)
+        _wait_until_ready(servers, "celery", noop.delay().ready)
         yield System(
             servers,
-            app.noop,
+            noop,
             app.cpu,
             submit=lambda task, argument: task.delay(argument),
             result=lambda handle: handle.get(),
-            run=lambda: app.noop.delay().get(),
-            run_bulk=lambda count: celery.group(app.noop.s() for _ in range(count))().get(),
-            run_chain=lambda length: celery.chain(*[app.noop.si() for _ in range(length)])().get(),
+            run=lambda: noop.delay().get(),
+            run_bulk=lambda count: celery.group(noop.s() for _ in range(count))().get(),
+            run_chain=lambda length: celery.chain(*[noop.si() for _ in range(length)])().get(),
         )
 
 

@@ -17,7 +17,7 @@ from typing import Any
 import quorate
 from bench.cases.rolling_restart import OpenLoopLoad
 from bench.cluster import READY_TIMEOUT_S, BenchCluster, wait_until
-from bench.probes import precise_cpu_s_of_tree, read_counters
+from bench.probes import precise_cpu_s_of_tree, pss_mb, read_counters
 from bench.rivals.apps.work import sum_squares
 from bench.rivals.calls import TOGGLE, count_calls
 from bench.rivals.rows import IDLE_ROWS
@@ -27,6 +27,8 @@ WARM_UP_TASKS = 20
 SETTLE_S = 2.0
 IDLE_S = 3.0
 LATENCY_CALLS = 50
+QUIET_S = 60.0
+RECYCLED_TASKS = 20
 LOOP_TASKS = 600
 PIPELINE_TASKS = 3_000
 THREADS = 16
@@ -70,11 +72,13 @@ class Workloads:
         self._system = system
         self._scale = scale
         self._start_cpu_s = 0.0
+        self._quiet_since = 0.0
         self._threads = ThreadPoolExecutor(THREADS)
 
     def warm_up(self) -> None:
         check_results(self._run_loop(self._system.noop, WARM_UP_TASKS), [1] * WARM_UP_TASKS)
         self._start_cpu_s = sum(precise_cpu_s_of_tree(server.pid) for server in self._system.servers.values())
+        self._quiet_since = time.monotonic()
 
     def add_backlog(self) -> None:
         """Submit ready tasks that cannot run. Half are in a paused queue, and no peer has the others' handler."""
@@ -97,6 +101,8 @@ class Workloads:
             return self._start_cpu_s
         if workload in IDLE_ROWS:
             return self._idle_values[workload]
+        if workload == "quiet-minute":
+            return self._latency_after_quiet_ms()
         workloads: dict[str, Callable[[], float]] = {
             "latency": self._latency_ms,
             "loop": self._loop_per_s,
@@ -108,6 +114,7 @@ class Workloads:
             "arguments": self._arguments_per_s,
             "objects": self._objects_per_s,
             "large": self._large_per_s,
+            "process-per-task": lambda: self._loop_per_s(RECYCLED_TASKS),
             "calls": lambda: self._calls_per_task(self._cluster),
             "rejoin": lambda: _rejoin_s(self._cluster),
         }
@@ -129,15 +136,23 @@ class Workloads:
         return {
             "idle-writes": (sum(read_counters(roots, "io", "write_bytes")) - written_bytes) / 1e3 / IDLE_S,
             "idle-cpu": (sum(map(precise_cpu_s_of_tree, roots)) - cpu_s) * 100 / IDLE_S,
-            "idle-memory": sum(read_counters(roots, "smaps_rollup", "Pss")) * 1024 / 1e6,
+            "idle-memory": pss_mb(roots),
         }
 
     def _latency_ms(self) -> float:
         call = functools.partial(self._run_loop, self._system.noop, 1)
         return 1000 * statistics.median(_time_s(call, [1]) for _ in range(_scaled(LATENCY_CALLS, self._scale)))
 
-    def _loop_per_s(self) -> float:
-        return self._tasks_per_s(LOOP_TASKS, lambda count: self._run_loop(self._system.noop, count))
+    def _latency_after_quiet_ms(self) -> float:
+        """The turns of the other systems count as quiet time, but their delayed work must not overlap this call."""
+        remaining_s = self._quiet_since + QUIET_S * self._scale - time.monotonic()
+        time.sleep(max(SETTLE_S * self._scale, remaining_s))
+        duration_s = _time_s(lambda: self._run_loop(self._system.noop, 1), [1])
+        self._quiet_since = time.monotonic()
+        return 1000 * duration_s
+
+    def _loop_per_s(self, size: int = LOOP_TASKS) -> float:
+        return self._tasks_per_s(size, lambda count: self._run_loop(self._system.noop, count))
 
     def _pipeline_per_s(self) -> float:
         system = self._system

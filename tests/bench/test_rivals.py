@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
+from types import SimpleNamespace
 from xml.etree import ElementTree
 
 import msgspec
@@ -19,9 +20,10 @@ from bench.rivals.publish import BEGIN, END, load_json
 from bench.rivals.results import Results
 from bench.rivals.rounds import LONG_ROUNDS_MIN, ROUNDS, RunBurst, measure_rows
 from bench.rivals.rows import OTHER, ROWS, Setup, Target
-from bench.rivals.systems import Engine
+from bench.rivals.systems import Engine, System
 from bench.rivals.table import format_table
-from bench.rivals.workloads import WorkflowWorkloads, WrongResultError, check_results
+from bench.rivals.workloads import WorkflowWorkloads, Workloads, WrongResultError, check_results
+from quorate.platforms.launcher import ProcessLauncher
 
 WORKFLOW_ROWS = [name for name, row in ROWS.items() if row.setup == "workflows"]
 
@@ -227,6 +229,39 @@ def test_contestant_answers_each_burst_and_removes_its_data(tmp_path: Path) -> N
     with start_contestant("quorate", "one-peer", scale=0.01, parent=tmp_path, other_checkout=None) as run_burst:
         assert min(run_burst("latency"), run_burst("objects")) > 0
     assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("row", ["quiet-minute", "process-per-task"])
+def test_row_with_the_large_application_runs_on_a_real_peer(row: str, tmp_path: Path) -> None:
+    with start_contestant("quorate", ROWS[row].setup, scale=0.01, parent=tmp_path, other_checkout=None) as run_burst:
+        assert run_burst(row) > 0
+
+
+def test_task_after_a_quiet_minute_is_the_only_one_and_its_value_excludes_the_wait(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    sleeps_s: list[float] = []
+    submitted_at: list[float] = []
+
+    def now() -> float:
+        return sum(sleeps_s)
+
+    def submit(*_: object) -> int:
+        submitted_at.append(now())
+        sleeps_s.append(0.25)
+        return 1
+
+    monkeypatch.setattr(workloads, "time", SimpleNamespace(monotonic=now, perf_counter=now, sleep=sleeps_s.append))
+    system = System(ProcessLauncher(tmp_path), None, None, submit, lambda handle: handle, submit, range, submit)
+    measured = Workloads(system, 1)
+    measured.warm_up()
+    quiet_since = now()
+    submitted_at.clear()
+    sleeps_s.append(10)  # Another system takes its turn.
+
+    assert [measured.run_burst("quiet-minute") for _ in range(2)] == [250, 250]
+    assert submitted_at == [quiet_since + 60, quiet_since + 120.25]
 
 
 @pytest.mark.parametrize("results", [[1], [1, None], [1, 1, 1]])

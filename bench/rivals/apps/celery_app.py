@@ -4,7 +4,7 @@ import os
 
 from celery import Celery
 
-from bench.rivals.apps.work import REDIS_URL_VARIABLE, sum_squares
+from bench.rivals.apps.work import REDIS_URL_VARIABLE, TASK_NUMBERS, sum_squares
 
 REDIS_URL = os.environ[REDIS_URL_VARIABLE]
 
@@ -15,6 +15,11 @@ app.conf.task_acks_late = True
 @app.task
 def noop(_argument: object = None) -> int:
     return 1
+
+
+@app.task
+def number_in_process(_argument: object = None) -> int:
+    return next(TASK_NUMBERS)
 
 
 @app.task

@@ -5,7 +5,7 @@ import functools
 from typing import Any
 
 import quorate
-from bench.rivals.apps.work import SLOW_STEP_S, sum_squares
+from bench.rivals.apps.work import SLOW_STEP_S, TASK_NUMBERS, sum_squares
 
 RESUME = quorate.Signal("resume", int)
 
@@ -13,6 +13,16 @@ RESUME = quorate.Signal("resume", int)
 @quorate.task("bench.noop")
 def noop(_argument: Any = None) -> int:
     return 1
+
+
+@quorate.task("bench.isolated_noop", isolation="process")
+def isolated_noop(_argument: Any = None) -> int:
+    return 1
+
+
+@quorate.task("bench.number_in_process", isolation="process")
+def number_in_process(_argument: Any = None) -> int:
+    return next(TASK_NUMBERS)
 
 
 @quorate.task("bench.cpu")
