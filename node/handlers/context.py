@@ -748,6 +748,12 @@ class Context:
         allows_batches = self.origin is None and self.workflow is None and attempt.on_partition == "stop"
         return EffectBuffer(attempt, self.settings, self.hooks.submit_middleware, self.open_values(), allows_batches)
 
+    def _release_effects(self) -> None:
+        """Drop the buffer, whose reference cycles would keep the values of an ended attempt."""
+        if (buffer := self._buffer) is not None:
+            buffer.exceeded = None
+            self._buffer = None
+
     def _inherit_fields(self, request: Mapping[str, Any]) -> dict[str, Any]:
         """Give a task that is not staged this attempt's namespace and trace, and check that it may be submitted."""
         buffer = self._effect_buffer()

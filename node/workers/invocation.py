@@ -2,6 +2,7 @@
 
 Invariants:
 - These functions never raise. A failure in any step becomes the attempt's outcome, with a distinct error type.
+- Middleware sees every failure, but can change only one that the handler or another middleware has raised.
 - Every failure is logged, with its exception if there is one. Arguments and local variables are never logged.
 """
 
@@ -15,21 +16,21 @@ import os
 import sys
 import traceback
 from collections.abc import Awaitable, Callable, Coroutine
-from dataclasses import FrozenInstanceError
+from dataclasses import FrozenInstanceError, dataclass
 from typing import Any, NoReturn
 
 from quorate.errors import find_origin
 from quorate.node.handlers.context import Context, reset_current, set_current
 from quorate.node.handlers.effects import InvalidEffectError
-from quorate.node.handlers.values import NoRoomError
+from quorate.node.handlers.values import NoRoomError, ValueLostError
 from quorate.node.workers.arguments import encode_result, prepare_arguments
 from quorate.node.workers.errors import flatten_group, sanitize, skip_own_frames, take_retry_advice, to_task_error
 from quorate.node.workers.event_loops import switch_loop
-from quorate.node.workers.interruption import await_interruptibly, call_interruptibly
+from quorate.node.workers.interruption import await_interruptibly, call_interruptibly, timeout_error
 from quorate.node.workers.libraries.scopes import enter_async_scopes, enter_scopes
 from quorate.node.workers.output import finish_printed_lines
 from quorate.scheduling.model.handler import Handler
-from quorate.scheduling.model.outcomes import Fail, RetryAfter, Snooze
+from quorate.scheduling.model.outcomes import Fail, Interrupted, RetryAfter, Snooze
 from quorate.scheduling.model.task import (
     NO_ROOM,
     AttemptOutcome,
@@ -44,11 +45,110 @@ from quorate.scheduling.model.task import (
 SNOOZE_REASON_MAX = 200
 """Maximum number of characters recorded from the reason that a handler gives when it postpones its task."""
 FAILURE_MESSAGE = "Attempt %d of %s failed: %s"
+_STOP_ERRORS = (Exception, Interrupted, asyncio.CancelledError)
+"""What a handler may raise when it is asked to stop."""
 
 CoroutineRunner = Callable[[Coroutine[Any, Any, Any]], Any]
 """Runs a coroutine on an event loop and returns its result to the calling thread."""
 
 log = logging.getLogger("quorate.worker")
+
+
+class _WorkerError(Exception):
+    """The base class of the exceptions that stand for a failure which the worker has detected itself."""
+
+
+@dataclass(slots=True)
+class _Call:
+    """The steps of an attempt before and after its handler."""
+
+    handler: Handler
+    context: Context
+    value: Any = None
+    """The handler's return value, once it has been encoded as `result`."""
+    result: bytes | None = None
+    failure: Failed | None = None
+    """A failure of the arguments or the result. Middleware that suppresses errors must not turn it into a success."""
+
+    def prepare(self) -> AttemptOutcome | None:
+        """Restore the arguments. Return an outcome only if the task is held or handed back, which is no failure."""
+        try:
+            problem = prepare_arguments(self.handler, self.context)
+        except (ValueLostError, OSError) as error:
+            outcome: AttemptOutcome | None = _outcome_from_exception(error, self.context)
+        else:
+            outcome = _fail(problem, self.context) if isinstance(problem, TaskError) else problem
+        if isinstance(outcome, Failed):
+            self.failure = outcome
+            return None
+        return outcome
+
+    def raise_failure(self) -> None:
+        if self.failure is not None:
+            raise _create_exception(self.failure.error)
+
+    def raise_timeout(self) -> None:
+        """Show middleware the error that the peer records after a timeout, however the handler has ended."""
+        if self.context.cancelled.reason == "timeout":
+            raise TimeoutError(timeout_error(self.context.assignment, "").message)
+
+    def accept(self, value: Any) -> None:
+        """Encode the handler's return value, or raise the error with which the attempt fails nevertheless."""
+        self.raise_timeout()
+        self._check_limits()
+        result = encode_result(value, self.handler, self.context)
+        if isinstance(result, TaskError):
+            # The handler has done all of its work, which a retry would repeat only to fail in the same way.
+            self.failure = _fail(result, self.context, "fail")
+            raise _create_exception(result)
+        self.value = value
+        self.result = result
+
+    def _check_limits(self) -> None:
+        if self.context.exceeded_limit is not None:
+            raise self.context.exceeded_limit
+
+    def conclude(self) -> AttemptOutcome:
+        """Return the outcome of an attempt whose middleware has ended without an exception."""
+        context = self.context
+        context.staging_pid = None
+        if self.failure is not None:
+            return self.failure
+        if self.result is None:
+            self.accept(None)  # A middleware has suppressed the handler's exception.
+        self._check_limits()  # A middleware can stage effects too.
+        assert self.result is not None
+        return Succeeded(self.result, context.staged, context.elapsed_ms, context.effects)
+
+    def conclude_after(self, exception: BaseException) -> AttemptOutcome:
+        if self.failure is None:
+            return _outcome_from_exception(exception, self.context)
+        self.context.staging_pid = None
+        if not isinstance(exception, _WorkerError):
+            with contextlib.suppress(Exception):  # See `log_failure`.
+                log.error("A middleware raised an exception in a failed attempt", exc_info=exception)
+        return self.failure
+
+
+class _MiddlewareGenerator:
+    """Sends the result to the generator of a middleware, which `contextlib` would resume with None."""
+
+    def __init__(self, generator: Any, call: _Call) -> None:
+        self._generator = generator
+        self._call = call
+
+    def __next__(self) -> Any:
+        return self._generator.send(self._call.value)
+
+    def __anext__(self) -> Any:
+        return self._generator.asend(self._call.value)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._generator, name)
+
+
+_manage: Any = contextlib.contextmanager(_MiddlewareGenerator)
+_manage_async: Any = contextlib.asynccontextmanager(_MiddlewareGenerator)
 
 
 def invoke_handler(handler: Handler, context: Context, run: CoroutineRunner | None = None) -> AttemptOutcome:
@@ -60,48 +160,58 @@ def invoke_handler(handler: Handler, context: Context, run: CoroutineRunner | No
     if handler.is_async:
         outcome: AttemptOutcome = _run(invoke_async_handler(handler, context), context, run)
         return outcome
-    token, pid = set_current(context), os.getpid()
+    token = set_current(context)
+    pid = os.getpid()
+    call = _Call(handler, context)
     try:
-        if (problem := prepare_arguments(handler, context)) is not None:
-            return _fail(problem, context) if isinstance(problem, TaskError) else problem
-        value = None
+        if (postponed := call.prepare()) is not None:
+            return postponed
         with contextlib.ExitStack() as stack:
             enter_scopes(stack, context)
             for middleware in context.hooks.attempt_middleware:
                 if not middleware.is_async:
-                    stack.enter_context(middleware(context))
-            value = call_interruptibly(context, handler.function, *handler.bind(context.args))
-            # A decorator without `functools.wraps` hides that the function is async until it is called.
-            if value is not None and inspect.isawaitable(value):
-                value = _run(await_until_stopped(value, context), context, run)
-        return _succeed(value, handler, context)
+                    stack.enter_context(_manage(middleware.function(context), call))
+            call.raise_failure()
+            try:
+                value = call_interruptibly(context, handler.function, *handler.bind(context.args))
+                # A decorator without `functools.wraps` hides that the function is async until it is called.
+                if value is not None and inspect.isawaitable(value):
+                    value = _run(await_until_stopped(value, context), context, run)
+            except _STOP_ERRORS:
+                call.raise_timeout()
+                raise
+            call.accept(value)
+        return call.conclude()
     # Also catch SystemExit and similar exceptions, because the worker must survive.
     except BaseException as exception:  # noqa: BLE001
         if os.getpid() != pid:
             _exit_forked_child(exception)
-        return _outcome_from_exception(exception, context)
+        return call.conclude_after(exception)
     finally:
         finish_printed_lines(context)
+        context._release_effects()
         reset_current(token)
 
 
 async def invoke_async_handler(handler: Handler, context: Context) -> AttemptOutcome:
     """Run an `async def` handler in the current asyncio task, which a request to stop cancels."""
     token = set_current(context)
+    call = _Call(handler, context)
     try:
-        if (problem := prepare_arguments(handler, context)) is not None:
-            return _fail(problem, context) if isinstance(problem, TaskError) else problem
-        value = await await_until_stopped(_call_async(handler, context), context)
-        return _succeed(value, handler, context)
+        if (postponed := call.prepare()) is not None:
+            return postponed
+        await await_until_stopped(_call_async(call), context)
+        return call.conclude()
     except GeneratorExit:
         raise
     # Also catch cancellation and SystemExit, because they are outcomes of the attempt.
     except BaseException as exception:  # noqa: BLE001
         if _is_foreign_cancellation(exception, context) and context.fence and context.assignment.group_size != 1:
             return Returned("another handler cancelled the attempt's asyncio task", group_size=1)
-        return _outcome_from_exception(exception, context)
+        return call.conclude_after(exception)
     finally:
         finish_printed_lines(context)
+        context._release_effects()
         reset_current(token)
 
 
@@ -139,20 +249,27 @@ def _exit_forked_child(exception: BaseException) -> NoReturn:
         os._exit((code or 0) if isinstance(code, int | None) else 1)
 
 
-async def _call_async(handler: Handler, context: Context) -> Any:
+async def _call_async(call: _Call) -> None:
+    handler = call.handler
+    context = call.context
     stack: contextlib.AsyncExitStack[bool] = contextlib.AsyncExitStack()
     async with stack:
         await enter_async_scopes(stack, context)
         for middleware in context.hooks.attempt_middleware:
             if middleware.is_async:
-                await stack.enter_async_context(middleware(context))
+                await stack.enter_async_context(_manage_async(middleware.function(context), call))
             else:
-                stack.enter_context(middleware(context))
-        if inspect.iscoroutinefunction(handler.function):
-            return await call_interruptibly(context, handler.function, *handler.bind(context.args))
-        value = await _call_wrapper(handler, context)
-        return await value if inspect.isawaitable(value) else value
-    return None  # A middleware suppressed the handler's exception.
+                stack.enter_context(_manage(middleware.function(context), call))
+        call.raise_failure()
+        try:
+            if inspect.iscoroutinefunction(handler.function):
+                value = await call_interruptibly(context, handler.function, *handler.bind(context.args))
+            elif inspect.isawaitable(value := await _call_wrapper(handler, context)):
+                value = await value
+        except _STOP_ERRORS:
+            call.raise_timeout()
+            raise
+        call.accept(value)
 
 
 async def _call_wrapper(handler: Handler, context: Context) -> Any:
@@ -198,17 +315,6 @@ async def await_until_stopped(awaitable: Awaitable[Any], context: Context) -> An
             return await await_interruptibly(context, awaitable)
     finally:
         task = None
-
-
-def _succeed(value: Any, handler: Handler, context: Context) -> AttemptOutcome:
-    context.staging_pid = None
-    if context.exceeded_limit is not None:
-        return _outcome_from_exception(context.exceeded_limit, context)
-    result = encode_result(value, handler, context)
-    if isinstance(result, TaskError):
-        # The handler has done all of its work, which a retry would repeat only to fail in the same way.
-        return _fail(result, context, "fail")
-    return Succeeded(result, context.staged, context.elapsed_ms, context.effects)
 
 
 def _fail(error: TaskError, context: Context, retry_override: RetryOverride = "") -> Failed:
@@ -261,12 +367,18 @@ def _find_instruction(exception: BaseException) -> Fail | RetryAfter | Snooze | 
     return max(snoozes, key=lambda snooze: snooze.seconds) if len(snoozes) == len(leaves) else None
 
 
+def _create_exception(error: TaskError) -> Exception:
+    """Return an exception whose class has the name of the error's type, such as `BadArguments`."""
+    exception: Exception = type(error.type, (_WorkerError,), {"__module__": "builtins"})(error.message)
+    return exception
+
+
 def log_failure(context: Context, error: TaskError, exception: BaseException | None = None) -> None:
     """Log a failed attempt. If no exception caused the failure, log one that has the error's type and message."""
     if context.is_dry_run:
         return
     if exception is None:
-        exception = type(error.type, (Exception,), {"__module__": "builtins"})(error.message)
+        exception = _create_exception(error)
     # An application's log filter or handler can raise anything, and must not change the attempt's outcome.
     with contextlib.suppress(Exception):
         log.error(FAILURE_MESSAGE, context.attempt, context.handler, error.type, exc_info=exception)

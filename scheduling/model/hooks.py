@@ -68,15 +68,16 @@ class Hook:
         except TypeError as error:
             call = f"{self.name}({', '.join(parameters)})"
             raise TypeError(f"@quorate.{kind} cannot decorate {self.name}: it is called as {call}: {error}") from None
-        self._function = function
+        self.function = function
+        self._call = function
         if is_middleware:
             wrap: Any = contextlib.asynccontextmanager if self.is_async else contextlib.contextmanager
-            self._function = wrap(function)
+            self._call = wrap(function)
         if kind != "submit_middleware":  # One that has no name in its module is meant for a particular client.
             record_in_module(self)
 
     def __call__(self, *args: Any) -> Any:
-        return self._function(*args)
+        return self._call(*args)
 
     def __repr__(self) -> str:
         return f"<{self.kind} hook {self.name}>"
@@ -156,9 +157,10 @@ def attempt_middleware(function: Callable[[Any], Iterator[None] | AsyncIterator[
     """Run a generator around each attempt, in the thread or asyncio task of the handler.
 
     The generator receives the attempt's `Context` and yields once, as with `contextlib.contextmanager`. The handler
-    runs at the `yield`, where its exception is raised. A regular generator wraps every attempt, and an async generator
-    wraps only the attempts of `async def` handlers. The middleware that is defined first is the outermost. In a
-    workflow, it wraps each inline step, but not the body.
+    runs at the `yield`, whose value is its result. If the attempt fails, the `yield` raises an exception instead.
+
+    A regular generator wraps every attempt, and an async generator wraps only the attempts of `async def` handlers. The
+    middleware that is defined first is the outermost. In a workflow, it wraps each inline step, but not the body.
 
     Args:
         function: A generator function with one parameter.
@@ -176,7 +178,8 @@ def submit_middleware(function: Callable[[dict[str, Any]], Iterator[None]]) -> H
     """Run a generator around each submission.
 
     The generator receives the task request as a dictionary, which it may modify, and yields once. In a handler module,
-    it applies to the tasks that handlers submit. Pass it to `Client(middleware=[...])` to apply it to a client.
+    it applies to the tasks that handlers submit, and in a Django project to those of every client as well. Elsewhere,
+    pass it to `Client(middleware=[...])` to apply it to a client.
 
     Args:
         function: A regular generator function with one parameter.
