@@ -40,18 +40,19 @@ class FileJobs:
         self._queues: dict[BlobId, deque[tuple[Callable[[], object], Callable[[Any], object]]]] = {}
 
     def run(self, blob: BlobId, job: Callable[[], object], done: Callable[[Any], object] = ignore) -> None:
-        def on_done(result: object) -> None:
-            queue[0][1](result)
-            queue.popleft()
-            if queue:
-                self._port.run(queue[0][0], on_done)
-            else:
-                del self._queues[blob]
-
         queue = self._queues.setdefault(blob, deque())
         queue.append((job, done))
         if len(queue) == 1:
-            self._port.run(job, on_done)
+            self._port.run(job, partial(self._on_done, blob))
+
+    def _on_done(self, blob: BlobId, result: object) -> None:
+        queue = self._queues[blob]
+        queue[0][1](result)
+        queue.popleft()
+        if queue:
+            self._port.run(queue[0][0], partial(self._on_done, blob))
+        else:
+            del self._queues[blob]
 
 
 class _Transfer(msgspec.Struct):

@@ -145,7 +145,13 @@ class BlobStore:
     def hold(self, command: Command, deadline: float, propose: Callable[[Reply], None], reply: Reply) -> bool:
         """Return whether a command must wait for its blobs. If so, call `propose` later, or `reply` on failure."""
         blobs = [] if command is self._released else blobs_in(command)
+        if blobs:
+            self._store_and_propose(command, blobs, deadline, propose, reply)
+        return bool(blobs)
 
+    def _store_and_propose(
+        self, command: Command, blobs: Sequence[BlobId], deadline: float, propose: Callable[[Reply], None], reply: Reply
+    ) -> None:
         def on_stored(outcome: Outcome, index: int) -> None:
             if not isinstance(outcome, Done):
                 reply(outcome, index)
@@ -158,14 +164,13 @@ class BlobStore:
         def on_applied(outcome: Outcome, index: int) -> None:
             if isinstance(outcome, Refused) and outcome.reason == "unknown_blob":
                 # The registry deleted a blob before the command reached the log. This peer has kept its own copy.
-                self.store(blobs, deadline, on_stored)
+                # Naming `on_stored` here would create a reference cycle that keeps the command.
+                self._store_and_propose(command, blobs, deadline, propose, reply)
             else:
                 reply(outcome, index)
             self._unpin(blobs)
 
-        if blobs:
-            self.store(blobs, deadline, on_stored)
-        return bool(blobs)
+        self.store(blobs, deadline, on_stored)
 
     def store(self, blobs: Sequence[BlobId], deadline: float, reply: Reply) -> None:
         """Register new blobs, and reply once a majority of the voters has flushed each of the blobs."""

@@ -50,10 +50,8 @@ def decode(body: bytes, request_type: type[T]) -> T:
     try:
         request: T = _decode_json(body, request_type)
     except msgspec.ValidationError as error:
-        problem = _validation_problem(str(error), request_type)
-        if KEY_PLACEHOLDER in problem.field:
-            problem = invalid_field(_locate_invalid_key(problem.field, body, request_type), problem.detail)
-        raise problem from None
+        # An error in a local variable would form a reference cycle with its traceback, and keep the body in memory.
+        raise _describe_invalid(body, str(error), request_type) from None
     except msgspec.DecodeError as error:
         raise ProblemError(400, "bad_request", _describe_malformed(body, str(error))) from None
     except UnicodeDecodeError as error:
@@ -62,6 +60,13 @@ def decode(body: bytes, request_type: type[T]) -> T:
     except RecursionError:
         raise too_deep("args") from None
     return request
+
+
+def _describe_invalid(body: bytes, error: str, request_type: type[msgspec.Struct]) -> ProblemError:
+    problem = _validation_problem(error, request_type)
+    if KEY_PLACEHOLDER in problem.field:
+        return invalid_field(_locate_invalid_key(problem.field, body, request_type), problem.detail)
+    return problem
 
 
 def _locate_invalid_key(field: str, body: bytes, request_type: type[msgspec.Struct]) -> str:

@@ -117,6 +117,13 @@ def _without_collection() -> Iterator[None]:
                 gc.enable()
 
 
+def _list_top_frames() -> dict[int, FrameType]:
+    """Return the innermost frame of each other thread. The caller's own would keep them all in a reference cycle."""
+    own = _list_top_frames.__code__
+    with _without_collection():
+        return {thread: frame for thread, frame in sys._current_frames().items() if frame.f_code is not own}
+
+
 def _find_stack(frame: FrameType | None, *, in_child_task: bool = False) -> tuple[Context | None, list[FrameType]]:
     """Return the attempt or step that a thread's innermost frame works for, and its frames, outermost first.
 
@@ -146,15 +153,13 @@ def find_child_frames(context: Context, loop_thread: int | None) -> list[FrameTy
 
 def format_thread_stack(thread: int) -> str:
     """Return the stack of the handler or asyncio task that a thread is running."""
-    with _without_collection():
-        top = sys._current_frames().get(thread)
+    top = _list_top_frames().get(thread)
     return format_stack(_find_stack(top)[1] or _find_stack(top, in_child_task=True)[1], FAULT_STACK_HEADER)
 
 
 def find_threads(context: Context, greenlet: Any = None, ignored: Container[int] = ()) -> dict[int, list[FrameType]]:
     """Return the handler's frames in each thread that is running its code. Under gevent, pass its greenlet."""
-    with _without_collection():
-        tops = sys._current_frames() if greenlet is None else {0: greenlet.gr_frame}
+    tops = _list_top_frames() if greenlet is None else {0: greenlet.gr_frame}
     stacks = {thread: _find_stack(frame) for thread, frame in tops.items() if thread not in ignored}
     return {thread: frames for thread, (owner, frames) in stacks.items() if owner is context and frames}
 

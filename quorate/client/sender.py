@@ -108,7 +108,7 @@ class Submission:
     def require_id(self) -> str:
         """Return the task ID of a settled submission, or raise its error."""
         if self.error is not None:
-            raise self.error
+            raise copy.copy(self.error)  # The traceback of the stored error would keep the task in a reference cycle.
         return self.id
 
 

@@ -56,18 +56,22 @@ async def call_in_thread(runner: BlockingRunner, function: Callable[[], T]) -> T
     outcome = follow(source)
     outcome.add_done_callback(lambda _: slots.release())
 
-    def call() -> None:
+    def call(future: Future[T]) -> None:
         try:
-            source.set_result(function())
+            future.set_result(function())
         except BaseException as error:  # noqa: BLE001 - raised in the caller
-            source.set_exception(error)
+            future.set_exception(error)
+            del future  # Like the variables below, it would form a reference cycle with the error.
 
     try:
-        _thread.start_new_thread(contextvars.copy_context().run, (call,))
+        _thread.start_new_thread(contextvars.copy_context().run, (call, source))
     except RuntimeError:  # Python 3.12 starts no threads in exit handlers.
-        call()
+        call(source)
     await asyncio.wait([outcome])  # Newer versions of `shield` log the error of a call that was cancelled.
-    return outcome.result()
+    try:
+        return outcome.result()
+    finally:
+        del source, outcome  # They form a reference cycle with an error, which would keep the call's arguments.
 
 
 def follow(source: Future[T]) -> "asyncio.Future[T]":
@@ -75,20 +79,21 @@ def follow(source: Future[T]) -> "asyncio.Future[T]":
     loop = asyncio.get_running_loop()
     future: asyncio.Future[T] = loop.create_future()
 
-    def copy() -> None:
+    # `source` keeps its callbacks, so one that referred to it would keep the result in a reference cycle.
+    def copy(done: Future[T]) -> None:
         if future.done():
             return
-        if source.cancelled():
+        if done.cancelled():
             future.cancel()
-        elif (error := source.exception()) is None:
-            future.set_result(source.result())
+        elif (error := done.exception()) is None:
+            future.set_result(done.result())
         else:
             future.set_exception(error)
             future.exception()  # The caller may have stopped waiting, which asyncio would log.
 
-    def notify(_: Future[T]) -> None:
+    def notify(done: Future[T]) -> None:
         with contextlib.suppress(RuntimeError):
-            loop.call_soon_threadsafe(copy)
+            loop.call_soon_threadsafe(copy, done)
 
     future.add_done_callback(lambda _: source)
     # Unlike an application's callback, this one must not keep the client polling after the caller has stopped waiting.

@@ -114,26 +114,29 @@ def pack(
 
     Arguments keep their names and their `$result` references inline, so that a peer can check them.
     """
+    return _shrink(data, inline_bytes, write, is_arguments=is_arguments, has_names=is_arguments)
 
-    def shrink(part: Any, limit_bytes: int) -> Any:
-        if type(part) is bytes:
-            return {TAG: "blob", "id": write(part)}
-        if holds_bytes(part):
-            return shrink(part["value"], 0) | ({} if is_arguments else {"tagged": True})
-        items = _list_items(part)
-        if not _contains_bytes(items, QUICK_DEPTH):
-            encoded = encode_json(part)
-            if len(encoded) <= limit_bytes:
-                return part
-            must_split = items and (REFERENCE.search(encoded) or (is_arguments and b'$result":' in encoded))
-            keeps_names = is_arguments and part is data and 0 < len(items) <= PARTS_MAX
-            if not (must_split or keeps_names or _contains_bytes(items, SEARCH_DEPTH)):
-                return {TAG: "document", "id": write(encoded)}
-        share_bytes = max(limit_bytes // len(items), PART_MIN_BYTES)
-        shrunk = [shrink(item, share_bytes) for item in items]
-        return dict(zip(part, shrunk, strict=True)) if isinstance(part, dict) else shrunk
 
-    return shrink(data, inline_bytes)
+# A nested function that calls itself is a reference cycle, which would keep each value until a full collection.
+def _shrink(
+    part: Any, limit_bytes: int, write: Callable[[bytes], BlobId], *, is_arguments: bool, has_names: bool = False
+) -> Any:
+    if type(part) is bytes:
+        return {TAG: "blob", "id": write(part)}
+    if holds_bytes(part):
+        return {TAG: "blob", "id": write(part["value"])} | ({} if is_arguments else {"tagged": True})
+    items = _list_items(part)
+    if not _contains_bytes(items, QUICK_DEPTH):
+        encoded = encode_json(part)
+        if len(encoded) <= limit_bytes:
+            return part
+        must_split = items and (REFERENCE.search(encoded) or (is_arguments and b'$result":' in encoded))
+        keeps_names = has_names and 0 < len(items) <= PARTS_MAX
+        if not (must_split or keeps_names or _contains_bytes(items, SEARCH_DEPTH)):
+            return {TAG: "document", "id": write(encoded)}
+    share_bytes = max(limit_bytes // len(items), PART_MIN_BYTES)
+    shrunk = [_shrink(item, share_bytes, write, is_arguments=is_arguments) for item in items]
+    return dict(zip(part, shrunk, strict=True)) if isinstance(part, dict) else shrunk
 
 
 def _list_items(data: Any) -> Collection[Any]:
@@ -159,21 +162,22 @@ def unpack(stored: bytes, read: Callable[[BlobId], bytes], decode: Callable[[byt
     """Decode a stored value, and replace its references with the content that `read` returns."""
     if not (blobs := set(find_blobs(stored))):
         return decode(stored)
+    return _expand(decode(stored), blobs, read, decode)
 
-    def expand(data: Any) -> Any:
-        if type(data) is list:
-            return [expand(item) for item in data]
-        if type(data) is not dict:
-            return data
-        kind, blob = get_tag(data), data.get("id")
-        if kind not in ("blob", "document") or type(blob) is not str or blob not in blobs:
-            return {name: expand(item) for name, item in data.items()}
-        if kind == "blob":
-            return {TAG: "bytes", "value": read(blob)}
-        try:
-            # A document can hold the results of many dependencies, each in its own span.
-            return decode(read(blob)[slice(*data.get("span", [None]))])
-        except (msgspec.DecodeError, TypeError, ValueError) as error:
-            raise ConversionError(f"a large value is not valid JSON: {error}") from None
 
-    return expand(decode(stored))
+def _expand(data: Any, blobs: set[BlobId], read: Callable[[BlobId], bytes], decode: Callable[[bytes], Any]) -> Any:
+    if type(data) is list:
+        return [_expand(item, blobs, read, decode) for item in data]
+    if type(data) is not dict:
+        return data
+    kind = get_tag(data)
+    blob = data.get("id")
+    if kind not in ("blob", "document") or type(blob) is not str or blob not in blobs:
+        return {name: _expand(item, blobs, read, decode) for name, item in data.items()}
+    if kind == "blob":
+        return {TAG: "bytes", "value": read(blob)}
+    try:
+        # A document can hold the results of many dependencies, each in its own span.
+        return decode(read(blob)[slice(*data.get("span", [None]))])
+    except (msgspec.DecodeError, TypeError, ValueError) as error:
+        raise ConversionError(f"a large value is not valid JSON: {error}") from None

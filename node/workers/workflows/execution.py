@@ -21,6 +21,7 @@ from typing import NoReturn, Protocol
 from msgspec.structs import replace
 
 from quorate.consensus.protocol.handler_rpc import RpcRequest, RpcResponse
+from quorate.conversion.blobs import value_size
 from quorate.node.handlers.context import Context
 from quorate.node.handlers.effects import EffectBuffer
 from quorate.node.workers.errors import to_task_error
@@ -49,7 +50,7 @@ from quorate.node.workers.workflows.step_runs import StepRun
 from quorate.node.workers.workflows.unwinding import Unwinder
 from quorate.node.workers.workflows.variables import isolate_variables
 from quorate.scheduling.model.journal import JournalPage, Record, Suspend
-from quorate.scheduling.model.task import AttemptOutcome, Returned
+from quorate.scheduling.model.task import AttemptOutcome, Returned, Succeeded
 from quorate.scheduling.workflows.replay import Call, Replay
 
 BASE_BYTES = 40 * 1024
@@ -178,8 +179,10 @@ class Execution:
 
     @property
     def values_bytes(self) -> int:
-        """An estimate of the memory of the stored values, and of those that the function has read and may keep."""
-        return self.driver.journal.page.size_bytes + len(self.context.assignment.args) + self.values.loaded_bytes
+        """An estimate of the memory of the stored values, and of those that the function has read or returned."""
+        stored_bytes = self.driver.journal.page.size_bytes + len(self.context.assignment.args)
+        result = self.attempt_outcome.result if isinstance(self.attempt_outcome, Succeeded) else b""
+        return stored_bytes + self.values.loaded_bytes + value_size(result)
 
     # --- The interface for the function ---
 

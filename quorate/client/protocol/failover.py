@@ -11,6 +11,7 @@ Invariants:
 - Configured endpoints are never removed. Discovered endpoints are removed when they leave the cluster.
 """
 
+import copy
 import random
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
@@ -268,10 +269,9 @@ class Failover:
         may_follow_success = response.status in {409, 412} or (response.status, self.request.method) == (404, "DELETE")
         if may_follow_success and self.in_doubt and self.request.retry is RetrySafety.NOT_IDEMPOTENT:
             raise self._rejected_retry_error(response)
-        error = response.to_error()
-        if self.in_doubt and ignores_earlier_attempts(error):
+        if self.in_doubt and ignores_earlier_attempts(response.to_error()):
             raise self._rejected_retry_error(response)
-        raise error
+        raise response.to_error()
 
     def closed_error(self) -> QuorateError:
         """Return the error for a request that was interrupted because the client was closed."""
@@ -315,4 +315,7 @@ class Failover:
                 f"the request timed out and may have been applied ({self.in_doubt}); retrying with the "
                 "same idempotency key is safe"
             )
-        return self._last_error or ConnectError(f"timed out before contacting {', '.join(self.pool.endpoints)}")
+        if self._last_error is None:
+            return ConnectError(f"timed out before contacting {', '.join(self.pool.endpoints)}")
+        # Raising the stored error would create a reference cycle through its traceback, which keeps the request.
+        return copy.copy(self._last_error)

@@ -42,7 +42,10 @@ def task_error(task: TaskInfo) -> TaskFailedError | TaskCancelledError | None:
 def task_result(task: TaskInfo, converter: Converter | None = None) -> Any:
     """Return the result of a finished task as its annotated type, or raise its error."""
     if error := task_error(task):
-        raise error
+        try:
+            raise error
+        finally:
+            del error  # It forms a reference cycle with its traceback, which would keep the task's values.
     return decode_untyped(task.result) if converter is None else converter.decode_result(task.result)
 
 

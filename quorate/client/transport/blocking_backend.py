@@ -61,7 +61,7 @@ EXIT_WAIT_S = 2 * CONNECT_S + 1
 """Seconds to wait at exit. Closing a client interrupts neither a connection attempt nor its TLS handshake."""
 
 _unpatched = threading.local()
-_native_threads: set[Callable[[], None]] = set()
+_native_threads: set[object] = set()
 register_at_fork(after_in_child=_native_threads.clear)
 
 
@@ -79,18 +79,20 @@ def start_thread(function: Callable[[], None]) -> None:
         start(function, ())
         return
 
+    token = object()  # If `run` named itself instead, the reference cycle would keep the function's data.
+
     def run() -> None:
         _unpatched.start, _unpatched.lock_class = start, lock_class
         try:
             function()
         finally:
-            _native_threads.discard(run)
+            _native_threads.discard(token)
 
     try:
-        _native_threads.add(run)
+        _native_threads.add(token)
         start(run, ())
     except BaseException:
-        _native_threads.discard(run)
+        _native_threads.discard(token)
         raise
 
 
