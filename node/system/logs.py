@@ -8,18 +8,20 @@ structlog is imported on first use, because it would add a third to the memory o
 Invariants:
 - A log write that fails or stalls, such as on a full disk or an unread pipe, drops lines and does not affect the peer.
 - An application's own log handlers and structlog configuration are never changed.
+- Quorate's root handler does not repeat a record that one of the application's handlers writes to the console.
 - Tracebacks never contain local variables.
 """
 
 import atexit
 import contextlib
+import copy
 import functools
 import logging
 import os
 import sys
 import threading
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Literal, TextIO, cast
 
 import msgspec
@@ -263,7 +265,30 @@ def _level(settings: LogSettings) -> int:
 def _handler(settings: LogSettings) -> logging.Handler:
     handler = logging.StreamHandler(_SafeStderr())
     handler.setFormatter(LineFormatter(settings.format))
+    handler.addFilter(_is_missing_from_console)
     return handler
+
+
+def _is_missing_from_console(record: logging.LogRecord) -> bool:
+    """Return whether no handler of the application writes a record to standard output or standard error."""
+    for handler in _list_handlers(logging.getLogger(record.name)):
+        # The handler's filters get a copy, because they may change the record, and would then do so twice.
+        if record.levelno >= handler.level and _is_console(handler) and handler.filter(copy.copy(record)):
+            return False
+    return True
+
+
+def _list_handlers(logger: logging.Logger | None) -> Iterator[logging.Handler]:
+    while logger is not None:
+        yield from logger.handlers
+        logger = logger.parent
+
+
+def _is_console(handler: logging.Handler) -> bool:
+    if isinstance(handler, logging.FileHandler):
+        return handler.baseFilename in ("/dev/stdout", "/dev/stderr")
+    consoles = (sys.stdout, sys.stderr, sys.__stdout__, sys.__stderr__)
+    return isinstance(handler, logging.StreamHandler) and handler.stream in consoles
 
 
 def _configure_structlog(settings: LogSettings) -> None:
