@@ -34,7 +34,7 @@ class Cron:
     Attributes:
         rule: Cron expression or interval, such as `0 9 * * *`, `@daily` or `every 15m`.
         name: Schedule name. Defaults to the handler's name, so a handler with several schedules must name them.
-        zone: IANA time zone in which the rule is evaluated.
+        zone: IANA time zone in which the rule is evaluated. Defaults to `TIME_ZONE` in a Django project, or else UTC.
         args: Keyword arguments (a mapping) or positional arguments (a list or tuple) for the handler.
         namespace: Namespace of the schedule and its tasks.
         overlap: What to do if an earlier run has not finished: "skip", "allow", "queue" or "replace".
@@ -48,7 +48,7 @@ class Cron:
     rule: str
     _: KW_ONLY
     name: str | None = None
-    zone: str = "UTC"
+    zone: str | None = None
     args: Mapping[str, Any] | list[Any] | tuple[Any, ...] = ()
     namespace: str = "default"
     overlap: Overlap = "skip"
@@ -97,9 +97,10 @@ def _declare(handler: str, cron: object, request: RequestBuilder) -> ScheduleDec
 
     if not isinstance(cron, Cron):
         raise TypeError(f'got {cron!r}, expected a rule such as "0 9 * * *", a quorate.Cron, or a list of them')
-    for field in ("rule", "zone"):
-        if not isinstance(getattr(cron, field), str):
-            raise TypeError(f"{field} is {getattr(cron, field)!r}, expected a string")
+    if not isinstance(cron.rule, str):
+        raise TypeError(f"rule is {cron.rule!r}, expected a string")
+    if not isinstance(cron.zone, str | None):
+        raise TypeError(f"zone is {cron.zone!r}, expected a string")
     for field, choices in (("overlap", get_args(Overlap)), ("catch_up", get_args(CatchUp))):
         if getattr(cron, field) not in choices:
             raise ValueError(f"{field} is {getattr(cron, field)!r}, expected one of {', '.join(choices)}")
@@ -108,7 +109,7 @@ def _declare(handler: str, cron: object, request: RequestBuilder) -> ScheduleDec
         name=derive_schedule_name(handler) if cron.name is None else _check_name("name", cron.name),
         rule=" ".join(cron.rule.split()),
         namespace=_check_name("namespace", cron.namespace),
-        zone=cron.zone,
+        zone=cron.zone or "",  # The registry fills in the default, because Django may not be set up yet.
         args=_encode_args(cron.args, request),
         jitter_ms=_to_ms("jitter", cron.jitter, MAX_JITTER_S),
         overlap=cron.overlap,
@@ -117,7 +118,7 @@ def _declare(handler: str, cron: object, request: RequestBuilder) -> ScheduleDec
         deadline_after_ms=_to_ms("deadline_after", cron.deadline_after, MAX_DURATION_S),
     )
     rule = parse_rule(schedule.rule)
-    if load_zone(schedule.zone) is None:
+    if cron.zone is not None and load_zone(cron.zone) is None:
         raise ValueError(f"unknown time zone {schedule.zone!r}; expected an IANA name such as Europe/Berlin")
     if schedule.catch_up == "all" and not fits_window(rule, schedule.window_ms):
         raise ValueError(f"catch_up_window contains more than {MAX_CATCH_UP:,} occurrences; shorten it")

@@ -63,6 +63,7 @@ NEEDS_PACKAGE = {
     TESTS / "browser": "playwright",
     TESTS / "live/test_django.py": "psycopg",
     TESTS / "live/test_django_modes.py": "psycopg",
+    TESTS / "live/test_django_project.py": "psycopg",
     TESTS / "live/test_transactions.py": "psycopg",
     TESTS / "live/test_tooz.py": "testtools",
 }

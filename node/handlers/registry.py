@@ -18,6 +18,7 @@ from typing import TypeVar
 import msgspec
 from msgspec.structs import replace
 
+from quorate.connections.django_settings import find_default_zone
 from quorate.errors import QuorateError
 from quorate.node.handlers.builtin import builtin_handlers
 from quorate.node.handlers.discovery import find_members
@@ -213,7 +214,8 @@ class HandlerRegistry:
         handlers = [*(versions[version] for version in sorted(versions)), oldest]
         schedules = {schedule.full_name: schedule for handler in handlers for schedule in handler.schedules}
         signals = _declare_signals([versions[version] for version in sorted(versions)], finder)
-        return replace(declare(oldest, versions.values(), signals), schedules=tuple(schedules.values()))
+        zoned = tuple(replace(each, zone=each.zone or find_default_zone()) for each in schedules.values())
+        return replace(declare(oldest, versions.values(), signals), schedules=zoned)
 
     def manifest(self) -> HandlerManifest:
         traits: dict[str, dict[str, HandlerTraits]] = {name: {} for name in self._handlers}

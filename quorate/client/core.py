@@ -47,6 +47,8 @@ from quorate.scheduling.model.shards import tag_of
 
 PROCESS_MIDDLEWARE: list[Hook] = []
 """Runs inside each client's own middleware, including that of clients that already exist."""
+MIDDLEWARE_FINDERS: list[Callable[[], Iterable[Hook]]] = []
+"""Django adds a function that returns the submit middleware which the project declares."""
 
 
 STREAM_BATCH_SIZE = 1_000
@@ -119,10 +121,17 @@ class ClientCore:
             for waiter in list(self._waiters.values()):
                 await waiter.close()
 
+    def list_middleware(self) -> Sequence[Hook]:
+        """Return the submit middleware, outermost first. One that is both passed and declared appears once."""
+        hooks = [*self.middleware]
+        for find in MIDDLEWARE_FINDERS:
+            hooks += [hook for hook in find() if hook not in hooks]
+        return hooks + PROCESS_MIDDLEWARE
+
     @contextmanager
     def prepare(self, tasks: Iterable[Mapping[str, Any]]) -> Iterator[PreparedTasks]:
         """Prepare task requests, and wrap the block that submits them in the middleware. Thread-safe."""
-        if not (hooks := (*self.middleware, *PROCESS_MIDDLEWARE)):
+        if not (hooks := self.list_middleware()):
             yield PreparedTasks(tasks, self.backend)
             return
         with apply_submit_middleware(hooks, tasks) as requests:

@@ -10,7 +10,6 @@ import asyncio
 import functools
 import importlib
 import os
-import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, TypedDict, TypeVar, Unpack, cast
 
@@ -25,6 +24,7 @@ from quorate.client.sync import Client
 from quorate.client.threads import call_cancellably, call_in_thread
 from quorate.client.transactional.handles import AsyncTransactionalHandle, ImplicitTransactions, TransactionalHandle
 from quorate.connections.callers import EMBEDDED_PEERS, TEST_MODES
+from quorate.connections.django_settings import find_django_settings
 from quorate.connections.unix import locate_peer
 from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration
@@ -121,11 +121,8 @@ def register_django_finder(finder: ClientFinder) -> None:
 
 
 def _find_django_client() -> tuple[Client, Mapping[str, str]] | None:
-    settings = getattr(sys.modules.get("django.conf"), "settings", None)
-    if settings is None or not (settings.configured or os.environ.get("DJANGO_SETTINGS_MODULE")):
-        return None
     # Django 6 sets `TASKS` by default, and an older project may use the name for something else.
-    backends = getattr(settings, "TASKS", None)
+    backends = getattr(find_django_settings(), "TASKS", None)
     if not isinstance(backends, Mapping) or "BACKEND" not in str(backends):
         return None
     for backend in backends.values():

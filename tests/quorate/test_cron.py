@@ -36,7 +36,7 @@ def test_options_reach_the_declaration_as_plain_data() -> None:
     encoded = msgspec.msgpack.encode(declare(quorate.task("shop.report", cron=["@daily", weekly])(report).handler))
     args = b'{"shop":"Berlin"}'
     assert msgspec.msgpack.decode(encoded, type=Declaration).schedules == (
-        ScheduleDeclaration("shop.report", "@daily"),
+        ScheduleDeclaration("shop.report", "@daily", zone=""),
         ScheduleDeclaration(
             "weekly", "0 6 * * mon", "shop", "Europe/Berlin", args, 1500, "queue", "all", 7_200_000, 60_000
         ),
@@ -64,7 +64,7 @@ def invalid(**options: Any) -> Cron:
         (["@daily", "@hourly"], ValueError, "two schedules are named"),
         (invalid(rule=timedelta(1)), TypeError, "rule is"),
         (invalid(zone="Mars/Olympus"), ValueError, "unknown time zone"),
-        (invalid(zone=None), TypeError, "zone is None"),
+        (invalid(zone=2), TypeError, "zone is 2"),
         (invalid(name="a/b"), ValueError, "name is 'a/b'"),
         (invalid(namespace=""), ValueError, "namespace is ''"),
         (invalid(overlap="forbid"), ValueError, "overlap is 'forbid'"),

@@ -10,6 +10,7 @@ from quorate.client.core import AsyncResource
 from quorate.client.protocol.filters import DEFAULT_NAMESPACE
 from quorate.client.protocol.tasks import RequestFactory
 from quorate.client.transport.http import collect
+from quorate.connections.django_settings import find_default_zone
 from quorate.conversion.durations import Duration, convert_durations
 from quorate.conversion.requests import normalize_request
 
@@ -18,7 +19,7 @@ class ScheduleOptions(TypedDict, total=False):
     """The options of a schedule. A duration can also be a `timedelta`.
 
     Attributes:
-        zone: IANA time zone in which the rule is evaluated. Defaults to UTC.
+        zone: IANA time zone in which the rule is evaluated. Defaults to `TIME_ZONE` in a Django project, or else UTC.
         jitter: Maximum random delay of each task, in seconds.
         overlap: What to do if an earlier run has not finished: "allow", "skip" (the default), "queue" or "replace".
         catch_up: Which missed occurrences still run: "none", "last" (the default) or "all".
@@ -64,6 +65,7 @@ class AsyncSchedules(AsyncResource):
         if isinstance(task, str):
             task = {"handler": task}
         request = task if isinstance(task, Mapping) else task.request()
+        options.setdefault("zone", find_default_zone())
         body = {"rule": rule, "task": normalize_request(request), **convert_durations(options)}
         return await self._transport.call(schedules_api.PUT, name, body=body, query={"namespace": namespace})
 

@@ -22,7 +22,6 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Protocol
 
-from quorate.client.core import PROCESS_MIDDLEWARE
 from quorate.client.protocol.messages import namespace_of
 from quorate.client.runner import BlockingRunner
 from quorate.client.transactional.delivery import Round
@@ -129,7 +128,7 @@ class Relay:
         """
         runner = self.find_runner()
         if middleware is None:
-            hooks = (*runner.core.middleware, *PROCESS_MIDDLEWARE)
+            hooks = runner.core.list_middleware()
         else:
             hooks = (*middleware, *(hook for hook in runner.core.middleware if hook not in middleware))
         with apply_submit_middleware(hooks, [request]) as (prepared,):

@@ -18,6 +18,7 @@ from django.utils import timezone
 from quorate.api.types import Identifier
 from quorate.client import default
 from quorate.client.blobs import load_value
+from quorate.client.core import MIDDLEWARE_FINDERS
 from quorate.client.sync import Client
 from quorate.client.transactional.backlog import Backlog
 from quorate.client.transactional.relay import RELAY_SOURCES, Relay, create_id
@@ -261,6 +262,7 @@ def list_relays() -> list[Relay]:
 default.transaction_finders.append(find_transactions)
 TRANSACTION_CHECKS.append(may_be_in_transaction)
 RELAY_SOURCES.append(list_relays)
+MIDDLEWARE_FINDERS.append(catalog.list_submit_middleware)
 
 backlog = Backlog(list_relays)
 """The project's undelivered transactional submissions."""

@@ -1,8 +1,9 @@
-"""The Django tasks that this process has declared, by handler name.
+"""The Django tasks that this process has declared, by handler name, and the project's submit middleware.
 
 Invariant: a name from a request or from the cluster is only ever looked up here. It is never used as an import path.
 """
 
+import functools
 import importlib
 from typing import Any
 
@@ -15,6 +16,7 @@ from quorate.api.types import Identifier
 from quorate.contrib.django.api import Task
 from quorate.node.handlers.discovery import find_members
 from quorate.scheduling.model.handler import NAME_DESCRIPTION, NAME_PATTERN
+from quorate.scheduling.model.hooks import Hook
 
 _tasks: dict[str, Task] = {}
 
@@ -41,6 +43,25 @@ def load() -> dict[str, Task]:
         if issubclass(type(value), Task) and not task_problem(value):
             add(value)
     return dict(_tasks)
+
+
+def list_submit_middleware() -> list[Hook]:
+    """Return the submit middleware that a worker finds, although a view may have imported none of its modules."""
+    # During the setup, importing the URL configuration would leave out the admin pages of the remaining apps.
+    return _find_submit_middleware() if apps.ready else []
+
+
+@functools.cache
+def _find_submit_middleware() -> list[Hook]:
+    import_urls()
+    hooks = [value for value in module_attributes() if issubclass(type(value), Hook)]
+    return [hook for hook in dict.fromkeys(hooks) if hook.kind == "submit_middleware"]
+
+
+def import_urls() -> None:
+    """Import the URL configuration, whose views import every task that a request can submit."""
+    if urls := getattr(settings, "ROOT_URLCONF", ""):
+        importlib.import_module(urls)
 
 
 def module_attributes() -> list[Any]:

@@ -1,6 +1,5 @@
 """Set up Django in a worker, and turn the project's tasks into handlers."""
 
-import importlib
 import inspect
 import logging
 import os
@@ -16,7 +15,7 @@ from django.utils import timezone
 
 from quorate import tasks
 from quorate.context import current
-from quorate.contrib.django import catalog, database, payload
+from quorate.contrib.django import catalog, database, payload, pools
 from quorate.contrib.django.api import Task, TaskContext, TaskError, TaskResult, TaskResultStatus, signals
 from quorate.contrib.django.backend import list_relays
 from quorate.scheduling.model.handler import HandlerDefinition
@@ -44,11 +43,11 @@ def discover() -> list[HandlerDefinition | Hook]:
     if not apps.ready:
         django.setup()
         _silence_default_console_handler()
-    if urls := getattr(settings, "ROOT_URLCONF", ""):
-        importlib.import_module(urls)  # The views import every task that a request can submit.
+    catalog.import_urls()
     return [
         database.manage_connections,
         database.manage_async_connections,
+        *pools.list_hooks(),
         start_relays,
         stop_relays,
         *map(_create_handler, catalog.load().values()),
