@@ -178,6 +178,16 @@ def nightly() -> None:
     pass
 
 
+@quorate.task("never-starts", cron="30 2 * * *", expires=0.1, where={"region": "nowhere"})
+def never_starts() -> None:
+    pass
+
+
+@quorate.task
+def read_label(name: str) -> str:
+    return quorate.current().labels[name]
+
+
 @quorate.task
 def shared_pid() -> int:
     return os.getpid()

@@ -163,6 +163,13 @@ def test_bulk_cancellation_by_label(client: quorate.Client) -> None:
     assert [handle.info().state for handle in (before, other, stamped.submit(1, 2))] == ["cancelled", "held", "held"]
 
 
+@row("Custom `headers`", "`argsrepr`, `kwargsrepr`")
+def test_labels_and_arguments_are_stored(client: quorate.Client) -> None:
+    handle = app.read_label.options(labels={"source": "web"}).submit("source")
+    assert handle.result(WAIT_S) == "web"
+    assert handle.info().args == {"name": "source"}
+
+
 @row("The JSON serializer")
 def test_types(client: quorate.Client) -> None:
     values = [uuid4(), datetime.now(UTC), date(2030, 1, 2), Decimal("1.10"), b"\xff", (1, 2), {3: {4}}]
@@ -316,9 +323,11 @@ def test_workflow_adds_to_its_header(client: quorate.Client) -> None:
 
 
 def test_code_blocks_run(cluster: Cluster) -> None:
-    task, calls, canvas = re.findall(r"```python\n(.*?)```", (ROOT / "docs/celery.md").read_text("utf-8"), re.DOTALL)
-    exec(task + canvas, names := dict[str, Any](__name__="guide"))  # noqa: S102
-    cluster.register(names["add"], names["sum_of_doubles"])
+    page = (ROOT / "docs/celery.md").read_text("utf-8")
+    task, calls, chord, canvas = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
+    exec(task + chord + canvas, names := dict[str, Any](__name__="guide"))  # noqa: S102
+    cluster.register(names["add"], names["notify"], names["sum_of_doubles"])
+    assert names["submit_chord"]().exception() is None
     exec(calls, names)  # noqa: S102
     assert cluster.run(names["sum_of_doubles"], 3) == 7
 
@@ -368,6 +377,26 @@ def test_schedules(client: quorate.Client) -> None:
     assert handle.result(WAIT_S) == 3
 
 
+@row("A beat entry's `expires`")
+def test_scheduled_task_expires(client: quorate.Client) -> None:
+    handle = client.schedules.trigger("never-starts")
+    assert handle is not None
+    assert isinstance(handle.exception(WAIT_S), quorate.TaskCancelledError)
+
+
+@row("`--concurrency`")
+def test_concurrency(tmp_path: Path) -> None:
+    peer = LiveCluster(tmp_path, "a", MODULES + "workers: {min: 1, max: 1}\n")
+    with peer.running({app.MARKS_VARIABLE: str(tmp_path)}), quorate.Client(peer.url("a")) as client:
+        running = client.submit(app.spin, "only")
+        wait_for_mark(tmp_path, "only-started")
+        waiting = client.submit(app.add, 1, 2)
+        with pytest.raises(TimeoutError):
+            waiting.result(1)
+        running.cancel()
+        assert waiting.result(WAIT_S) == 3
+
+
 @row("The prefork pool", "`worker_max_tasks_per_child`", "`worker_process_init`, `worker_process_shutdown`")
 def test_worker_processes(tmp_path: Path) -> None:
     peer = LiveCluster(tmp_path, "a", MODULES + "workers: {processes: 1, recycle_after_tasks: 3}\n")
@@ -380,7 +409,7 @@ def test_worker_processes(tmp_path: Path) -> None:
         wait_for_mark(tmp_path, f"stop-{first}")
 
 
-@row("`task_prerun`, `task_postrun`, `task_failure`")
+@row("`task_prerun`, `task_postrun`, `task_failure`", "`task_revoked`")
 def test_attempt_middleware(client: quorate.Client, marks: Path) -> None:
     cancelled = app.add.options(held=True).submit(1, 2)
     cancelled.cancel()
