@@ -74,12 +74,15 @@ def test_healthy_workflows_succeed_and_a_culprit_is_named(tmp_path: Path, handle
 def test_slow_code_runs_until_its_timeout_which_shows_its_stack(
     tmp_path: Path, handler: str, place: str, fault: str
 ) -> None:
-    with run_peer(tmp_path) as (cluster, client):
+    with run_peer(tmp_path) as (_, client):
         healthy = submit_healthy(client)
-        for _ in range(CULPRITS):
-            client.options(timeout=TIMEOUT_S).submit(handler, place, fault)
+        bad = [client.options(timeout=TIMEOUT_S).submit(handler, place, fault) for _ in range(CULPRITS)]
         quorate.gather([*healthy, *submit_healthy(client)], timeout=100)
-        eventually(lambda: f"in {fault}" in cluster.log("a"), 60, "a timeout is logged with its stack")
+        for handle in bad:
+            handle.exception(100)
+            error = handle.info().error
+            assert error is not None
+            assert f"in {fault}" in error.traceback
 
 
 def test_waiting_workflow_continues_in_another_worker_while_a_step_holds_the_gil(tmp_path: Path) -> None:
