@@ -88,7 +88,7 @@ up: $(RUNTIME_ENV) ## start the three peers of cluster.example.yaml on this mach
 	@$(BIN)/quorate up cluster.example.yaml
 
 soak: venv ## simulate new seeds, check new workflow programs and repeat all tests, for about SOAK_S seconds each
-	@$(BIN)/python -m tests.netsim.soak --seconds $(SOAK_S) --table docs/soak.json
+	@$(BIN)/python -m tests.netsim.soak --seconds $(SOAK_S)
 	@$(BIN)/python -m tests.workflows.generated --programs $$(( 2 * $(SOAK_S) )) --jobs $(JOBS)
 	@end=$$(( $$(date +%s) + $(SOAK_S) )); \
 	while [ "$$(date +%s)" -lt "$$end" ]; do $(TESTS) -x -q --hypothesis-profile=soak || exit 1; done

@@ -18,7 +18,7 @@ from quorate.testing.scripted import serve_scripts
 from tests.mutation.patch import Patcher
 from tests.mutation.scenarios.harness import ScenarioCluster
 from tests.mutation.scenarios.interceptor import MessageInterceptor
-from tests.netsim.soak.table import SCENARIOS_DIR
+from tests.netsim.soak.jobs import SCENARIOS_DIR
 
 
 def test_follower_forwards_read_in_the_loop_iteration_that_receives_it() -> None:

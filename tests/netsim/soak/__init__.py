@@ -1,1 +1,1 @@
-"""The soak test, which simulates new seeds and crash states and accumulates the results."""
+"""The soak test, which simulates new seeds and crash states."""

@@ -11,7 +11,7 @@ from quorate.netsim.world.cluster import SimProcess
 from quorate.netsim.world.failpoints import ALL_FAILPOINTS, DISK_FAILPOINTS, Killed
 from quorate.netsim.world.world import World
 from quorate.testing.scripted import serve_scripts
-from tests.netsim.soak import table as soak
+from tests.netsim.soak.jobs import scenario_jobs
 
 
 def test_every_failpoint_can_be_chosen_by_random_scenario_generation() -> None:
@@ -58,7 +58,7 @@ def test_every_disk_operation_is_a_failpoint(op: Create | Write | Sync | Rename 
 def test_scenario_files_reach_every_failpoint() -> None:
     """Random simulations are too short to reach some failpoints, such as those that need 1,000 log entries."""
     reached: Counter[str] = Counter()
-    for job in soak.scenario_jobs(0):
+    for job in scenario_jobs(0):
         outcome = play(job.build_scenario(), runtime=serve_scripts)
         assert outcome.violation is None
         reached.update(outcome.failpoints)
