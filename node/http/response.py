@@ -19,8 +19,6 @@ ISLAND_HEADER: Final = "Quorate-Island"
 """Response header that lists the peers on this side of a network partition. It is sent only without a quorum."""
 MEMBERS_HEADER: Final = "Quorate-Members"
 """Response header with the version of the member list. A client refreshes its peer addresses when it changes."""
-STALE_HEADER: Final = "Quorate-Stale-Seconds"
-"""Response header with the age of the state in a stale read."""
 
 _STATIC_HEADERS: Final = {"Server": "quorate", "X-Content-Type-Options": "nosniff", "Cache-Control": "no-store"}
 """A cache would answer a linearizable read with old state, and without checking the caller's credentials."""

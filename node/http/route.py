@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from aiohttp import web
 
-from quorate.api.endpoint import Endpoint
+from quorate.api.endpoint import STALE_HEADER, Endpoint
 from quorate.api.parameters import Query, ReadQuery, TaskSelector
 from quorate.api.types import EmptyRequest
 from quorate.node.admission.decode import decode
@@ -25,7 +25,6 @@ from quorate.node.http.addresses import authorize_address, resolve_address
 from quorate.node.http.audit import is_audited
 from quorate.node.http.parameters import parse_parameter, parse_query
 from quorate.node.http.request import HttpRequest
-from quorate.node.http.response import STALE_HEADER
 from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
 from quorate.scheduling.model.ulid import is_task_id
@@ -164,6 +163,6 @@ async def prepare_read(service: HttpService, request: HttpRequest, consistency: 
         await service.gateway.read_index(timeout_s)
     await request.permit.wait_for_read()  # One confirmation from the leader releases all waiting reads at once.
     if consistency == "stale":
-        request.response_headers[STALE_HEADER] = f"{service.peer.status().stale_s:.3f}"
+        request.response_headers[STALE_HEADER] = f"{service.peer.replica.age_s():.3f}"
     request.index = service.peer.machine.index  # A watcher continues with the events after this index.
     return request.index

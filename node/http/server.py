@@ -24,7 +24,7 @@ from prometheus_client import CollectorRegistry
 
 from quorate.api.channel import ChannelResponse
 from quorate.api.cluster import LIVEZ, METRICS, OPENAPI, READYZ, STATUS
-from quorate.api.endpoint import Endpoint
+from quorate.api.endpoint import STALE_HEADER, Endpoint
 from quorate.api.overview import HEALTH
 from quorate.api.shards import PRINCIPAL_HEADER, SHARD_HEADER
 from quorate.consensus.peer import Peer
@@ -59,7 +59,7 @@ from quorate.node.http.monitoring.routes import list_and_group_failures
 from quorate.node.http.overload import AdmissionControl
 from quorate.node.http.parameters import split_query
 from quorate.node.http.request import HttpRequest
-from quorate.node.http.response import STALE_HEADER, ResponseBuilder
+from quorate.node.http.response import ResponseBuilder
 from quorate.node.http.route import Route, Router
 from quorate.node.http.service import HttpService
 from quorate.node.http.settings import (

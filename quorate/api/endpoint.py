@@ -23,6 +23,8 @@ NDJSON: Final = "application/x-ndjson"
 SSE: Final = "text/event-stream"
 PROBLEM_TYPE_PREFIX: Final = "urn:quorate:problem:"
 """The start of the `type` field in every error response of a peer."""
+STALE_HEADER: Final = "Quorate-Stale-Seconds"
+"""Response header with the age of the state in a stale read."""
 TIMEOUT_HEADERS: Final = ("Quorate-Timeout",)
 WAIT_HEADERS: Final = (*TIMEOUT_HEADERS, "Prefer")
 KEY_HEADERS: Final = ("Idempotency-Key", *TIMEOUT_HEADERS)

@@ -16,11 +16,12 @@ from functools import partial
 from typing import Any
 
 from quorate.api import tasks as tasks_api
+from quorate.api.endpoint import STALE_HEADER
 from quorate.api.selectors import AddressText
 from quorate.api.tasks import TaskBatchInfo, TaskInfo
 from quorate.api.workflows import SIGNAL
 from quorate.client.blobs import load_result, send_with_blobs
-from quorate.client.protocol.messages import format_seconds, namespace_of
+from quorate.client.protocol.messages import build_request, format_seconds, namespace_of
 from quorate.client.protocol.settings import ConnectionSettings
 from quorate.client.protocol.tasks import TypedSignal, TypedUpdate, build_signal, encode_tasks, ensure_key, resolve_refs
 from quorate.client.sender import Batch, Sender, Submission, build_submission, is_permanent
@@ -44,6 +45,7 @@ from quorate.platforms import register_at_fork
 from quorate.scheduling.model.addresses import Address
 from quorate.scheduling.model.hooks import Hook, apply_submit_middleware
 from quorate.scheduling.model.shards import tag_of
+from quorate.scheduling.model.task import State
 
 PROCESS_MIDDLEWARE: list[Hook] = []
 """Runs inside each client's own middleware, including that of clients that already exist."""
@@ -57,6 +59,10 @@ MAX_BATCH_SIZE = 10_000
 """Maximum number of tasks in an atomic submission."""
 MAX_BATCH_BYTES = 4 * 1024 * 1024
 """Maximum size of an atomic submission. It matches the default size limit of a request."""
+REPLICA_POLL_S = 1.0
+"""How long a caller waits for a success at one replica. A longer wait would delay leaving an isolated peer."""
+MAX_REPLICA_AGE_S = 0.5
+"""A success is confirmed with the leader if the replica that reports it is older than this."""
 
 AnyFuture = Future[TaskInfo] | asyncio.Future[TaskInfo]
 
@@ -231,7 +237,8 @@ class ClientCore:
     async def wait_directly(self, task: str, timeout_s: float | None, *, is_own: bool) -> TaskInfo | None:
         """Wait for one task, through its pushed result or with a long poll, which avoids the cost of a background task.
 
-        A pushed result is not linearizable, so only a caller that has submitted the task (`is_own`) receives it.
+        A success that is pushed or read from one replica is not linearizable, so only a caller that has submitted the
+        task (`is_own`) receives it.
 
         Returns:
             The finished task, or None at once for a handler or if too many callers are doing this. They use `watch`.
@@ -246,9 +253,29 @@ class ClientCore:
             async with self.backend.timeout(timeout_s):
                 if is_own and (pushed := await self.transport.channels.take_result(task)):
                     return tasks_api.GET.decode(pushed)
+                if is_own and not self.transport.channels.is_open and (succeeded := await self._poll_replica(task)):
+                    return succeeded
                 return await self.wait(task)
         finally:
             self._direct_waits -= 1
+
+    async def _poll_replica(self, task: str) -> TaskInfo | None:
+        """Wait briefly for a success that a peer could have pushed, which needs no confirmation from the leader.
+
+        Any other answer returns None, because it may be outdated: a failed task may have been retried, a task that may
+        run in a partition may have another result, and a lagging peer may not know the task or its purge.
+        """
+        query = {"wait": format_seconds(REPLICA_POLL_S), "consistency": "stale"}
+        try:
+            response = await self.transport.send(build_request(tasks_api.GET, task, query=query, wait_s=REPLICA_POLL_S))
+        except NotFoundError:
+            return None
+        except QuorateError as error:
+            await self.transport.tolerate_outage(error)
+            return None
+        info = tasks_api.GET.decode(response.body)
+        is_recent = float(response.headers.get(STALE_HEADER, "inf")) < MAX_REPLICA_AGE_S
+        return info if is_recent and info.state is State.SUCCEEDED and info.partition is None else None
 
     async def signal(
         self, task: str, signal: TypedSignal[Any] | str, value: Any, key: str, *, is_own: bool = False

@@ -284,6 +284,8 @@ class FakeCluster:
         match request.method, verb:
             case "GET", "":
                 await self._wait_for_end(name, float(request.query.get("wait", "0")))
+                if request.query.get("consistency") == "stale":
+                    return web.json_response(task, headers={"Quorate-Stale-Seconds": "0.000"})
             case "GET", "events":
                 event = {"kind": "submitted", "at": "2026-11-20T18:00:00Z", "attempt": 0, "peer": None, "detail": ""}
                 return web.json_response({"id": name, "events": [event], "dropped": 0})

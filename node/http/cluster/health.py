@@ -14,6 +14,7 @@ from aiohttp import web
 
 from quorate.api import cluster as api
 from quorate.api.cluster import ClusterInfo, ClusterQuery, HealthCheckQuery, MemberInfo, RegionInfo
+from quorate.api.endpoint import STALE_HEADER
 from quorate.api.shards import GROUP_HEADER
 from quorate.consensus.status import MemberStatus, ReadinessCheck
 from quorate.conversion.blobs import namespace_of
@@ -22,7 +23,7 @@ from quorate.node.http.monitoring.problems import check_voters
 from quorate.node.http.monitoring.retention import check_retention, describe_retention
 from quorate.node.http.monitoring.runbooks import RUNBOOKS
 from quorate.node.http.request import HttpRequest
-from quorate.node.http.response import STALE_HEADER, TEXT
+from quorate.node.http.response import TEXT
 from quorate.node.http.route import route
 from quorate.node.http.serialization import OMITTED, copy_fields
 from quorate.node.http.service import HttpService

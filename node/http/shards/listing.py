@@ -27,14 +27,13 @@ import msgspec
 from aiohttp import web
 
 from quorate.api.compatibility import decode_response
-from quorate.api.endpoint import Endpoint
+from quorate.api.endpoint import STALE_HEADER, Endpoint
 from quorate.api.parameters import PageQuery
 from quorate.api.shards import ShardState
 from quorate.api.tasks import TaskCountsInfo
 from quorate.node.admission.errors import ProblemError
 from quorate.node.http.parameters import encode_address_cursor, invalid_cursor
 from quorate.node.http.request import HttpRequest
-from quorate.node.http.response import STALE_HEADER
 from quorate.node.http.route import Middleware, RouteHandler, authorize_query
 from quorate.node.http.serialization import OMITTED, encode
 from quorate.node.http.service import HttpService

@@ -84,6 +84,11 @@ class ChannelPool:
         self._results = OrderedDict[str, bytes]()
         self._results_bytes = 0
 
+    @property
+    def is_open(self) -> bool:
+        """Whether any channel is open or in use."""
+        return any(state.idle or state.busy for state in list(self._endpoints.values()))
+
     def on_http_success(self, endpoint: str) -> None:
         self._endpoints[endpoint].http_responses += 1
 

@@ -454,6 +454,9 @@ class FakePeer:
     def scheduling_ms(self) -> int:
         return self.wall_ms()
 
+    def age_s(self) -> float:
+        return 0.0 if self.quorum else 9.0
+
     def status(self) -> PeerStatus:
         member = MemberStatus(ME, True, True, "voter", "open", 1, self.http, "", 4, 0, "1")
         offline = MemberStatus("b", False, True, "voter", "", 0, "", "", 0, 0, "")
@@ -473,7 +476,7 @@ class FakePeer:
             voters=("a", "b"),
             members=(member, offline),
             skew_ms=4,
-            stale_s=0.0 if self.quorum else 9.0,
+            stale_s=self.age_s(),
             quarantined="",
             history_complete=True,
             live_tasks=len(self.machine.tasks),
