@@ -3,7 +3,7 @@ SHELL := /bin/sh
 .DEFAULT_GOAL := help
 .PHONY: help venv upgrade check test test-fast test-slow docs docs-serve bench bench-rivals demo explore shops up soak fuzz mutants mutate-raft stock formats clean
 
-.PHONY: api test-lowest test-pythons release-check
+.PHONY: api budget test-lowest test-pythons release-check
 
 BIN := .venv/bin
 RIVALS := build/rivals
@@ -124,6 +124,9 @@ release-check: venv ## check the release checklist and build the distributions; 
 
 api: venv ## record the names and signatures of the public Python API
 	@$(BIN)/python -m tests.release.public_api
+
+budget: $(TEST_ENV) ## record the cost budget, which limits the work that a task needs
+	@$(BIN)/python -m tests.costs
 
 clean: ## remove caches and build output, but keep .venv and data directories
 	@rm -rf build dist .import_linter_cache .mypy_cache .pytest_cache .ruff_cache .hypothesis
