@@ -17,7 +17,7 @@ from quorate.scheduling.model import ulid
 from tests.live.secure_shards import SecureCluster
 from tests.polling import eventually
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("shard_security")]
 
 SECRET_NAMESPACE = "payroll"
 PRINCIPALS = """

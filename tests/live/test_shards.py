@@ -15,7 +15,7 @@ from quorate.scheduling.model.shards import derive_tag, tag_of
 from tests.live.shards import ShardedCluster
 from tests.polling import eventually
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("shards")]
 
 THREE_SHARDS = {"office": "a", "north": "b", "south": "c"}
 NDJSON = {"Content-Type": "application/x-ndjson"}

@@ -1,4 +1,7 @@
-"""The simulator catches every mutant, and unmodified code passes the same runs."""
+"""The simulator catches every mutant, and unmodified code passes the same scripted scenarios.
+
+`tests/netsim/runner/test_seeds.py` checks that unmodified code passes the seeds that detect mutants.
+"""
 
 import re
 
@@ -6,14 +9,14 @@ import pytest
 
 from quorate.netsim.runner.profiles import PROFILES
 from tests.mutation.mutants import MUTANTS, Mutant, MutantResult, catch, search_all
-from tests.mutation.mutants.runner import run
+from tests.mutation.mutants.runner import MUTANT_SETTLE_S
 from tests.mutation.patch import Patch, Patcher, override_instance_attribute
 from tests.mutation.scenarios import SCENARIOS
 from tests.mutation.scenarios.harness import SETUP, require
 
 SAFETY_DEFECTS = {f"S{number}" for number in range(1, 16)}
-KNOWN_SEEDS = sorted({known for mutant in MUTANTS.values() if not mutant.scenarios for known in mutant.seeds})
-"""The simulation profiles and seeds that detect the mutants for which no scripted scenario exists."""
+MUTANTS_TO_CATCH = [name for name, mutant in MUTANTS.items() if mutant.scenarios or mutant.seeds]
+"""The other mutants have only the runs of their checkers, which `test_injected_bugs.py` plays."""
 STALE_PATCH = re.compile("AttributeError|NameError|TypeError")
 """Matches errors that mean a mutant no longer fits the code it patches. They do not count as detecting the bug."""
 
@@ -22,11 +25,11 @@ STALE_PATCH = re.compile("AttributeError|NameError|TypeError")
 def short_convergence_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     """Shorten the timeout for replicas to converge, so that mutants that prevent convergence fail quickly."""
     for module in ("quorate.netsim.runner.play", "tests.mutation.scenarios.harness"):
-        monkeypatch.setattr(f"{module}.SETTLE_WITHIN_S", 25.0)
+        monkeypatch.setattr(f"{module}.SETTLE_WITHIN_S", MUTANT_SETTLE_S)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", MUTANTS)
+@pytest.mark.parametrize("name", MUTANTS_TO_CATCH)
 def test_each_mutant_is_caught(name: str) -> None:
     result = catch(name)
     assert not result.survived, f"{name} ({result.description}) survived {result.runs} runs"
@@ -39,12 +42,6 @@ def test_each_mutant_is_caught(name: str) -> None:
 @pytest.mark.parametrize("scenario", SCENARIOS)
 def test_unmodified_code_passes_each_scripted_scenario(scenario: str) -> None:
     SCENARIOS[scenario]()
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(("profile", "seed"), KNOWN_SEEDS)
-def test_unmodified_code_passes_the_seeds_used_to_detect_mutants(profile: str, seed: int) -> None:
-    assert run(None, profile, seed) is None
 
 
 def test_every_pysyncobj_safety_defect_has_a_mutant() -> None:

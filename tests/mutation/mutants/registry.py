@@ -160,7 +160,7 @@ _ALL = (
     Mutant(membership.handle_frames_from_any_sender, "", ("impostor_after_removal",)),
     Mutant(membership.forget_earlier_revocations, "", (), (("revocations", 0),)),
     Mutant(membership.merge_revocations_in_arrival_order, "", ("revocations_arrive_from_other_shards_out_of_order",)),
-    Mutant(membership.skip_recovery_tracking, "", (), (("plain", 3),), checkers=[("recovery_tracked", runs.FROZEN)]),
+    Mutant(membership.skip_recovery_tracking, "", (), (("plain", 1),), checkers=[("recovery_tracked", runs.FROZEN)]),
     Mutant(membership.swap_two_voters_in_one_change, "", ("partition_during_voter_replacement",)),
     Mutant(upgrades.reject_new_commands_while_starting, "", ("new_command_reaches_starting_peers",)),
     Mutant(upgrades.propose_above_feature_level, "", ("one_voter_runs_previous_version",)),
@@ -302,7 +302,7 @@ _ALL = (
         in_flight.count_truncated_entries_as_flushed,
         "",
         (),
-        (("raft", 0),),
+        (("raft", 39),),
         checkers=[("durable_claims", RAFT_PROFILE)],
     ),
     Mutant(in_flight.keep_flushed_index_until_flush_completes, "", (), (("raft", 38),)),
@@ -316,10 +316,10 @@ _ALL = (
     ),
     Mutant(in_flight.keep_quorum_of_truncated_configuration, "", (), (("raft", 0),)),
     Mutant(
-        in_flight.expire_reopened_client_session, "", (), (("raft", 43),), checkers=[("leases_honored", RAFT_PROFILE)]
+        in_flight.expire_reopened_client_session, "", (), (("raft", 145),), checkers=[("leases_honored", RAFT_PROFILE)]
     ),
     Mutant(in_flight.keep_opening_of_reopened_peer_session, "", (), (("raft", 73),)),
-    Mutant(in_flight.expire_reopened_session_that_holds_a_lock, "", (), (("raft", 43),)),
+    Mutant(in_flight.expire_reopened_session_that_holds_a_lock, "", (), (("raft", 297),)),
     Mutant(in_flight.keep_opening_of_unchanged_peer_session, "", (), (("raft", 73),)),
     Mutant(in_flight.confirm_keepalive_through_next_leader, "", (), (("raft", 0),)),
     Mutant(
@@ -579,7 +579,7 @@ _ALL = (
         schedules.ignore_remains_of_ended_run,
         "",
         (),
-        (("replaced-runs", 0),),
+        (("replaced-runs", 1),),
         checkers=[("runs_do_not_overlap", runs.REPLACED_TASK)],
     ),
     Mutant(schedules.start_retried_run_without_waiting, checkers=[("runs_do_not_overlap", runs.RETRIED_RUN)]),
@@ -620,7 +620,7 @@ _ALL = (
     Mutant(submissions.ignore_unique_key_on_manual_retry, "", (), (("deploys", 1),)),
     Mutant(
         submissions.leave_original_of_rerun_unmarked,
-        seeds=(("workflows", 0),),
+        seeds=(("workflows", 5),),
         checkers=[("rerun_once", runs.RERUN)],
     ),
     Mutant(

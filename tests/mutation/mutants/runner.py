@@ -1,8 +1,8 @@
 """Run each mutant (a deliberate bug) in the simulations that are expected to detect it.
 
-A failing simulation counts as a detection only if it passes on unmodified code, which `test_mutants.py` verifies. A
-scenario that fails during its setup does not count. Each mutant is reverted before the next run, even if its own run
-raised an exception.
+A failing simulation counts as a detection only if it passes on unmodified code, which `test_mutants.py` and
+`test_seeds.py` verify. A scenario that fails during its setup does not count. Each mutant is reverted before the next
+run, even if its own run raised an exception.
 """
 
 import time
@@ -26,6 +26,8 @@ from tests.mutation.scenarios.harness import SETUP
 
 SEEDS = 20
 """Number of random seeds to try for each simulation profile (a mix of workloads and faults)."""
+MUTANT_SETTLE_S = 25.0
+"""The time that the tests give a cluster to converge, so that a mutant that prevents convergence fails quickly."""
 
 
 class MutantResult(msgspec.Struct, frozen=True, kw_only=True):
@@ -134,15 +136,13 @@ def _run_until_caught(mutant: Mutant, candidates: Sequence[tuple[str | Scenario,
     )
 
 
-def run(mutant: Mutant | None, simulation: str | Scenario, seed: int | None) -> Violation | None:
+def run(mutant: Mutant, simulation: str | Scenario, seed: int | None) -> Violation | None:
     """Run one simulation with the mutant applied, and return the invariant violation that it finds, if any.
 
-    `simulation` is a scenario, or the name of a scripted scenario or, with a seed, of a profile. If the mutant is None,
-    the simulation runs on unmodified code.
+    `simulation` is a scenario, or the name of a scripted scenario or, with a seed, of a profile.
     """
     with Patch() as patch:
-        if mutant is not None:
-            mutant.apply(patch)
+        mutant.apply(patch)
         if isinstance(simulation, Scenario):
             return play(simulation, runtime=serve_scripts).violation
         if seed is not None:

@@ -120,7 +120,8 @@ def test_expected_checker_detects_injected_bug(
         return
     mutant.apply(monkeypatch)
     if run == RAFT_PROFILE:
-        outcomes = (play(generate_scenario(seed, PROFILES[run])) for seed in range(500))
+        known_seeds = [seed for profile, seed in mutant.seeds if profile == run]
+        outcomes = (play(generate_scenario(seed, PROFILES[run])) for seed in (*known_seeds, *range(500)))
         violation = next((outcome.violation for outcome in outcomes if outcome.violation is not None), None)
     else:
         violation = play(run, runtime=serve_scripts).violation

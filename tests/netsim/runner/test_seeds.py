@@ -2,11 +2,13 @@
 
 from collections import Counter
 from functools import cache
+from unittest import mock
 
 import pytest
 
 from quorate.consensus.fsm.records.core import unpack_task
 from quorate.consensus.fsm.store import tables, task_records
+from quorate.netsim.checkers.core.liveness import detect_busy_loop
 from quorate.netsim.runner import campaign
 from quorate.netsim.runner.campaign import CampaignJob
 from quorate.netsim.runner.loader import parse_scenario
@@ -14,6 +16,8 @@ from quorate.netsim.runner.play import OK, RunResult, play
 from quorate.netsim.runner.profiles import PROFILES
 from quorate.scheduling.model.task import Task
 from quorate.testing.scripted import serve_scripts
+from tests.mutation.mutants import MUTANTS
+from tests.mutation.mutants.runner import MUTANT_SETTLE_S
 from tests.netsim.cluster import run
 
 ESSENTIAL = {
@@ -37,6 +41,9 @@ ESSENTIAL = {
 FAST = {"kill-anywhere", "raft", "workflows"}
 """The profiles whose first seed runs in `make test`."""
 SEEDS = {profile: 20 if profile in ESSENTIAL else 5 for profile in sorted(PROFILES)} | {"raft": 100, "workflows": 50}
+MUTANT_SEEDS = {known for mutant in MUTANTS.values() if not mutant.scenarios for known in mutant.seeds}
+"""The profiles and seeds that detect the mutants for which no scripted scenario exists."""
+ALL_SEEDS = sorted({(profile, seed) for profile in SEEDS for seed in range(SEEDS[profile])} | MUTANT_SEEDS)
 
 
 def profile_param(profile: str, *values: object, slow: bool = True) -> object:
@@ -47,16 +54,17 @@ def profile_param(profile: str, *values: object, slow: bool = True) -> object:
 
 @cache
 def run_seed(profile: str, seed: int) -> RunResult:
-    return campaign.run_job(CampaignJob(profile, seed), serve_scripts)
+    if (profile, seed) not in MUTANT_SEEDS:
+        return campaign.run_job(CampaignJob(profile, seed), serve_scripts)
+    # A mutant counts as caught only if unmodified code passes the same seed under the same, stricter conditions.
+    with mock.patch("quorate.netsim.runner.play.SETTLE_WITHIN_S", MUTANT_SETTLE_S):
+        scenario = CampaignJob(profile, seed).build_scenario()
+        return play(scenario, runtime=serve_scripts, observers=[detect_busy_loop])
 
 
 @pytest.mark.parametrize(
     ("profile", "seed"),
-    [
-        profile_param(profile, seed, slow=seed > 0 or profile not in FAST)
-        for profile in SEEDS
-        for seed in range(SEEDS[profile])
-    ],
+    [profile_param(profile, seed, slow=seed > 0 or profile not in FAST) for profile, seed in ALL_SEEDS],
 )
 def test_seed_passes_all_checkers(profile: str, seed: int) -> None:
     result = run_seed(profile, seed)
