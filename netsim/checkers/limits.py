@@ -13,7 +13,7 @@ A task may start in the same log entry that begins or ends a pause, because a ch
 changes within one entry. A peer without a quorum must obey the pauses that its disk holds.
 """
 
-from collections import Counter, defaultdict, deque
+from collections import Counter, defaultdict
 
 from msgspec import field
 
@@ -100,7 +100,8 @@ class ThrottlesEnforced(LedgerChecker):
     name = "throttles_enforced"
 
     _running: dict[tuple[str, str], set[TaskId]] = {}
-    _starts: dict[tuple[str, str], deque[int]] = {}
+    _starts: dict[tuple[str, str], dict[int, int]] = {}
+    """The time of each recent start under a throttle, by fencing token. A withdrawn claim has started nothing."""
     _limits: dict[tuple[str, str], set[Throttle]] = {}
     _workflows: dict[TaskId, tuple[str, str] | None] = {}
     """The throttle of each workflow that has started and not ended."""
@@ -147,6 +148,8 @@ class ThrottlesEnforced(LedgerChecker):
         limits.add(throttle)
         if len(limits) > 1:
             return
+        if event.kind == "withdrawn":
+            self._starts.get(key, {}).pop(event.fence, None)
         running = self._running.setdefault(key, set())
         is_holder = has_started and self._workflows.get(event.task) == key
         if is_holder:
@@ -171,10 +174,10 @@ class ThrottlesEnforced(LedgerChecker):
             self._check_start_rate(entry, event, throttle)
 
     def _check_start_rate(self, entry: LedgerEntry, event: TaskEvent, throttle: Throttle) -> None:
-        starts = self._starts.setdefault((event.namespace, throttle.key), deque())
-        starts.append(entry.elapsed)
-        while starts[0] + throttle.per_ms <= entry.elapsed:
-            starts.popleft()
+        key = (event.namespace, throttle.key)
+        starts = {fence: at for fence, at in self._starts.get(key, {}).items() if at + throttle.per_ms > entry.elapsed}
+        starts[event.fence] = entry.elapsed
+        self._starts[key] = starts
         if len(starts) > throttle.starts:
             raise self.bad_entry(
                 f"starts task {event.task}, so {len(starts)} tasks with throttle {throttle.key} started within "

@@ -30,6 +30,8 @@ WaitNode = TaskId | ThrottleKey
 
 MAX_STARTS = 1_000
 """Maximum number of start times stored per throttle. Higher rate limits are capped at this value."""
+REFUNDED_WINDOW_MS = 30_000
+"""The shortest window in which a withdrawn claim's start is given back. It may already have left a shorter one."""
 MAX_ADMITTED = 100
 """Maximum number of tasks that one throttle lets into the ready queue at a time.
 
@@ -135,6 +137,18 @@ class ThrottleIndex:
         self._table.touch(key)
         _drop_old_starts(state, elapsed)
         state.recent.append(elapsed)
+
+    def refund_start(self, task: Task) -> None:
+        """Give back the start of a withdrawn claim. Call this before the task leaves the running state.
+
+        With one start per hour, the task would otherwise wait an hour, and find that its worker has stopped again.
+        """
+        key = queue_key_of(task)
+        state = self._table.records.get(key) if key is not None else None
+        if key is not None and state is not None and state.recent and state.per_ms >= REFUNDED_WINDOW_MS:
+            self._table.touch(key)
+            # The starts do not name their tasks. If the oldest is not this claim's, a later one stands in for it.
+            del state.recent[0]
 
     def is_waiting(self, task: Task) -> bool:
         """Return whether a ready task is held back by its throttle.

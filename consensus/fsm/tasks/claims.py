@@ -88,5 +88,6 @@ def withdraw(store: Store, command: WithdrawClaim) -> None:
     if session is not None and task.delegated:
         store.sessions.touch(session.peer)
         session.missed_claim = True
+    store.throttle_index.refund_start(task)
     transitions.requeue(store, task, "withdrawn", command.reason)
     task.started_stamp = 0  # `attempt` never decreases. See `Task.started_attempts`.

@@ -20,6 +20,7 @@ from quorate.consensus.protocol.commands import (
     SetNamespace,
     Submit,
     UpdateSession,
+    WithdrawClaim,
 )
 from quorate.scheduling.model.options import TaskOptions, Throttle
 from tests.consensus.fsm.harness import LogHarness, check_invariants, copy_of, id_of, is_due, new
@@ -344,3 +345,15 @@ def test_task_is_paused_when_all_suitable_peers_are_paused() -> None:
     assert log.machine.count_by_blocking_reason() == {"no_suitable_peer": 1, "paused": 1}
     log.done(Resume("peer", "a"))
     assert log.machine.blocking_reason(log.task(1)) == ""
+
+
+@pytest.mark.parametrize(("per_ms", "is_refunded"), [(3_600_000, True), (1_000, False)])
+def test_withdrawn_claim_gives_back_its_start_in_a_long_window(per_ms: int, is_refunded: bool) -> None:
+    log = opened()
+    options = TaskOptions(throttle=Throttle("rate", starts=1, per_ms=per_ms))
+    log.submit(new(1, options=options), new(2, options=options))
+    log.claim(1)
+    log.done(WithdrawClaim(id_of(1), log.task(1).fence, "no_worker"))
+    check_invariants(log.machine)
+    log.done(Claim("a", 1, ((id_of(1), 0), (id_of(2), 0))))
+    assert (log.task(1).state, log.task(2).state) == ("running" if is_refunded else "ready", "ready")
