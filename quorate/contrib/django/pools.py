@@ -5,27 +5,21 @@ Invariants:
 - Importing the project opens no pool, because a pool has threads, which would prevent the worker from being forked.
 """
 
-from collections.abc import Iterator
 from typing import Any
 
-from django.db import OperationalError, connections
+from django.db import connections
 
 from quorate.connections.callers import is_test_mode_active
-from quorate.context import Context
-from quorate.scheduling.model.hooks import Hook, attempt_middleware, on_worker_start
+from quorate.scheduling.model.hooks import Hook, on_worker_start
 
 DEFAULT_MIN_SIZE = 1
 """Replaces psycopg's four connections, which every isolated worker would open for its single thread."""
 DEFAULT_MAX_SIZE = 100_000
 """A pool grows only while a thread waits. The number of threads therefore limits it, as it does without a pool."""
-TIMEOUT_ADVICE = (
-    "Each running attempt keeps its connection until it ends. If the database is available, remove `max_size` from the "
-    "pool's options in DATABASES, or set `workers.max` to at most that number."
-)
 
 
 def list_hooks() -> list[Hook]:
-    return [size_pools, explain_pool_timeout] if _list_pooled() else []
+    return [size_pools] if _list_pooled() else []
 
 
 @on_worker_start
@@ -41,20 +35,6 @@ def size_pools() -> None:
             sizes["max_size"] = DEFAULT_MAX_SIZE
             connection.settings_dict["OPTIONS"] = options | {"pool": sizes}
             connection.pool.resize(sizes["min_size"], sizes["max_size"])  # An import may have created the pool.
-
-
-@attempt_middleware
-def explain_pool_timeout(_context: Context) -> Iterator[None]:
-    try:
-        yield
-    except OperationalError as error:
-        if type(error.__cause__).__name__ == "PoolTimeout" and any(map(_is_limited, _list_pooled())):
-            error.add_note(TIMEOUT_ADVICE)
-        raise
-
-
-def _is_limited(connection: Any) -> bool:
-    return bool(connection.pool.max_size < DEFAULT_MAX_SIZE)
 
 
 def _list_pooled() -> list[Any]:
