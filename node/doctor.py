@@ -29,7 +29,7 @@ from quorate.node.config import ClusterConfig, ConfigError, ConfigProblem, PeerC
 from quorate.node.config.lone_peer import load_file_or_directory
 from quorate.node.handlers.import_probe import probe_imports
 from quorate.node.settings import file_budget, load_plugins
-from quorate.node.system.fork_safety import FORK_ADVICE
+from quorate.node.system.fork_safety import FORK_ADVICE, FORK_PROBLEM
 from quorate.node.system.plugins import PluginError
 from quorate.platforms import flush_file
 
@@ -185,8 +185,7 @@ def _check_modules(config: ClusterConfig) -> Iterator[Diagnostic]:
         detail = "declares tasks that no peer serves, because no listed module imports it"
         yield Diagnostic("warning", f"module {name}", detail, "import it from a listed module, or add it to `modules`")
     if fork_obstacle and any(config.workers_of(peer.id).start_method == "fork" for peer in config.peers):
-        detail = f"the imports have left {fork_obstacle}, so each worker must import the modules again"
-        yield Diagnostic("warning", "forked workers", detail, FORK_ADVICE)
+        yield Diagnostic("warning", "forked workers", FORK_PROBLEM.format(fork_obstacle), FORK_ADVICE)
 
 
 def _check_plugins(config: ClusterConfig) -> list[Diagnostic]:

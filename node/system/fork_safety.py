@@ -22,6 +22,7 @@ from typing import Any
 
 from quorate.platforms import query_psutil
 
+FORK_PROBLEM = "the imports have left {}, so each worker must import the modules again"
 FORK_ADVICE = "move that setup to an `on_worker_start` hook, or set `workers.start_method` to `spawn`"
 THREAD_EXIT_WAIT_S = 0.1
 """A thread that has been joined can remain in `/proc` for a moment."""
@@ -38,10 +39,11 @@ class ForkGuard:
     def __init__(self) -> None:
         self._known_files = _list_open_files().items()
         self._generators: list[Any] = []
-        self._positioned_files: list[int] = []
+        self._files_to_reopen: list[int] = []
 
     def prepare(self) -> str:
         """Close the idle database connections. Return what the imports have left that prevents forks, or ""."""
+        gc.unfreeze()  # An application that freezes its objects would hide them from `_find_instances`.
         _close_django_connections()
         for engine in _find_instances("sqlalchemy.engine", "Engine"):
             _close_sqlalchemy_connections(engine)
@@ -49,10 +51,10 @@ class ForkGuard:
         if obstacle := next(self._find_obstacles(), ""):
             return obstacle
         self._generators = [*_find_instances("random", "Random"), *_find_instances("numpy.random", "BitGenerator")]
-        self._positioned_files = list(filter(_is_readable_file, self._list_new_files()))
+        self._files_to_reopen = list(filter(_is_readable_file, self._list_new_files()))
         return ""
 
-    def separate(self) -> None:
+    def reset_after_fork(self) -> None:
         """Give a forked worker its own random state, and its own position in each file that it can read."""
         for generator in self._generators:
             if isinstance(generator, random.Random):
@@ -61,7 +63,7 @@ class ForkGuard:
                 generator.state = type(generator)().state
         if (torch := sys.modules.get("torch")) is not None:
             torch.default_generator.seed()
-        for descriptor in self._positioned_files:
+        for descriptor in self._files_to_reopen:
             _reopen(descriptor)
 
     def _list_new_files(self) -> dict[int, str]:

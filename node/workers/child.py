@@ -59,7 +59,7 @@ from quorate.platforms.streams import open_closed_streams
 
 READ_BYTES = 64 * 1024
 OOM_SCORE_ADJUSTMENT = 1_000
-"""Makes the kernel kill a worker rather than the peer when memory runs out."""
+"""Makes the kernel kill a worker rather than the peer or the fork server when memory runs out."""
 
 
 class PeerConnection:
@@ -201,7 +201,7 @@ def main(socket_fd: int, memory_fd: int) -> None:
         prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
         stop_signals.received = False
         stop_signals.install()
-        guard.separate()
+        guard.reset_after_fork()
         connection = PeerConnection(socket_fd)
         os.set_inheritable(memory_fd, False)
         init = connection.read_init()
@@ -213,8 +213,6 @@ def _prepare_process() -> None:
     gc.freeze()
     gc.enable()
     open_closed_streams()
-    with contextlib.suppress(OSError):
-        Path("/proc/self/oom_score_adj").write_text(str(OOM_SCORE_ADJUSTMENT), "ascii")
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(line_buffering=True)  # Buffered lines would be lost if the worker is killed.
     faulthandler.enable(sys.stderr.fileno(), all_threads=False)
@@ -229,6 +227,8 @@ def _run_worker(
     stop_signals: StopSignals,
 ) -> None:
     """Run the start hooks, then the attempts until the peer stops the worker, and then the stop hooks."""
+    with contextlib.suppress(OSError):
+        Path("/proc/self/oom_score_adj").write_text(str(OOM_SCORE_ADJUSTMENT), "ascii")
     state = SharedState(memory_fd)
     os.lseek(memory_fd, DUMP_OFFSET, os.SEEK_SET)
     faulthandler.register(signal.SIGWINCH, memory_fd, all_threads=True)

@@ -10,8 +10,9 @@ An *evacuated* worker keeps only the attempts that are in a synchronous handler 
 the others, and then kills the worker.
 
 Invariants:
-- No attempt fails or uses a retry because of a neighbour.
-- Time in which a neighbour has held up an attempt does not count against its timeout.
+- No attempt fails or uses a retry because a neighbour has ended or stalled its worker.
+- A stall does not count against the timeout of an attempt that it holds up. Pauses that are too short to be seen, which
+  is less than `STALL_S` for a synchronous handler, are like any other competition for the GIL, and do count.
 - A synchronous handler or step that is within its timeout is lost only with a culprit that has exceeded its own.
 """
 
@@ -125,19 +126,19 @@ class Containment:
         self._supervisor.retire(worker, reason)
 
     def _evacuate(self, worker: Worker, now: float) -> None:
-        without_thread = [job for job in worker.running_jobs if now - job.executed_at >= AT_REST_S]
-        at_rest = [job for job in without_thread if not job.fault]
-        worker.has_victims |= bool(at_rest) or any(not job.fault for job in worker.stopping.values())
-        if len(without_thread) == len(worker.running_jobs):
+        not_executing = [job for job in worker.running_jobs if now - job.executed_at >= AT_REST_S]
+        movable = [job for job in not_executing if not job.fault]
+        worker.has_victims |= bool(movable) or any(not job.fault for job in worker.stopping.values())
+        if len(not_executing) == len(worker.running_jobs):
             # Victims keep their connections and child processes for as long as their worker lives. A culprit without
             # victims may finish, which saves running it again, unless its worker would prevent the start of another.
-            if worker.has_victims or self._supervisor.is_crowded:
+            if worker.has_victims or self._supervisor.is_near_limit:
                 self._supervisor.kill(worker, worker.evacuation_reason)
             return
-        for job in at_rest:
+        for job in movable:
             worker.state.abandon(job.slot)
         executing = {activity.slot for activity in worker.state.activities()}
-        for job in at_rest:
+        for job in movable:
             if job.slot not in executing:
                 self._on_abandoned(job, f"the worker process was replaced because {worker.evacuation_reason}")
 
@@ -163,8 +164,8 @@ def _record_delays(worker: Worker, now: float, elapsed_s: float) -> None:
 def blame_for_exit(worker: Worker) -> None:
     """Find the attempts that have ended a worker, unless the peer has killed it for a known fault."""
     jobs = [*worker.jobs.values(), *worker.stopping.values()]
-    is_judged = worker.kill_reason and (worker.evacuation_reason or any(job.next_group_size for job in jobs))
-    if not is_judged:
+    has_known_cause = worker.kill_reason and (worker.evacuation_reason or any(job.next_group_size for job in jobs))
+    if not has_known_cause:
         suspects = find_crashed(worker) or dict.fromkeys(worker.running_jobs)
         _blame(worker, suspects, "was running when the worker ended")
 

@@ -83,18 +83,18 @@ class _Call:
             return None
         return outcome
 
-    def raise_failure(self) -> None:
+    def raise_if_failed(self) -> None:
         if self.failure is not None:
             raise _create_exception(self.failure.error)
 
-    def raise_timeout(self) -> None:
+    def raise_if_timed_out(self) -> None:
         """Show middleware the error that the peer records after a timeout, however the handler has ended."""
         if self.context.cancelled.reason == "timeout":
             raise TimeoutError(timeout_error(self.context.assignment, "").message)
 
     def accept(self, value: Any) -> None:
         """Encode the handler's return value, or raise the error with which the attempt fails nevertheless."""
-        self.raise_timeout()
+        self.raise_if_timed_out()
         self._check_limits()
         result = encode_result(value, self.handler, self.context)
         if isinstance(result, TaskError):
@@ -147,8 +147,8 @@ class _MiddlewareGenerator:
         return getattr(self._generator, name)
 
 
-_manage: Any = contextlib.contextmanager(_MiddlewareGenerator)
-_manage_async: Any = contextlib.asynccontextmanager(_MiddlewareGenerator)
+_as_context_manager: Any = contextlib.contextmanager(_MiddlewareGenerator)
+_as_async_context_manager: Any = contextlib.asynccontextmanager(_MiddlewareGenerator)
 
 
 def invoke_handler(handler: Handler, context: Context, run: CoroutineRunner | None = None) -> AttemptOutcome:
@@ -170,15 +170,15 @@ def invoke_handler(handler: Handler, context: Context, run: CoroutineRunner | No
             enter_scopes(stack, context)
             for middleware in context.hooks.attempt_middleware:
                 if not middleware.is_async:
-                    stack.enter_context(_manage(middleware.function(context), call))
-            call.raise_failure()
+                    stack.enter_context(_as_context_manager(middleware.function(context), call))
+            call.raise_if_failed()
             try:
                 value = call_interruptibly(context, handler.function, *handler.bind(context.args))
                 # A decorator without `functools.wraps` hides that the function is async until it is called.
                 if value is not None and inspect.isawaitable(value):
                     value = _run(await_until_stopped(value, context), context, run)
             except _STOP_ERRORS:
-                call.raise_timeout()
+                call.raise_if_timed_out()
                 raise
             call.accept(value)
         return call.conclude()
@@ -257,17 +257,17 @@ async def _call_async(call: _Call) -> None:
         await enter_async_scopes(stack, context)
         for middleware in context.hooks.attempt_middleware:
             if middleware.is_async:
-                await stack.enter_async_context(_manage_async(middleware.function(context), call))
+                await stack.enter_async_context(_as_async_context_manager(middleware.function(context), call))
             else:
-                stack.enter_context(_manage(middleware.function(context), call))
-        call.raise_failure()
+                stack.enter_context(_as_context_manager(middleware.function(context), call))
+        call.raise_if_failed()
         try:
             if inspect.iscoroutinefunction(handler.function):
                 value = await call_interruptibly(context, handler.function, *handler.bind(context.args))
             elif inspect.isawaitable(value := await _call_wrapper(handler, context)):
                 value = await value
         except _STOP_ERRORS:
-            call.raise_timeout()
+            call.raise_if_timed_out()
             raise
         call.accept(value)
 

@@ -369,10 +369,8 @@ class ActivityKind(enum.IntEnum):
     """An asyncio task, until it next awaits."""
     BODY = 2
     """The body of a workflow, until it next waits."""
-    STEP = 3
-    """A synchronous step."""
-    CALL = 4
-    """A synchronous handler, or a call of `asyncio.to_thread`."""
+    CALL = 3
+    """A synchronous handler or step, or a call of `asyncio.to_thread`."""
 
     @property
     def must_yield(self) -> bool:

@@ -130,8 +130,11 @@ NO_PROGRESS_S = 1.0
 """Attempts that wait for a thread are returned to the cluster if no attempt has finished for this long."""
 WORKER_WAIT_S = 1.0
 """An attempt is returned to the cluster if it has waited this long for a worker to start."""
-MAX_WAIT_S = 3.0
-"""The same for any other wait. The cluster measures an attempt's timeout and its run time from the claim."""
+MAX_WAIT_S = 2.0
+"""An attempt that has not started after this long is returned in any case.
+
+The cluster measures the timeout from the claim, so this wait and `MAX_EXTENSION_S` must fit into its grace period.
+"""
 STACK_WAIT_S = 0.5
 """How long the pool waits for the stack of a handler that it has asked to stop."""
 CANCEL_GRACE_S = 2.0
@@ -376,7 +379,7 @@ class WorkerPool:
                 continue
             worker = None
             shared, is_fixed = self._select_shared(job, serving)
-            if not shared and self._is_in_group(job):
+            if not shared and self._is_grouped_suspect(job):
                 self.supervisor.request_for_suspects()
             elif serving and not shared and not job.isolated:
                 waiting_namespaces.add(job.attempt.namespace)
@@ -414,13 +417,13 @@ class WorkerPool:
             (self._queue if must_wait else taken).append(job)
         return taken
 
-    def _is_in_group(self, job: WorkerJob) -> bool:
+    def _is_grouped_suspect(self, job: WorkerJob) -> bool:
         """Return whether an attempt is a suspect that shares a worker with other suspects."""
         return job.attempt.group_size > 1 and not job.isolated and self.load_local is None
 
     def _select_shared(self, job: WorkerJob, serving: list[Worker]) -> tuple[list[Worker], bool]:
         """Return the shared workers that may take an attempt, and whether it cannot wait for a better one."""
-        if self._is_in_group(job):
+        if self._is_grouped_suspect(job):
             return self.supervisor.select_for_suspect(job), True
         holder = self.workflows.find_worker(job) if job.is_workflow else None
         if holder is not None and not holder.for_suspects:
@@ -475,7 +478,9 @@ class WorkerPool:
         if message.workflow is not None:
             self.workflows.on_finished(job, worker, message.workflow)
         outcome = self._end_at_timeout(job) if job.cancelled == "timeout" else message.outcome
-        if isinstance(outcome, Returned) and outcome.group_size and worker.is_process:
+        if _may_have_timed_out_in_stall(job, outcome):
+            outcome = Returned(f"other attempts blocked the worker for {job.delayed_s:.0f} s", worker.half_size)
+        elif isinstance(outcome, Returned) and outcome.group_size and worker.is_process:
             outcome = Returned(outcome.reason, worker.half_size)  # Any attempt may have cancelled this one.
         if message.ran_ms:
             self._record_timing(worker, job, message.ran_ms, message.cpu_ms)
@@ -663,9 +668,9 @@ class WorkerPool:
     # --- Periodic checks ---
 
     @property
-    def has_work(self) -> bool:
-        """Whether an attempt has not ended, or a message waits for a shared worker."""
-        return bool(self._jobs or self._failures or self._deliveries)
+    def needs_shared_worker(self) -> bool:
+        """Whether an attempt or a message needs a shared worker."""
+        return bool(self._failures or self._deliveries) or any(not job.isolated for job in self._jobs.values())
 
     @property
     def is_idle(self) -> bool:
@@ -808,6 +813,13 @@ def _choose_shared(workers: list[Worker], wants_own_core: bool = False) -> Worke
     if not candidates or (wants_own_core and candidates[0].core_jobs):
         return None
     return candidates[0]
+
+
+def _may_have_timed_out_in_stall(job: WorkerJob, outcome: AttemptOutcome) -> bool:
+    """Return whether a neighbour may have used up a handler's own timeout, such as that of `asyncio.timeout`."""
+    if job.delayed_s < STALL_S or job.cancelled or job.is_workflow or not job.attempt.fence:
+        return False
+    return isinstance(outcome, Failed) and "Timeout" in outcome.error.type
 
 
 def _bind_to_attempt(attempt: Attempt, request: RpcRequest) -> RpcRequest:

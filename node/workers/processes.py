@@ -198,7 +198,7 @@ class ForkedReaper:
     def __init__(self, server: ProcessWorker) -> None:
         self.pid = 0
         self.exit_code: int | None = None
-        self.is_polled = False
+        self.is_collect_pending = False
         """Whether the server has yet to answer a `CollectWorker`."""
         self._server = server
         self._pending_signals: set[int] = set()
@@ -209,15 +209,15 @@ class ForkedReaper:
             self.send_signal(signum)
 
     def poll(self) -> int | None:
-        if self.pid and self.exit_code is None and not self.is_polled:
-            self.is_polled = True
+        if self.pid and self.exit_code is None and not self.is_collect_pending:
+            self.is_collect_pending = True
             self._server.write(encode_frame(CollectWorker(self.pid)))
         return self.exit_code
 
     def send_signal(self, signum: int, /) -> None:
         if not self.pid:
             self._pending_signals.add(signum)
-        elif self.exit_code is None and not self.is_polled:  # The ID of a collected process may be reused.
+        elif self.exit_code is None and not self.is_collect_pending:  # The ID of a collected process may be reused.
             with contextlib.suppress(ProcessLookupError):
                 os.kill(self.pid, signum)
 
@@ -232,7 +232,7 @@ class ForkServer:
         self._forked: dict[int, ForkedReaper] = {}
 
     @property
-    def is_silent(self) -> bool:
+    def has_pending_forks(self) -> bool:
         """Whether the server has yet to answer a request for a fork."""
         return bool(self._requested)
 
@@ -251,7 +251,7 @@ class ForkServer:
                 log.error("fork_failed", problem=problem)
                 self._requested.popleft().exit_code = 1
             case WorkerCollected(pid, None):
-                self._forked[pid].is_polled = False
+                self._forked[pid].is_collect_pending = False
             case WorkerCollected(pid, exit_code):
                 self._forked.pop(pid).exit_code = exit_code
 

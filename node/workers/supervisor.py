@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING
 import structlog
 
 from quorate.node.handlers.registry import HandlerModuleError
-from quorate.node.system.fork_safety import FORK_ADVICE, supports_forks
+from quorate.node.system.fork_safety import FORK_ADVICE, FORK_PROBLEM, supports_forks
 from quorate.node.system.host import is_process_stopped, process_memory_bytes
 from quorate.node.system.import_path import pin_import_entry
 from quorate.node.workers.culprits import read_stack
@@ -184,11 +184,11 @@ class WorkerSupervisor:
         return sum([worker.is_draining and not worker.isolated for worker in self.workers])
 
     @property
-    def is_crowded(self) -> bool:
+    def is_near_limit(self) -> bool:
         """Whether at most one more shared worker can be started."""
-        return self._count_free_places(isolated=False) <= 1
+        return self._count_startable(isolated=False) <= 1
 
-    def _count_free_places(self, *, isolated: bool) -> int:
+    def _count_startable(self, *, isolated: bool) -> int:
         used = sum([worker.isolated == isolated and not worker.is_draining for worker in self.workers])
         return self._settings.max_workers - used
 
@@ -206,7 +206,7 @@ class WorkerSupervisor:
         return [worker for worker in self.workers if worker.serving and (worker.isolated, worker.for_suspects) == kind]
 
     def can_grow(self, suitable: int) -> bool:
-        """Return whether another shared worker is starting or could be started for an attempt that `suitable` suit."""
+        """Return whether another shared worker can be started for an attempt that could run in `suitable` workers."""
         return not self._start_problem and suitable < self._max_shared and self._spare_shared > 0
 
     @property
@@ -217,7 +217,7 @@ class WorkerSupervisor:
     def select_shared(self, job: WorkerJob, serving: list[Worker]) -> list[Worker]:
         """Return the workers that may take an attempt. If there are none, `request_shared` can start one."""
         suitable = [worker for worker in serving if worker.suits(job)]
-        if suitable or (self.can_grow(0) and not self.is_crowded):
+        if suitable or (self.can_grow(0) and not self.is_near_limit):
             return suitable
         return [worker for worker in serving if not worker.is_reserved] or serving[-1:]
 
@@ -230,7 +230,7 @@ class WorkerSupervisor:
         """Return an idle isolated worker. One that does not suit the attempt is used only if no other should start."""
         idle = [worker for worker in self.serving(isolated=True) if not worker.jobs and not worker.stopping]
         suitable = next((worker for worker in idle if not job.is_async or worker.suits(job)), None)
-        is_full = len(idle) >= NAMESPACE_WORKERS or self._count_free_places(isolated=True) <= 0
+        is_full = len(idle) >= NAMESPACE_WORKERS or self._count_startable(isolated=True) <= 0
         return suitable or (idle[-1] if idle and (is_full or self._isolated_start_problem) else None)
 
     def request_isolated(self, count: int) -> None:
@@ -247,15 +247,15 @@ class WorkerSupervisor:
         ]
 
     def request_for_suspects(self) -> None:
-        """Start a worker for waiting suspects, but leave the last place to the innocent."""
-        if not self.is_crowded and not any(worker.for_suspects and not worker.ready for worker in self.workers):
+        """Start a worker for waiting suspects, but keep room for one that runs other attempts."""
+        if not self.is_near_limit and not any(worker.for_suspects and not worker.ready for worker in self.workers):
             self._start_worker(isolated=False, for_suspects=True)
 
     def _replenish(self) -> None:
         """Start the workers that the peer keeps ready."""
         if self._keeps_isolated and all(worker.retired or not worker.isolated for worker in self.workers):
             self._start_worker(isolated=True)
-        if self._is_resting and not (self._pool.has_work or self.problem or self._are_start_hooks_due):
+        if self._is_resting and not (self._pool.needs_shared_worker or self.problem or self._are_start_hooks_due):
             return
         if not self.serving(isolated=False) and not self._count_starting(isolated=False):
             self._start_worker(isolated=False)
@@ -295,7 +295,7 @@ class WorkerSupervisor:
     def _start_worker(self, *, isolated: bool, for_suspects: bool = False) -> None:
         if self._pool.is_stopping or time.monotonic() < self._restart_at:
             return
-        if self._count_free_places(isolated=isolated) <= 0:
+        if self._count_startable(isolated=isolated) <= 0:
             return
         worker: Worker
         if self._pool.load_local is not None and not isolated:
@@ -333,11 +333,6 @@ class WorkerSupervisor:
         process.ready = True
         self._server = ForkServer(process)
         self._start_worker(isolated=process.isolated, for_suspects=process.for_suspects)
-
-    def _on_fork_unsafe(self, obstacle: str) -> None:
-        self._may_fork = False
-        cause = f"the imports have left {obstacle}, so each worker must import the modules again"
-        log.warning("fork_unsafe", cause=cause, hint=FORK_ADVICE)
 
     def _stop_unused_server(self, timeout_s: float) -> None:
         """Let the fork server exit if it has no workers. Until it has, it is supervised like a stopping worker."""
@@ -390,7 +385,7 @@ class WorkerSupervisor:
 
     def _may_rest(self, last: Worker) -> bool:
         """Return whether the peer can do without its last shared worker."""
-        if self._pool.has_work:
+        if self._pool.needs_shared_worker:
             return False
         if self._keeps_isolated:
             return not last.assigned_count  # If all tasks are isolated, it would only use memory.
@@ -406,7 +401,7 @@ class WorkerSupervisor:
         if worker.is_process and worker.start_waited_s > self._start_timeout_s:
             self._start_timeout_s = min(START_TIMEOUT_S[1], 2 * worker.start_waited_s)
             self._abort_start(worker, f"it was still {worker.start_step} after {age_s:.0f} s", is_hung=True)
-            if self._server is not None and self._server.is_silent:
+            if self._server is not None and self._server.has_pending_forks:
                 self._server.process.kill("it did not respond")
 
     def _abort_start(self, worker: Worker, problem: str, *, is_hung: bool = False) -> None:
@@ -511,7 +506,8 @@ class WorkerSupervisor:
             case ForkServerReady() if isinstance(worker, ProcessWorker):
                 self._on_server_ready(worker)
             case ForkUnsafe(obstacle):
-                self._on_fork_unsafe(obstacle)
+                self._may_fork = False
+                log.warning("fork_unsafe", cause=FORK_PROBLEM.format(obstacle), hint=FORK_ADVICE)
             case WorkerReady():
                 self._on_ready(worker, message)
             case WorkerFailed(problem):

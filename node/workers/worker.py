@@ -95,7 +95,7 @@ class WorkerJob:
     delayed_s: float = 0.0
     """How long its neighbours have held up the attempt."""
     was_cut_short: bool = False
-    """Whether the attempt was stopped at its timeout although it was owed time, so that it must run again."""
+    """Whether the attempt was stopped at its timeout after a delay by its neighbours, so that it must run again."""
     fault: str = ""
     """What the attempt has done to its worker, if it is a culprit. It continues the sentence "this attempt"."""
     fault_stack: str = ""
@@ -323,6 +323,9 @@ class Worker(ABC):
         self.silent_s = self.silent_s + elapsed_s if heartbeats == self._heartbeats else 0.0
         self._heartbeats = heartbeats
         thread_beat_at = self.state.thread_beat_at
+        if thread_beat_at != self._thread_beat_at and self.threads_silent_s >= DELAYED_AFTER_S:
+            # A hold of the GIL has ended. The event loop may get no turn before the next, but it is not blocked.
+            self.silent_s = 0.0
         is_silent = self.silent_s > 0 and thread_beat_at == self._thread_beat_at
         self.threads_silent_s = min(self.silent_s, self.threads_silent_s + elapsed_s) if is_silent else 0.0
         self._thread_beat_at = thread_beat_at

@@ -290,7 +290,7 @@ class WorkflowHost:
         active.channel.step_tasks[task] = None
 
     def _run_step(self, active: "ActiveAttempt", step: StepRun) -> None:
-        if not step.take() or self._runner.enter(active, ActivityKind.STEP) == ABANDONED:
+        if not step.take() or self._runner.enter(active, ActivityKind.CALL) == ABANDONED:
             return
         started_at, cpu_s = time.monotonic(), time.thread_time()
         self._runner.steps.begin(active, step)

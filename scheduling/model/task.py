@@ -543,7 +543,7 @@ class Returned(msgspec.Struct, frozen=True, array_like=True, tag=True):
 
     Either the handler never started, or it was stopped because the task was cancelled, the peer lost its session or the
     peer is being drained. `group_size` is set if the attempt may have blocked or ended its shared worker, and becomes
-    the `Attempt.group_size` of the next ones. Without `has_started`, the claim is withdrawn and is not counted.
+    the `Attempt.group_size` of the next ones. If `has_started` is false, the claim is withdrawn and not counted.
     """
 
     reason: str

@@ -44,6 +44,17 @@ def hold_gil_until_opened(path: str) -> int:
     return os.getpid()
 
 
+@task("b.hold_gil_repeatedly")
+def hold_gil_repeatedly(hold_s: float, count: int) -> None:
+    for _ in range(count):
+        ctypes.PyDLL(None).usleep(round(hold_s * 1_000_000))
+
+
+@task("b.wait_briefly")
+async def wait_briefly(seconds: float) -> None:
+    await asyncio.wait_for(asyncio.Event().wait(), seconds)
+
+
 @task("b.wait_forever")
 async def wait_forever() -> None:
     await asyncio.Event().wait()

@@ -17,7 +17,8 @@ from tests.node.workers import bad_handlers, handlers
 from tests.node.workers.harness import PoolHarness, error_type, is_alive, pool_harness, value_of
 
 MODULES = (handlers.__name__, bad_handlers.__name__)
-CALL, STEP, LOOP = ActivityKind.CALL, ActivityKind.STEP, ActivityKind.LOOP
+CALL = ActivityKind.CALL
+LOOP = ActivityKind.LOOP
 
 
 def requeued(outcome: AttemptOutcome) -> Returned:
@@ -27,9 +28,9 @@ def requeued(outcome: AttemptOutcome) -> Returned:
 
 def test_abandoned_attempt_enters_no_further_code_and_leaves_no_note() -> None:
     state = SharedState()
-    note = state.enter(7, ActivityKind.STEP)
+    note = state.enter(7, CALL)
     state.abandon(7)
-    assert [(activity.slot, activity.kind) for activity in state.activities()] == [(7, ActivityKind.STEP)]
+    assert [(activity.slot, activity.kind) for activity in state.activities()] == [(7, CALL)]
     state.leave(note)
     assert state.enter(7, ActivityKind.LOOP) == ABANDONED
     assert state.activities() == []
@@ -50,7 +51,7 @@ def test_threads_beyond_the_limit_run_without_a_note() -> None:
     ("threads", "holders"),
     [
         pytest.param([(CALL, "sleeps"), (CALL, "computes"), (LOOP, "sleeps")], [1], id="one computes"),
-        pytest.param([(CALL, "waits"), (CALL, "sleeps"), (STEP, "sleeps")], [1, 2], id="several sleep"),
+        pytest.param([(CALL, "waits"), (CALL, "sleeps"), (CALL, "sleeps")], [1, 2], id="several sleep"),
         pytest.param([(CALL, "sleeps"), (LOOP, "sleeps")], [1], id="only one may not sleep"),
         pytest.param([(CALL, "waits")], [], id="all wait for it"),
     ],
@@ -140,6 +141,18 @@ async def test_brief_block_postpones_the_timeout_of_a_neighbour_but_not_of_the_c
         assert error_type(await harness.outcome(culprit)) == "TimeoutError"
         await harness.outcome(victim)
         assert asyncio.get_running_loop().time() - started_at > 2.5
+
+
+@pytest.mark.slow
+async def test_own_timeout_that_expires_during_a_stall_requeues_the_attempt() -> None:
+    async with pool_harness(processes=True, modules=MODULES, unresponsive_s=600.0) as harness:
+        victim = harness.start("b.wait_briefly", {"seconds": 3})
+        await harness.wait_until_started(victim)
+        harness.start_gated(handler="b.block_until")
+        await harness.wait_until(lambda: harness.workers[0].watch.loop_blocked_s > 3, "the timeout has expired")
+        harness.open_gates()
+        assert "other attempts blocked the worker" in requeued(await harness.outcome(victim)).reason
+        assert error_type(await harness.run("b.wait_briefly", {"seconds": 0.1})) == "TimeoutError"
 
 
 @pytest.mark.slow
@@ -241,3 +254,14 @@ async def test_handler_that_holds_the_gil_beyond_its_timeout_fails_and_its_neigh
         assert outcome.error.type == "TimeoutError"
         assert "in hold_gil_until_opened" in outcome.error.traceback
         assert requeued(await harness.outcome(neighbour)).group_size == 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("hold_s", [0.9, 2.0])
+async def test_repeated_gil_holds_are_not_taken_for_a_blocked_loop(hold_s: float) -> None:
+    async with pool_harness(processes=True, modules=MODULES, unresponsive_s=3.0) as harness:
+        neighbour = harness.start_gated(handler="t.async_gate")
+        await harness.wait_until_started(neighbour)
+        await harness.run("b.hold_gil_repeatedly", {"hold_s": hold_s, "count": round(8 / hold_s)})
+        harness.open_gates()
+        assert value_of(await harness.outcome(neighbour))

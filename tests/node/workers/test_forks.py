@@ -99,7 +99,8 @@ async def test_one_worker_of_each_kind_that_is_used_stays_after_a_quiet_period(s
             await harness.run("t.pid")
         end_idle_timeouts(harness)
         assert (shared.serving, harness.pool.problem) == (uses_shared, "")
-        assert await evaluate(harness, "os.getpid()") == pid
+        assert await evaluate(harness, "__import__('time').sleep(0.2) or os.getpid()") == pid
+        assert any(each.serving and not each.isolated for each in harness.workers) == uses_shared
         assert (value_of(await harness.run("t.pid")) == shared.pid) == uses_shared
 
 
@@ -195,8 +196,9 @@ async def test_unsafe_imports_give_new_interpreters_and_the_log_names_the_cause(
 
 
 GENERATORS = """
-import random, numpy, numpy.random
+import gc, random, numpy, numpy.random
 own, modern, legacy = random.Random(), numpy.random.default_rng(), numpy.random.RandomState()
+gc.freeze()
 """
 
 

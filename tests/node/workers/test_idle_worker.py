@@ -46,7 +46,7 @@ async def test_failure_that_a_worker_must_log_starts_one() -> None:
     async with pool_harness(processes=True, stops_last_worker=True) as harness:
         await rest(harness)
         harness.pool.log_failure(LogFailure(TaskId("task"), "t.gate", 1, TaskError("ProcessDied", "lost"), ""))
-        await harness.wait_until(lambda: not harness.pool.has_work, "the failure has been sent")
+        await harness.wait_until(lambda: not harness.pool.needs_shared_worker, "the failure has been sent")
         assert [worker.ready for worker in harness.workers] == [True]
 
 
