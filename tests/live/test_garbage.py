@@ -80,7 +80,7 @@ def hang(text: str) -> None:
 
 @quorate.task("g.hang_async", timeout=0.05)
 async def hang_async(text: str) -> None:
-    await asyncio.sleep(WAIT_S)
+    await asyncio.Event().wait()
 
 
 @quorate.task("g.exceed")

@@ -4,6 +4,7 @@ import asyncio
 import enum
 import gc
 import importlib
+import itertools
 import shutil
 import sys
 import types
@@ -361,6 +362,7 @@ DECLARATIONS = {
     "mixin": "class Timed:\n  def delay(self): self.wait_s = 5\nclass Declined(Timed, Exception): pass",
     "property": ASSIGNED.replace("wait_s", "_wait_s") + "\n  wait_s = property(lambda self: self._wait_s)",
 }
+SHOP_NUMBERS = itertools.count()
 READ = "return error.wait_s"
 CAUGHT_READ = f"with contextlib.suppress(Exception): {READ}\n        note('error branch')"
 
@@ -372,6 +374,8 @@ class Shop:
         self.notes: list[str] = []
         self.kind, self.is_async = "step", False
         self._cluster, self._monkeypatch = cluster, monkeypatch
+        # An error also derives from other classes of its name, such as those that an earlier test has left behind.
+        self._module = f"errors_release_{next(SHOP_NUMBERS)}"
 
     def deploy(self, declined: str, reaction: str) -> None:
         source = ATTRIBUTE_FLOW.format(
@@ -382,7 +386,7 @@ class Shop:
             prefix="async " * self.is_async,
             wait="await asyncio.sleep(60)" if self.is_async else "quorate.sleep(60)",
         )
-        module: Any = types.ModuleType("errors_release")
+        module: Any = types.ModuleType(self._module)
         module.notes, module.asyncio = self.notes, asyncio
         self._monkeypatch.setitem(sys.modules, module.__name__, module)
         exec(compile(source, "shop.py", "exec"), vars(module))  # noqa: S102

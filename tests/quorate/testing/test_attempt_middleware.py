@@ -41,7 +41,7 @@ def work(how: str, upload: Upload | None = None) -> Any:
 @quorate.task("work_async", timeout=5)
 async def work_async(how: str, upload: Upload | None = None) -> Any:
     if how == "hang":
-        await asyncio.sleep(60)
+        await asyncio.Event().wait()
     return behave(how)
 
 
