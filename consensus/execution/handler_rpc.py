@@ -17,14 +17,11 @@ from quorate.consensus.fsm.codec import decode_retry
 from quorate.consensus.protocol.commands import AppendJournal, Done, Refused
 from quorate.consensus.protocol.handler_rpc import (
     GRANT_POLL_S,
-    KEY_EXPIRED,
     RPC_TIMEOUT_S,
     AwaitGrant,
     DefaultsReply,
     FetchBlob,
     FindTask,
-    ForwardRequest,
-    ForwardSignal,
     GetDefaults,
     GetValue,
     ReadJournal,
@@ -38,9 +35,6 @@ from quorate.consensus.replica.replica import Replica
 from quorate.consensus.replica.waiters import WaitResult
 from quorate.scheduling.model.addresses import Address
 from quorate.scheduling.model.types import TaskId
-
-RESEND_FRACTION = 0.9
-"""The part of the failure retention for which a signal to another shard is sent again. The rest covers clock drift."""
 
 
 class PendingPoll(NamedTuple):
@@ -59,8 +53,6 @@ class HandlerRpcService:
         self._journals = journals
         self._polls: deque[PendingPoll] = deque()
         """Pending long polls, ordered by expiry time."""
-        self.forward: Callable[[ForwardRequest, Callable[[RpcResponse], None]], None] = _delay_forwarding
-        """Sends a request to another shard. The host sets it once it can do so."""
 
     def handle(self, request: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
         """Handle a request. `reply` is called exactly once."""
@@ -72,8 +64,6 @@ class HandlerRpcService:
             reply(self._find_task(request))  # The state machine rejects the signal if the task has ended since.
         elif isinstance(request, FindTask):
             replica.read(deadline, lambda index: reply(_NO_QUORUM if index is None else self._find_task(request)))
-        elif isinstance(request, ForwardRequest):
-            self._forward_if_safe(request, reply)
         elif isinstance(request, AwaitGrant):
             self._await_grant(request.request, reply)
         elif isinstance(request, FetchBlob):
@@ -86,15 +76,6 @@ class HandlerRpcService:
             self._journals.append(request, reply)
         else:
             replica.propose_reserved(request, deadline, lambda outcome, _index: reply(outcome))
-
-    def _forward_if_safe(self, request: ForwardRequest, reply: Callable[[RpcResponse], None]) -> None:
-        """Forward a request, unless it repeats a signal whose key the other shard may have forgotten."""
-        limits = self._replica.machine.limits
-        limit_ms = RESEND_FRACTION * max(limits.failure_ms, limits.history_ms)
-        if isinstance(request, ForwardSignal) and request.unconfirmed_ms > limit_ms:
-            reply(Refused(KEY_EXPIRED))
-        else:
-            self.forward(request, reply)
 
     def _await_grant(self, request: int, reply: Callable[[RpcResponse], None]) -> None:
         unanswered = [reply]
@@ -133,7 +114,7 @@ class HandlerRpcService:
     def _find_task(self, request: FindTask) -> TaskReply | Refused:
         replica, target = self._replica, request.target
         if self._is_in_other_shard(target):
-            return Refused("cross_shard", f"{target} is in another shard")
+            return Refused("cross_shard")
         if isinstance(target, str):
             task = replica.find(TaskId(target))
         else:
@@ -156,10 +137,6 @@ class HandlerRpcService:
             return rejection
         record = self._replica.machine.kv.value(request.namespace, request.key)
         return ValueReply(None, 0) if record is None else ValueReply(record.value, record.version)
-
-
-def _delay_forwarding(_request: ForwardRequest, reply: Callable[[RpcResponse], None]) -> None:
-    reply(Refused("delayed", "this peer has no connection to the other shards"))
 
 
 _STILL_WAITING = Done()

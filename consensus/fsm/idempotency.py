@@ -6,7 +6,6 @@ Invariants:
 - While the history retains its record, a command is applied once, however often and through whichever peer it is sent.
   The state machine checks the recent records, and the proposer has checked the older ones (`replica/keys.py`).
 - Only successful results are recorded.
-- The key of a signal from a workflow in another shard is retained like a failure, because the sender can be retried.
 """
 
 from collections.abc import Callable
@@ -54,10 +53,10 @@ def apply_once(store: Store, wrapper: IdempotentCommand, apply_command: Callable
         command = replace(command, lookup_index=wrapper.lookup_index)
     result = apply_command(store, command)
     namespace = _find_namespace(store, command, result)
-    _put_key(store, name, namespace, KeyRecord(digest, result.value), wrapper.is_workflow_call)
+    _put_key(store, name, namespace, KeyRecord(digest, result.value))
     if wrapper.recipient is not None:
         key, task = wrapper.recipient
-        _put_key(store, name_recipient(key), namespace, KeyRecord(b"", [task]), wrapper.is_workflow_call)
+        _put_key(store, name_recipient(key), namespace, KeyRecord(b"", [task]))
     return result
 
 
@@ -93,8 +92,7 @@ def _find_namespace(store: Store, command: Command, result: Done) -> str:
 def record_duplicate(store: Store, duplicate: NewTask, existing: TaskId) -> None:
     """Record that a submission returned `existing`, so that its retry does the same even after that task has ended."""
     name = name_submission(duplicate.namespace, duplicate.key)
-    is_workflow_call = duplicate.signal is not None and duplicate.signal.is_workflow_call
-    _put_key(store, name, duplicate.namespace, KeyRecord(duplicate.digest, [existing]), is_workflow_call)
+    _put_key(store, name, duplicate.namespace, KeyRecord(duplicate.digest, [existing]))
 
 
 def find_key_use(store: Store, namespace: str, key: str) -> KeyUse | None:
@@ -105,7 +103,7 @@ def find_key_use(store: Store, namespace: str, key: str) -> KeyUse | None:
     return read_key_use(archive.find_recent(store, name_submission(namespace, key)))
 
 
-def _put_key(store: Store, name: str, namespace: str, record: KeyRecord, is_workflow_call: bool) -> None:
+def _put_key(store: Store, name: str, namespace: str, record: KeyRecord) -> None:
     """Archive a key. It belongs to no task, so that a purge does not let a repeated request reach a later run."""
     if archive.find_recent(store, name) is None:
-        archive.put(store, name, namespace, NO_TASK, pack(record), is_failure=is_workflow_call)
+        archive.put(store, name, namespace, NO_TASK, pack(record))

@@ -82,41 +82,6 @@ class FindTask(msgspec.Struct, frozen=True, array_like=True, tag="find_task"):
         return None
 
 
-class ForwardLookup(msgspec.Struct, frozen=True, array_like=True, tag="forward_lookup"):
-    """Look up a task in another shard."""
-
-    lookup: FindTask
-
-
-KEY_EXPIRED = "key_expired"
-
-
-class ForwardSignal(msgspec.Struct, frozen=True, array_like=True, tag="forward_signal"):
-    """Signal a workflow in another shard. The reply has its ID, and takes longer for a large body."""
-
-    target: Address | str
-    name: str
-    body: bytes
-    """The body of the HTTP request, which is a submission if `is_start`."""
-    key: str
-    """The idempotency key, or "" if the submission has its own."""
-    is_start: bool = False
-    unconfirmed_ms: int = 0
-    """The time since the call was recorded. If its key may have expired by now, the reply is `KEY_EXPIRED`."""
-    principal: str = ""
-    """The peer fills in this field and the next from the attempt."""
-    trace: str = ""
-
-
-class ProblemReply(msgspec.Struct, frozen=True, array_like=True, tag="problem"):
-    """The HTTP problem with which another shard has permanently rejected a request."""
-
-    status: int
-    kind: str
-    detail: str
-    field: str
-
-
 class TaskReply(msgspec.Struct, frozen=True, array_like=True, tag="task"):
     task: TaskId
     namespace: str
@@ -145,9 +110,8 @@ class DefaultsReply(msgspec.Struct, frozen=True, array_like=True, tag="defaults"
     configured: TaskConfigRecord | None
 
 
-ForwardRequest = ForwardLookup | ForwardSignal
 RpcRequest = (
     GetValue | SaveCheckpoint | RejectCheckpoint | GetDefaults | Acquire | AwaitGrant | Release | Withdraw
-    | ReadJournal | AppendJournal | FetchBlob | FindTask | ForwardRequest
+    | ReadJournal | AppendJournal | FetchBlob | FindTask
 )  # fmt: skip
-RpcResponse = ValueReply | DefaultsReply | TaskReply | ProblemReply | JournalPage | Done | Refused | Unknown
+RpcResponse = ValueReply | DefaultsReply | TaskReply | JournalPage | Done | Refused | Unknown

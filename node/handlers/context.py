@@ -796,7 +796,7 @@ class Context:
         return handle
 
     def signal(self, task: str, signal: SignalDefinition | str, value: Any = None) -> Any:
-        """In the body of a workflow, send a signal to any workflow, exactly once.
+        """In the body of a workflow, send a signal to any workflow of the same shard, exactly once.
 
         Args:
             task: The ID of the workflow, such as `parent`.
@@ -809,8 +809,7 @@ class Context:
         Raises:
             NotFoundError: The task does not exist.
             ConflictError: The task has ended or is not a workflow.
-            RequestRejectedError: The value is too large, or a permission is missing.
-            OutcomeUnknownError: The workflow is in another shard, which has not confirmed the signal for 27 days.
+            RequestRejectedError: The value is too large, a permission is missing, or the task is in another shard.
             NoContextError: The caller is a task or a step.
         """
         if self.workflow is None:

@@ -29,7 +29,6 @@ from quorate.consensus.protocol.config import LimitsConfig
 from quorate.consensus.protocol.handler_rpc import (
     DefaultsReply,
     FindTask,
-    ForwardLookup,
     GetDefaults,
     GetValue,
     RpcRequest,
@@ -435,8 +434,6 @@ def verify_child_effects(
 
 def verify_child_request(attempt: Attempt, settings: StagingSettings, request: RpcRequest) -> str:
     """Check that a worker's request to its peer is permitted. Return an error message, or ""."""
-    if isinstance(request, ForwardLookup):  # The other shard authorizes a `ForwardSignal` itself.
-        request = request.lookup
     caller = identify_task(settings.principals, attempt.principal, attempt.namespace)
     try:
         if isinstance(request, GetValue | Acquire):

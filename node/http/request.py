@@ -12,7 +12,7 @@ from aiohttp import web
 from aiohttp.web_request import BaseRequest
 
 from quorate.api.endpoint import ANY_PERMISSION, JSON, Endpoint, Permission
-from quorate.api.shards import FORWARDED_HEADER, PRINCIPAL_HEADER, SHARD_HEADER, WORKFLOW_CALL_HEADER
+from quorate.api.shards import FORWARDED_HEADER, PRINCIPAL_HEADER, SHARD_HEADER
 from quorate.api.tasks import LINKS_HEADER
 from quorate.api.types import MAX_WAIT_S, PATTERN_END
 from quorate.consensus.protocol.commands import Command, IdempotentCommand
@@ -124,14 +124,6 @@ class HttpRequest:
     def is_from_peer(self) -> bool:
         """Whether an authenticated peer sent the request. A public endpoint does not verify the header."""
         return PRINCIPAL_HEADER in self.headers and self._permission is not None
-
-    def is_workflow_call(self) -> bool:
-        """Return whether the request is a signal from the body of a workflow in another shard."""
-        if WORKFLOW_CALL_HEADER not in self.headers:
-            return False
-        if not self.is_from_peer:
-            raise invalid_field(WORKFLOW_CALL_HEADER, "this header is reserved for the peers of the cluster; remove it")
-        return True
 
     @property
     def shard(self) -> str:
@@ -406,7 +398,7 @@ def make_idempotent(request: HttpRequest, command: Command, scope: str = "") -> 
     if not key:
         return command
     recipient = None if request.address is None else (address_key(request), request.task_id)
-    return IdempotentCommand(key + scope, msgspec.msgpack.encode(command), recipient, request.is_workflow_call())
+    return IdempotentCommand(key + scope, msgspec.msgpack.encode(command), recipient)
 
 
 def address_key(request: HttpRequest) -> str:

@@ -29,8 +29,6 @@ from quorate.consensus.protocol.handler_rpc import (
     AwaitGrant,
     FetchBlob,
     FindTask,
-    ForwardLookup,
-    ForwardSignal,
     GetDefaults,
     GetValue,
     ReadJournal,
@@ -824,10 +822,8 @@ def _may_have_timed_out_in_stall(job: WorkerJob, outcome: AttemptOutcome) -> boo
 
 def _bind_to_attempt(attempt: Attempt, request: RpcRequest) -> RpcRequest:
     """Overwrite the attempt identity in a request, so that a handler cannot act for an attempt of another worker."""
-    if isinstance(request, GetValue | GetDefaults | AwaitGrant | FetchBlob | FindTask | ForwardLookup):
+    if isinstance(request, GetValue | GetDefaults | AwaitGrant | FetchBlob | FindTask):
         return request
-    if isinstance(request, ForwardSignal):
-        return msgspec.structs.replace(request, principal=attempt.principal, trace=attempt.trace)
     if isinstance(request, ReadJournal):
         return msgspec.structs.replace(request, task=attempt.task)
     if isinstance(request, Acquire | Release | Withdraw):

@@ -20,8 +20,6 @@ FORWARDED_HEADER: Final = "Quorate-Forwarded-By"
 """The ID of the peer that forwarded a request to another shard. It is sent with the request and with the response."""
 PRINCIPAL_HEADER: Final = "Quorate-Principal"
 """The caller for which a peer sends a request, as JSON. It is accepted only from an authenticated peer."""
-WORKFLOW_CALL_HEADER: Final = "Quorate-Workflow-Call"
-"""Marks a signal that a peer sends for the body of a workflow in another shard. Only a peer may send it."""
 
 GROUP_HEADER: Final = "Quorate-Shard-Group"
 """In a request to `/livez`, a shard name. In the response, the Raft group that the peer has recorded for that shard.

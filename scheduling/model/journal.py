@@ -61,8 +61,7 @@ class Started(_Event, frozen=True, tag="started"):
 class Called(_Event, frozen=True, tag="called"):
     """The workflow submitted a child task, called an inline step, started a timer or stopped to wait for a signal.
 
-    The kinds `find` and `send` look up another workflow and signal one. They end in the write that records them,
-    except for a signal to another shard.
+    The kinds `find` and `send` look up another workflow and signal one. They end in the write that records them.
     """
 
     call: TaskId

@@ -136,8 +136,6 @@ class StartSignal(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
     value: bytes
     is_update: bool = False
     """Whether the caller waits for a reply, which it finds by the submission's idempotency key."""
-    is_workflow_call: bool = False
-    """Whether a workflow in another shard sends it, so that its key is retained as long as a failure."""
 
     @property
     def value_field(self) -> str:

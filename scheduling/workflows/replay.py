@@ -140,10 +140,6 @@ class Replay:
         """The tasks to submit. Their `Called` records are not in `outbox`, because they may have to wait."""
         self.external_calls: deque[Call] = deque()
         """The lookups of other workflows and the signals to them. Their records are not in `outbox` either."""
-        self.unfinished_sends: set[TaskId] = set()
-        """The signals to other shards whose delivery has begun."""
-        self.first_sent_ms: dict[TaskId, int] = {}
-        """The Unix time since which each signal may have arrived. Only an error that the code has seen resets it."""
         self.steps: dict[TaskId, Call] = {}
         """The steps to run. The caller removes a step when it starts it."""
         self.unfinished_children: set[TaskId] = set()
@@ -215,7 +211,7 @@ class Replay:
             self.observations.load(entry.event)
             match event := entry.event:
                 case Called():
-                    self._load_call(event, entry.at_ms)
+                    self._load_call(event)
                 case Ended():
                     self._load_outcome(event)
                 case Started():
@@ -234,7 +230,7 @@ class Replay:
                     )
                     self._backlog_counts[event.name] += 1
 
-    def _load_call(self, event: Called, at_ms: int) -> None:
+    def _load_call(self, event: Called) -> None:
         self._last_rounds[event.call], self._calls_end = event.round, len(self.entries)
         if event.call in self.calls:
             self.calls[event.call].arguments = NO_ARGUMENTS
@@ -243,15 +239,9 @@ class Replay:
             self._indexes.pop((event.kind, event.name), None)
         if event.kind == "task":
             self.unfinished_children.add(event.call)
-        elif event.kind == "send":
-            self.unfinished_sends.add(event.call)
-            self.first_sent_ms.setdefault(event.call, at_ms)
 
     def _load_outcome(self, event: Ended) -> None:
-        self.unfinished_sends.discard(event.call)
         self.unfinished_children.discard(event.call)
-        if event.error is not None:
-            self.first_sent_ms.pop(event.call, None)
         if event.result is not None:
             self._succeeded.add(event.call)
             self._children_without_result.pop(event.call, None)
@@ -553,7 +543,7 @@ class Replay:
             self.steps[call.id] = call
         elif record.kind == "task" and call.id not in self._succeeded:
             self._children_without_result[call.id] = call
-        if self.is_recorded(call) and call.id not in self.unfinished_sends:
+        if self.is_recorded(call):
             return call
         if record.kind in ("task", "detached"):
             self.children.append(call)

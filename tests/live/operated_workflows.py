@@ -4,6 +4,7 @@
 
 import logging
 import os
+from collections.abc import Callable
 from decimal import Decimal
 from pathlib import Path
 
@@ -100,11 +101,42 @@ def collect(start: Decimal) -> list[int]:
 
 
 @quorate.workflow("operated.ship")
-def ship(namespace: str) -> list[str]:
+def ship(namespace: str, task: str) -> list[str]:
+    """Try every way of reaching a workflow, and return the errors after a replay."""
     depot = collect.options(namespace=namespace, unique_key="depot")
-    started = depot.signal_with_start(parcel, b"a", Decimal(7))
-    joined = depot.options(key="second").signal_with_start(parcel, bytes(200_000), Decimal(8))
-    found = collect.find(namespace=namespace, unique_key="depot")
-    found.signal(parcel, bytes(5_000_000))
-    quorate.current().signal(trust_selector(f"namespace={namespace},key=second"), parcel, b"")
-    return [started.id, joined.id, found.id]
+    calls: list[Callable[[], object]] = [
+        lambda: depot.signal_with_start(parcel, b"a", Decimal(7)),
+        lambda: depot.signal_with_start(parcel, bytes(5_000_000), Decimal(7)),
+        lambda: collect.find(namespace=namespace, unique_key="depot"),
+        lambda: collect.handle(task).signal(parcel, b"a"),
+    ]
+    errors = []
+    for call in calls:
+        try:
+            call()
+        except quorate.RequestRejectedError as error:
+            errors.append(f"{error.kind}: {error}")
+    approval.get()
+    return errors
+
+
+@quorate.step("operated.send_parcel", retry=quorate.Retry(max=100, schedule=[0.1]))
+def send_parcel(namespace: str, size: int, may_start: bool) -> None:
+    """Signal a workflow of any shard. The first try fails after it has sent the signal."""
+    context = quorate.current()
+    with quorate.Client() as client:
+        if may_start:
+            depot = client.options(namespace=namespace, unique_key="depot", key=context.call_id)
+            depot.signal_with_start(collect, parcel, bytes(size), Decimal(7))
+        else:
+            handle = client.find(collect, unique_key="depot", namespace=namespace)
+            handle.signal(parcel, bytes(size), key=context.call_id)
+    if context.attempt == 1:
+        raise ConnectionError("the response was lost")
+
+
+@quorate.workflow("operated.ship_in_steps")
+def ship_in_steps(namespace: str) -> None:
+    send_parcel(namespace, 1, may_start=True)
+    for size in (2, 2, 0):
+        send_parcel(namespace, size, may_start=False)

@@ -87,9 +87,6 @@ def test_only_peers_may_exchange_revocations_or_choose_task_ids(cluster: SecureC
             assert response.status_code == 403
         direct = cluster.send("b", "POST", "/v1/tasks", TASK, headers=FROM_OFFICE | seed, credential=credential)
         assert (direct.status_code, direct.json()["field"]) == (400, "Quorate-Outbox-Seed")
-        marked = FROM_OFFICE | {"Quorate-Workflow-Call": "true"}
-        direct = cluster.send("b", "POST", "/v1/tasks", TASK, headers=marked, credential=credential)
-        assert (direct.status_code, direct.json()["field"]) == (400, "Quorate-Workflow-Call")
     assert cluster.send("b", "GET", "/v1/cluster/revocations").json()["revocations"] == []
     forwarded = [cluster.send("a", "POST", "/v1/tasks", TASK, headers=seed).json()["id"] for _ in range(2)]
     assert forwarded[0] != forwarded[1], "the seed must not be passed on"

@@ -269,7 +269,7 @@ def test_addresses_and_signals_from_a_body_respect_tenants_and_shards(tmp_path: 
                 root.options(namespace=namespace, key="k", unique_key="a/é %").submit(flows.approve, "o-1")
                 for namespace in ("default", "private", "north")
             )
-            ended = root.options(namespace="north", held=True).submit(flows.approve, "o-2")
+            ended = root.options(held=True).submit(flows.approve, "o-2")
             ended.cancel()
             expected = {
                 "key=k": "sent",
@@ -277,52 +277,46 @@ def test_addresses_and_signals_from_a_body_respect_tenants_and_shards(tmp_path: 
                 f"id={private.id},key=k": "not_found",
                 "namespace=private,key=k": "forbidden",
                 "namespace=private,key=unknown": "forbidden",
-                remote.id: "sent",
                 ended.id: "already_ended",
-                "namespace=north,key=unknown": "not_found",
+                remote.id: "cross_shard",
+                "namespace=north,key=unknown": "cross_shard",
             }
             assert tenant.run(flows.relay, list(expected)) == list(expected.values())
-            assert (own.result(), remote.result()) == (True, True)
-            hidden = {target: kind for target, kind in expected.items() if "private" in target or target == private.id}
-            hidden[f"id={private.id},namespace=default,key=k"] = "not_found"
-            assert tenant.options(namespace="north").run(flows.relay, list(hidden)) == list(hidden.values())
-            root.options(namespace="north", unique_key="a/é %").submit(flows.approve, "o-3")
+            assert own.result() is True
             assert "signalled" not in [entry.event for entry in root.journal(private.id)]
         assert asyncio.run(approve_in_other_shard()) is False
 
 
-LOSE_FIRST_RESPONSES = """
-from quorate.node.admission.errors import ProblemError
-from quorate.node.http.shards.workflow_calls import WorkflowCallForwarder
-
-send, seen = WorkflowCallForwarder._signal, set()
-
-async def lose_first_response(self, shard, signal):
-    response = await send(self, shard, signal)
-    if signal.key not in seen:
-        seen.add(signal.key)
-        raise ProblemError(504, "unknown", "the response was lost")
-    return response
-
-WorkflowCallForwarder._signal = lose_first_response
-"""
-
-
-def test_body_signals_another_shard_once_despite_an_outage_and_lost_responses(tmp_path: Path) -> None:
+def test_signal_from_a_body_to_another_shard_raises_cross_shard_also_on_replay(tmp_path: Path) -> None:
     cluster = ShardedCluster(tmp_path, {"office": "a", "north": "b"}, MODULES)
     with cluster.running(), quorate.Client(cluster.url("a")) as client:
         eventually(lambda: not any(map(cluster.problems, cluster.ids)), 30.0, "all shards know the owners")
-        cluster.kill("b")
-        sender = client.submit(flows.ship, "north")
-        eventually(lambda: "cannot reach shard" in client.why(sender.id).explanation, 60.0, "the sender waits")
+        recipient = client.options(namespace="north", unique_key="depot").submit(flows.collect, Decimal(7))
+        sender = client.submit(flows.ship, "north", recipient.id)
+        wait_until_waiting(client, sender.id, "approval")
+        recorded = [entry.error.code for entry in client.journal(sender.id) if entry.error]
+        assert recorded == ["cross_shard"] * 4
         cluster.kill("a")
-        cluster.start("b")
-        cluster.start_patched("a", LOSE_FIRST_RESPONSES)
+        cluster.start("a")
         cluster.wait_until_ready()
-        (run,) = set(sender.result(120))
-        assert client.task(run).result(60) == [7, 1, 200_000, 5_000_000]
-        assert [task.id for task in client.tasks(namespace="north")] == [run]
-        assert [entry.event for entry in client.journal(run)].count("signalled") == 4
+        sender.signal(flows.approval, True)
+        errors = sender.result(60)
+        assert [error.partition(":")[0] for error in errors] == recorded
+        assert all("in a step" in error for error in errors)
+        assert "signalled" not in [entry.event for entry in client.journal(recipient.id)]
+        assert [task.id for task in client.tasks(namespace="north")] == [recipient.id]
+
+
+def test_step_that_is_retried_signals_another_shard_once_with_its_call_id(tmp_path: Path) -> None:
+    cluster = ShardedCluster(tmp_path, {"office": "a", "north": "b"}, MODULES)
+    with cluster.running(), quorate.Client(cluster.url("a")) as client:
+        eventually(lambda: not any(map(cluster.problems, cluster.ids)), 30.0, "all shards know the owners")
+        sender = client.submit(flows.ship_in_steps, "north")
+        sender.result(120)
+        assert [entry.error.type for entry in client.journal(sender.id) if entry.error] == ["ConnectionError"] * 4
+        (run,) = client.tasks(namespace="north")
+        assert client.task(run.id).result(60) == [7, 1, 2, 2]
+        assert [entry.event for entry in client.journal(run.id)].count("signalled") == 4
 
 
 def test_any_shard_forwards_signals_and_journal_reads(tmp_path: Path) -> None:

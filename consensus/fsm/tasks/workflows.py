@@ -12,7 +12,6 @@ from hashlib import blake2b
 
 from msgspec.structs import replace
 
-from quorate.consensus.fsm.idempotency import record_duplicate
 from quorate.consensus.fsm.records.updates import UPDATE_BYTES
 from quorate.consensus.fsm.records.workflows import AbandonedChildren, WorkflowRecord
 from quorate.consensus.fsm.recovery import next_published_version
@@ -355,8 +354,6 @@ def send_start_signal(store: Store, request: NewTask, task: Task) -> None:
         if updates.find_recent(store, task.id, request.key) is not None:
             return
         update = updates.create(store, task, request.key, signal.name, signal.value, submission=request.digest)
-    if signal.is_workflow_call and request.key:
-        record_duplicate(store, request, task.id)  # The key of a new run that succeeds would not last long enough.
     # A fixed deadline or expiry time may have ended this run, and would then end the next one at once.
     options = replace(request.options, expires_at_ms=0)
     start = replace(request, key="", digest=b"", signal=None, waited_ms=0, outbox="", deadline_ms=0, options=options)

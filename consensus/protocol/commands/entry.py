@@ -120,8 +120,6 @@ class IdempotentCommand(LogStruct, frozen=True, tag="idempotent"):
     command: bytes
     recipient: tuple[Annotated[str, msgspec.Meta(min_length=1, max_length=512)], TaskId] | None = None
     """If the request named its task by an address, a second key, and the task to record under it for a repetition."""
-    is_workflow_call: bool = False
-    """Whether a workflow in another shard sends it, so that its key is retained as long as a failure."""
     lookup_index: Count = 0
     """The log index at which the history did not have the key. The peer fills it in, as for `Submit`."""
 

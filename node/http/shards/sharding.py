@@ -11,7 +11,6 @@ from quorate.node.http.shards.client import IsTrusted, ShardClient
 from quorate.node.http.shards.outbox import OutboxDelivery
 from quorate.node.http.shards.ownership import Ownership
 from quorate.node.http.shards.revocations import RevocationExchange
-from quorate.node.http.shards.workflow_calls import WorkflowCallForwarder
 from quorate.scheduling.model.shards import ShardMap
 
 UNKNOWN_SHARD: Final = "(unknown)"
@@ -37,7 +36,6 @@ class Sharding:
         self.client = ShardClient(settings, peer.id, is_trusted)
         self.ownership = Ownership(peer, settings, gateway, history, self.client)
         self.outbox = OutboxDelivery(peer, gateway, blobs, self.ownership, self.client)
-        self.workflow_calls = WorkflowCallForwarder(self.ownership, self.client)
         self.revocations = RevocationExchange(peer, gateway, self.ownership, self.client, requires_auth=requires_auth)
         self.ownership.fetch_revocations = self.revocations.exchange
 
@@ -78,11 +76,9 @@ class Sharding:
         if self.settings.map is not None:
             self.client.tasks.start("shard ownership", self.ownership.run)
             self.client.tasks.start("shard group", self.ownership.watch_group)
-            self._peer.handler_rpc.forward = self.workflow_calls.handle
             self._peer.outbox.on_remote_entry = self.outbox.start
             for entry in self._peer.outbox.remote.values():
                 self.outbox.start(entry)
 
     async def stop(self) -> None:
-        self.workflow_calls.stop()
         await self.client.aclose()

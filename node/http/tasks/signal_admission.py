@@ -70,8 +70,7 @@ async def admit_signal(
 
     `is_repeated` tells whether the cluster has already accepted the request, which a later deploy must not change.
     """
-    # As within a shard, a deploy of the recipient must not raise an error in a workflow that signals it.
-    types, warnings = ([], ()) if request.is_workflow_call() else _find_types(service, signal)
+    types, warnings = _find_types(service, signal)
     has_document = bool(types) and DOCUMENT_TAG in signal.stored
     if (warnings and warns) or has_document or find_signal_mismatch(types, signal.data, Budget(TYPE_CHECK_STEPS)):
         await wait_for_registrations(service, request.timeout_s())

@@ -132,9 +132,7 @@ async def _commit(
         request.audited_starts = find_audited_starts(requests)
         await refresh_configs(service, requests, timeout_s)
         tasks = await _build_tasks(service, request, submission, requests)
-        if request.is_workflow_call():
-            tasks = [_mark_workflow_call(task, has_call_key=bool(submission.key)) for task in tasks]
-        elif await check_handlers(service, request.caller, requests, prefix, timeout_s):
+        if await check_handlers(service, request.caller, requests, prefix, timeout_s):
             tasks = await _build_tasks(service, request, submission, requests)
         await admit_task_blobs(service, request, tasks, prefix)
         if submission.is_batch or tasks[0].signal is not None:
@@ -154,15 +152,6 @@ async def _commit(
                 service.require_history()
                 submission.purged[run] = _describe_purged_run(task, run)
     return ids
-
-
-def _mark_workflow_call(task: NewTask, *, has_call_key: bool) -> NewTask:
-    """Prepare a signal with start from another shard. As within a shard, only the worker checks its arguments."""
-    if task.signal is None:
-        raise invalid_field("signal", "a workflow can submit to another shard only with a signal")
-    # A deploy or middleware can change the request between two tries of the same call.
-    digest = b"" if has_call_key else task.digest
-    return replace(task, digest=digest, signal=replace(task.signal, is_workflow_call=True))
 
 
 def _describe_purged_run(task: NewTask, run: TaskId) -> Task:

@@ -24,18 +24,13 @@ from quorate.node.http.task_info import render_error, render_published
 from quorate.node.http.tasks.actions import propose_change
 from quorate.node.http.tasks.signal_admission import admit_signal, read_signal
 from quorate.scheduling.model.journal import Called, Ended, JournalEntry, Observed, Replied, Signalled, TimedOut
-from quorate.scheduling.model.task import State, TaskId
+from quorate.scheduling.model.task import TaskId
 
 
 @route(api.SIGNAL)
 async def send_signal(service: HttpService, request: HttpRequest) -> TaskInfo:
     is_repeated = partial(has_applied, service.peer.replica, scoped_idempotency_key(request) + request.task_id)
-    if request.is_workflow_call():
-        await service.gateway.read_index(request.timeout_s())
-        service.require_history()
-        if is_repeated():  # The recipient may have left the history since, and a deploy may have changed the value.
-            return TaskInfo(id=request.task_id, state=State.READY)
-    elif request.address is not None and service.peer.find(request.task_id) is None and is_repeated():
+    if request.address is not None and service.peer.find(request.task_id) is None and is_repeated():
         raise not_found(
             "Idempotency-Key",
             f"a signal with this key has already reached task {request.task_id}, which had this address and has been "

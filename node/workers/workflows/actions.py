@@ -5,13 +5,7 @@ from dataclasses import dataclass
 
 from quorate.consensus.protocol.commands import Refused
 from quorate.consensus.protocol.commands.workflows import AppendJournal, OutgoingSignal
-from quorate.consensus.protocol.handler_rpc import (
-    ForwardLookup,
-    ForwardRequest,
-    ForwardSignal,
-    ReadJournal,
-    RpcResponse,
-)
+from quorate.consensus.protocol.handler_rpc import ReadJournal, RpcResponse
 from quorate.scheduling.model.journal import Ended, JournalPage, Record
 from quorate.scheduling.model.task import AttemptOutcome, NewTask, TaskError
 from quorate.scheduling.workflows.replay import Call
@@ -46,14 +40,6 @@ class ExternalStaged:
 
 
 @dataclass(slots=True)
-class RemoteStaged:
-    """The requests for the call of a `StageExternal` action whose target is in another shard."""
-
-    lookup: ForwardLookup | None
-    signal: ForwardSignal | None
-
-
-@dataclass(slots=True)
 class StepEnded:
     call: Call
     outcome: AttemptOutcome | None
@@ -77,7 +63,7 @@ class StepRejected:
 
 
 StepEvent = StepEnded | StepTimedOut | StepRejected
-Event = JournalPage | Answered | ChildrenStaged | ExternalStaged | RemoteStaged | StepEvent
+Event = JournalPage | Answered | ChildrenStaged | ExternalStaged | StepEvent
 """A `JournalPage` has entries that the peer has pushed."""
 
 # --- Actions ---
@@ -89,7 +75,7 @@ class Proceed:
 
 @dataclass(slots=True)
 class Send:
-    request: ReadJournal | AppendJournal | ForwardRequest
+    request: ReadJournal | AppendJournal
 
 
 @dataclass(slots=True)

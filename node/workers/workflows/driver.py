@@ -27,7 +27,6 @@ from quorate.node.workers.workflows.actions import (
     Event,
     ExternalStaged,
     Proceed,
-    RemoteStaged,
     StepEnded,
     StepRejected,
     StepTimedOut,
@@ -149,8 +148,6 @@ class Driver:
                 self.children.on_staged(event)
             case ExternalStaged():
                 self.external.on_staged(event)
-            case RemoteStaged():
-                self.external.on_remote_staged(event)
             case StepEnded(call, outcome):
                 self.steps.on_ended(call, outcome)
             case StepTimedOut(call, stack):
@@ -378,10 +375,9 @@ class Driver:
         tasks += [f"{len(children) - 2} more tasks"] * (len(children) > 2)
         parts += [", ".join(tasks)] if tasks else []  # The body may need all of them.
         parts += [f"a retry of step {call.record.name}" for call in replay.list_retried_steps()[:2]]
-        if self.children.delayed_until_ms is not None:
-            parts.append(f"capacity ({self.children.delay_reason})")
-        if self.external.delayed_until_ms is not None:
-            parts.append(self.external.delay_reason)
+        for queue in (self.children, self.external):
+            if queue.delayed_until_ms is not None:
+                parts.append(f"capacity ({queue.delay_reason})")
         if (due_ms := replay.next_due_ms) is not None:
             parts.append(f"a timer at {to_datetime(due_ms):%Y-%m-%d %H:%M:%S} UTC")
         return " or ".join(parts)

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from quorate.consensus.protocol.commands import Refused, StageTasks
 from quorate.consensus.protocol.commands.workflows import AppendJournal, OutgoingSignal
-from quorate.consensus.protocol.handler_rpc import ForwardRequest, ReadJournal, RpcResponse
+from quorate.consensus.protocol.handler_rpc import ReadJournal, RpcResponse
 from quorate.node.handlers.context import Context
 from quorate.node.handlers.rpc import OperationTimeoutError, to_error
 from quorate.node.workers.arguments import stall
@@ -40,7 +40,7 @@ OnAnswer = Callable[[Refused | None], None]
 
 @dataclass(eq=False)
 class Request:
-    message: ReadJournal | AppendJournal | ForwardRequest
+    message: ReadJournal | AppendJournal
     on_answer: OnAnswer | None = None
     outbox_length: int = 0
     """How many records of the outbox the write contains."""
@@ -51,8 +51,6 @@ class Request:
     is_resend: bool = False
     may_be_applied: bool = False
     """Whether an earlier copy had an unknown outcome."""
-    on_forwarded: Callable[[RpcResponse], None] | None = None
-    """Receives the response to a request for another shard."""
 
 
 class JournalClient:
@@ -186,10 +184,6 @@ class JournalClient:
         self.request = Request(message, on_answer, len(batch), self._context.cluster_time_ms())
         return self.request
 
-    def forward(self, message: ForwardRequest, on_response: Callable[[RpcResponse], None]) -> None:
-        """Create the next request, which the peer passes to another shard. It is not repeated."""
-        self.request = Request(message, on_forwarded=on_response)
-
     def _follow(self, request: Request) -> Action:
         # A request is sent once even if the attempt must stop, because it may carry the outcome of a step.
         if (request.is_resend or request.send_at_ms is None) and (reason := self._context.find_stop_reason()):
@@ -211,10 +205,6 @@ class JournalClient:
     def on_response(self, response: RpcResponse) -> None:
         request = self.request
         assert request is not None
-        if request.on_forwarded is not None:
-            self.request = None
-            request.on_forwarded(response)
-            return
         if isinstance(response, JournalPage):
             self.request = None
             self.on_page(response)

@@ -19,7 +19,7 @@ from quorate.consensus.protocol.commands import (
 )
 from quorate.scheduling.model.effects import PutValue
 from quorate.scheduling.model.history import ArchivedRecord
-from tests.consensus.fsm.harness import LogHarness, check_invariants, encode, id_of, new
+from tests.consensus.fsm.harness import LogHarness, check_invariants, id_of, new
 
 
 def put(key: str, value: bytes, expect: int | None = None) -> IdempotentCommand:
@@ -70,13 +70,6 @@ def test_update_with_a_lookup_that_may_have_missed_its_outcome_is_rejected() -> 
     log.wait(2 * RECENT_MS)
     log.rejected(update, "stale_lookup")
     assert not log.machine.workflows.pending_updates
-
-
-def test_key_of_a_signal_from_another_shard_is_retained_like_a_failure() -> None:
-    log = LogHarness()
-    log.submit(new(1, namespace="north"))
-    log.done(IdempotentCommand("k", encode(SendSignal(id_of(1), "add", b"1")), is_workflow_call=True))
-    assert [(record.namespace, record.is_failure) for record in log.changes[-1].archived] == [("north", True)]
 
 
 def test_records_of_an_unfinished_task_are_not_purged() -> None:

@@ -93,7 +93,7 @@ def ignore_lock_capacity(patch: Patcher) -> None:
 
 def skip_idempotency_record(patch: Patcher) -> None:
     """Apply a command again when it is repeated with the same idempotency key."""
-    patch.setattr(idempotency, "_put_key", lambda _store, _name, _namespace, _record, _is_call: None)
+    patch.setattr(idempotency, "_put_key", lambda _store, _name, _namespace, _record: None)
 
 
 def count_duplicate_barrier_arrivals(patch: Patcher) -> None:

@@ -7,7 +7,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from quorate.consensus.execution import handler_rpc
-from quorate.consensus.fsm import dispatch, idempotency
+from quorate.consensus.fsm import dispatch
 from quorate.consensus.fsm.records.workflows import WorkflowRecord
 from quorate.consensus.fsm.store import journals, unread_signals
 from quorate.consensus.fsm.store.indexes import runtime_of
@@ -15,13 +15,12 @@ from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import deadlocks, failures, journal_appends, transitions, workflows
 from quorate.consensus.protocol.commands import AppendJournal, Done
 from quorate.consensus.protocol.commands.outcomes import rejection_of
-from quorate.consensus.protocol.handler_rpc import ForwardRequest, ForwardSignal, RpcResponse
+from quorate.consensus.protocol.handler_rpc import RpcResponse
 from quorate.consensus.protocol.levels import OLDEST
 from quorate.node.workers.workflows.actions import Action, Event, Proceed
 from quorate.node.workers.workflows.body import Body
 from quorate.node.workers.workflows.driver import Driver
 from quorate.node.workers.workflows.execution import Execution
-from quorate.node.workers.workflows.external import ExternalCaller
 from quorate.node.workers.workflows.journal import JournalClient
 from quorate.scheduling.model.journal import (
     CancelRequested,
@@ -431,33 +430,6 @@ def keep_cancellation_on_retry(patch: Patcher) -> None:
             record.cancellation = cancellation
 
     patch.setattr(workflows, "reopen", mutated)
-
-
-def resend_remote_signal_with_new_key(patch: Patcher) -> None:
-    """Give a signal to another shard a new idempotency key in each attempt."""
-    forward = JournalClient.forward
-
-    def mutated(self: JournalClient, message: ForwardRequest, on_response: Callable[[RpcResponse], None]) -> None:
-        if isinstance(message, ForwardSignal):
-            message = replace(message, key=f"{message.key}-{self._context.assignment.fence}")
-        forward(self, message, on_response)
-
-    patch.setattr(JournalClient, "forward", mutated)
-
-
-def expire_key_of_remote_signal_early(patch: Patcher) -> None:
-    """Keep the idempotency key of a signal from another shard only as long as that of a client's request."""
-    put_key: Any = idempotency._put_key
-    patch.setattr(idempotency, "_put_key", lambda *arguments: put_key(*arguments[:-1], False))
-
-
-def send_remote_signal_before_recording_it(patch: Patcher) -> None:
-    """Record a signal to another shard only together with its outcome."""
-
-    def mutated(self: ExternalCaller, signal: ForwardSignal) -> None:
-        self._journal.forward(signal, partial(self._on_sent, signal))
-
-    patch.setattr(ExternalCaller, "_record_ahead", mutated)
 
 
 def _start_journals_at(patch: Patcher, runtime: int) -> None:

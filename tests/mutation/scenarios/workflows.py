@@ -1,4 +1,4 @@
-"""Scenarios that run workflows across a failing link between shards, and across an upgrade."""
+"""Scenarios that run workflows across an upgrade."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -16,62 +16,9 @@ from quorate.testing import Cluster
 from tests.mutation.patch import Patch
 from tests.mutation.scenarios.harness import SETUP, ReplyRecorder, require
 from tests.mutation.scenarios.upgrades import TRIAL_LEVEL
-from tests.workflows.shard_link import DAY, Link, open_link, send, send_briefly, send_other_value
 
-SIGNAL_CHECK = "signals_sent_once"
 VERSION_CHECK = "runtime_version"
 SLEEP_S = 60
-
-
-@contextmanager
-def _send_unconfirmed_signal() -> Iterator[tuple[Link, quorate.Handle[None]]]:
-    """Deliver the first signal of a workflow to another shard, and keep losing the response."""
-    with Patch() as patch, Cluster(151) as cluster:
-        link = open_link(cluster, patch)
-        link.loses_responses = True
-        sender = send.submit(link.recipient)
-        cluster.run(0.5)
-        require(link.list_received(), SETUP, "the other shard has received no signal")
-        yield link, sender
-        cluster.check()
-
-
-def _require_received(link: Link, expected: list[int]) -> None:
-    received = link.list_received()
-    require(received == expected, SIGNAL_CHECK, f"the other shard received {received}, expected {expected}")
-
-
-def responses_from_another_shard_are_lost() -> None:
-    """Lose the responses to a signal, and cut the power meanwhile."""
-    with _send_unconfirmed_signal() as (link, sender):
-        link.cluster.lose_power(*link.cluster.peers, for_s=1)
-        link.cluster.run(10)
-        link.loses_responses = False
-        sender.result()
-        _require_received(link, [1, 1, 2])
-
-
-def sender_in_another_shard_is_retried_late() -> None:
-    """Retry the sender of an unconfirmed signal after an ordinary idempotency key has expired."""
-    with Patch() as patch, Cluster(151) as cluster:
-        link = open_link(cluster, patch)
-        link.loses_responses = True
-        sender = send_briefly.submit(link.recipient)
-        require(sender.exception() is not None, SETUP, "the sender has not failed")
-        link.loses_responses = False
-        cluster.run(8 * DAY)
-        cluster.retry(sender.id)
-        sender.result()
-        _require_received(link, [1])
-
-
-def deploy_changes_signal_to_another_shard() -> None:
-    """Change the value of a signal that has arrived but is unconfirmed. The sender must not send the new value."""
-    with _send_unconfirmed_signal() as (link, _sender):
-        link.cluster.deploy(send_other_value)
-        link.loses_responses = False
-        link.cluster.run(5)
-        _require_received(link, [1])
 
 
 @quorate.workflow("scenarios.sleep")

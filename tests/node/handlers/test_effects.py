@@ -19,7 +19,6 @@ from quorate.consensus.protocol.config import LimitsConfig
 from quorate.consensus.protocol.handler_rpc import (
     DefaultsReply,
     FindTask,
-    ForwardLookup,
     GetDefaults,
     GetValue,
     ReadJournal,
@@ -261,4 +260,3 @@ def test_child_process_cannot_find_or_signal_outside_its_principals_namespaces()
     assert "may not submit" in verify_child_request(attempt, SETTINGS, append)
     assert "may not read" in verify_child_request(attempt, SETTINGS, FindTask(Address("other", "k"), "", ("shop",)))
     assert "its principal's namespaces" in verify_child_request(attempt, SETTINGS, FindTask(other, "", None))
-    assert "principal's namespaces" in verify_child_request(attempt, SETTINGS, ForwardLookup(FindTask(other, "", None)))

@@ -88,7 +88,7 @@ def workflow_command(rng: Random, machine: StateMachine, new_task: Callable[[], 
 
 def _signal_with_start(machine: StateMachine, task: NewTask) -> Submit:
     options = replace(task.options or TaskOptions(), unique_key="cart", debounce_ms=0, debounce_max_ms=0)
-    signal = StartSignal("go", b"2", is_update=bool(task.key), is_workflow_call=ord(task.id[-1]) % 2 == 0)
+    signal = StartSignal("go", b"2", is_update=bool(task.key))
     return Submit((replace(task, after=(), options=options, signal=signal),), machine.index)
 
 
