@@ -8,8 +8,8 @@ Invariants:
 - A task that ran during the network partition is not submitted to the cluster until its result has been uploaded.
 - This module delivers only to its own Raft group. The node delivers the entries for other shards.
 - An entry that may have reached its shard cannot be withdrawn. That is recorded on disk before the entry is sent.
-- If the cluster may have forgotten the keys of such an entry, its tasks are held, except debounced tasks and signals
-  with start.
+- Once the outcome of an entry has been unknown for `history_days`, the cluster may have forgotten its keys. The entry
+  is then not sent again, and is retained as `unknown`.
 - A corrupt entry and its large values are retained until an operator deletes the entry.
 - A full outbox rejects submissions. Entry numbers are never reused.
 """
@@ -306,7 +306,7 @@ class Outbox:
         """Record on disk that an entry may be sent. Send it only after that has been flushed."""
         ops: list[DiskOp] = []
         if number > self._last_sent:
-            # A long backlog shares these writes, although a restart then leaves a few unsent entries in doubt.
+            # A long backlog shares these writes, although a restart then leaves a few unsent entries uncertain.
             self._last_sent = min(self._last, number + (SAVE_BATCH if self.waiting > SAVE_BATCH else 0))
             ops = write_atomically(SENT, str(self._last_sent).encode())
         self._replica.raft.write_durably(ops, on_durable)
@@ -323,9 +323,26 @@ class Outbox:
         doubt_s = self._replica.now() - self.maybe_delivered.get(number, inf)
         return doubt_s * 1000 >= self._replica.machine.limits.history_ms
 
+    def give_up(self, entry: OutboxEntry) -> None:
+        """Settle an entry that `may_be_forgotten`. Settling drops its tasks, so the reason says what they were."""
+        first = entry.tasks[0]
+        detail = (
+            "the entry was sent without a response more than limits.history_days ago, so sending it again could repeat "
+            f"it; check whether it took effect (its first task is {first.handler} with the key {first.key!r})"
+        )
+        self.settle(entry, Unknown(detail))
+
+    def _give_up_forgotten(self) -> None:
+        forgotten = [number for number in self.maybe_delivered if self.may_be_forgotten(number)]
+        for number in forgotten:
+            # An entry that has run offline is settled by the upload of its results.
+            if number in self._waiting and not self.island.holds_back(self.entries[number].ids):
+                self.give_up(self.entries[number])
+
     def step(self, now: float) -> None:
         if self._sending or not self._waiting or now < self._pause_until:
             return
+        self._give_up_forgotten()
         sendable = (number for number in self._waiting if self._can_send(self.entries[number], now))
         if not self._replica.has_responsive_leader(now) or (number := next(sendable, None)) is None:
             self._pause_until = now + PAUSE_S
@@ -347,10 +364,8 @@ class Outbox:
             else:
                 self.settle(entry, outcome)
 
-        waited_ms, me = self.measure_wait_ms(entry), self._replica.settings.me
-        tasks = tuple([msgspec.structs.replace(task, waited_ms=waited_ms, outbox=me) for task in entry.tasks])
-        if self.may_be_forgotten(number):
-            tasks = tuple(map(hold_in_doubt, tasks))
+        waited_ms = self.measure_wait_ms(entry)
+        tasks = tuple([msgspec.structs.replace(task, waited_ms=waited_ms) for task in entry.tasks])
         self.record_sending(
             number, lambda: self._intake.deliver(tasks, self._replica.now() + SEND_TIMEOUT_S, on_outcome)
         )
@@ -458,16 +473,6 @@ class Outbox:
 def with_delivery_key(task: NewTask) -> NewTask:
     """Return the task with an idempotency key, so that it can be sent again after an unknown outcome."""
     return task if task.key else msgspec.structs.replace(task, key=f"outbox/{task.id}")
-
-
-def hold_in_doubt(task: NewTask) -> NewTask:
-    """Return a task that waits for an operator. Its digest is unchanged, so a retained key still finds the original.
-
-    A debounced task or a signal with start is not held, because the cluster merges it with other submissions.
-    """
-    if task.signal is not None or (task.options is not None and task.options.debounce_ms):
-        return task
-    return msgspec.structs.replace(task, held=True, is_in_doubt=True)
 
 
 def _name(number: int) -> str:

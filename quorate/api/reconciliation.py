@@ -225,13 +225,13 @@ class OutboxEntryInfo(msgspec.Struct):
     Attributes:
         number: Entry number, unique on this peer.
         peer: Peer that stores the entry.
-        state: `waiting`, `delivered`, `refused` (rejected by the cluster), `unknown` (rejected by another shard after
-            an attempt that may have succeeded) or `unreadable`.
+        state: `waiting`, `delivered`, `refused` (rejected by the cluster), `unknown` (an attempt may have
+            succeeded, and the entry is not sent again) or `unreadable`.
         accepted_at: When the peer stored the entry.
-        settled_at: When the cluster accepted or rejected it.
+        settled_at: When it stopped waiting.
         ids: Task IDs that the peer assigned.
         committed_ids: Task IDs in the cluster. They differ from `ids` if a task repeats an idempotency or unique key.
-        reason: Why the cluster rejected the entry.
+        reason: Why the entry is `refused`, `unknown` or `unreadable`.
         offline_results: Results of tasks that already ran while the peer was cut off from the majority.
     """
 
@@ -318,7 +318,7 @@ GET_OUTBOX_ENTRY: Final = read_local(
 DELETE_OUTBOX_ENTRY: Final = delete(
     "/v1/outbox/{number}",
     "outbox_delete",
-    "Withdraw a submission that cannot have reached the cluster, or delete a rejected one",
+    "Withdraw a submission that cannot have reached the cluster, or delete a rejected or unknown one",
     "submit",
     headers=(),
     namespaced=True,

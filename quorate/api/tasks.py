@@ -868,7 +868,8 @@ class SubmitQuery(Query, kw_only=True):
     """The options of a submission.
 
     Attributes:
-        accept: With `local`, a peer without quorum stores the tasks in its outbox and responds with 202.
+        accept: With `local`, a peer without quorum stores the tasks in its outbox and responds with 202. The tasks
+            cannot have `debounce`.
     """
 
     accept: Literal["cluster", "local"] = "cluster"

@@ -232,10 +232,6 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False, forbid_unknown_f
     """If the task is suspected of blocking or ending workers, the most attempts that its worker may hold, or else 0."""
     debounce_limit_age: Instant = 0
     """The cluster's age beyond which a debounced task is not postponed, or 0 for no limit."""
-    debounced_age: Instant = 0
-    """The cluster's age at the latest submission of a debounced task. For one from an outbox, it is an estimate."""
-    debounced_outbox: str = ""
-    """`NewTask.outbox` of that submission."""
     has_journal: bool = False
     """Whether the task has started as a workflow, so that it cannot be retried without its journal."""
     stalled_age: Instant | None = None
@@ -302,8 +298,6 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False, forbid_unknown_f
     """How many signals and updates the failed workflow had finished with. A rerun does not receive them."""
     own_options: OwnOptions = ()
     """The options in which the submission differed from its handler's declaration. A manual retry keeps them."""
-    withheld_key: str = ""
-    """The unique key of a task that is in doubt. Until the task is released or retried, other tasks can use the key."""
 
     @property
     def published_bytes(self) -> int:

@@ -143,10 +143,6 @@ class StartSignal(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
         return "update.value" if self.is_update else "signal.value"
 
 
-IN_DOUBT = "in_doubt"
-"""The `reason` of a held task that an outbox may have delivered before."""
-
-
 class NewTask(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, forbid_unknown_fields=True, gc=False):
     """A validated task submission, as stored in the Raft log.
 
@@ -181,8 +177,6 @@ class NewTask(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
     """The namespaces in which the tasks in `after` must be, or None for any. The proposing peer checks this."""
     waited_ms: Ms = 0
     """The time that the submission has spent in an outbox, which counts towards its delay, expiry and deadline."""
-    outbox: str = ""
-    """The peer whose outbox delivers the submission, or "" for a direct submission."""
     deadline_in_ms: Ms = 0
     """If not 0, the task's deadline is this long after its submission."""
     has_recorded_arguments: bool = False
@@ -194,8 +188,6 @@ class NewTask(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
     """For a debounced task, the last task with its unique key if that has failed. The proposer looks this up."""
     own_options: OwnOptions = ()
     """See `TaskRuntime.own_options`. The state machine adds those that are fields of `options`."""
-    is_in_doubt: bool = False
-    """Whether the task is `held` because an outbox may have delivered it before."""
 
 
 class Lineage(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):

@@ -310,7 +310,7 @@ def test_rejection_of_an_outbox_entry_is_definite_only_if_it_was_never_sent(
     assert two.send("b", "GET", entry).json()["state"] == state
 
 
-def test_other_shard_holds_an_outbox_entry_that_it_may_have_forgotten(two: ShardedCluster) -> None:
+def test_entry_that_another_shard_may_have_forgotten_is_reported_and_not_sent(two: ShardedCluster) -> None:
     two.start("a")
     two.start_patched(
         "b", "from quorate.consensus.islands.outbox import Outbox; Outbox.may_be_forgotten = lambda *_: True"
@@ -318,11 +318,23 @@ def test_other_shard_holds_an_outbox_entry_that_it_may_have_forgotten(two: Shard
     two.wait_until_ready()
     two.kill("a")
     eventually(lambda: two.send("b", "GET", "/v1/kv/k").status_code == 503, 30.0, "b notices the outage")
-    (task,) = two.send("b", "POST", "/v1/tasks?accept=local", echo("default")).json()["ids"]
+    entry = two.send("b", "POST", "/v1/tasks?accept=local", echo("default")).headers["Location"]
     two.start("a")
-    eventually(lambda: two.send("b", "GET", "/v1/outbox").json()["waiting"] == 0, 30.0, "the outbox is empty")
-    assert two.task("a", task).items() >= {"state": "held", "reason": "in_doubt"}.items()
-    assert "may have run and forgotten it" in two.send("a", "GET", f"/v1/tasks/{task}/why").text
+    two.wait_until_ready()
+    eventually(lambda: two.send("b", "GET", entry).json()["state"] == "unknown", 30.0, "the peer gives up")
+    assert two.send("a", "GET", "/v1/tasks?namespace=default").json()["tasks"] == []
+    eventually(lambda: "peer b: 1 unknown" in two.send("b", "GET", "/v1/health").text, 30.0, "health reports it")
+    assert two.send("b", "DELETE", entry).status_code == 204
+    eventually(lambda: "outbox_undelivered" not in two.send("b", "GET", "/v1/health").text, 30.0, "the report ends")
+
+
+def test_debounce_for_another_shard_is_rejected_with_accept_local(two: ShardedCluster) -> None:
+    two.start()
+    two.wait_until_ready()
+    body = echo("default", unique_key="u", debounce=5)
+    assert_problem(two.send("b", "POST", "/v1/tasks?accept=local", body), 400, "bad_field", "`debounce`")
+    two.kill("a")
+    assert_problem(two.send("b", "POST", "/v1/tasks?accept=local", body), 400, "bad_field", "`debounce`")
 
 
 def test_time_in_the_outbox_counts_towards_the_expiry_in_another_shard(two: ShardedCluster) -> None:

@@ -84,7 +84,6 @@ from quorate.scheduling.model.history import ArchivedRecord, HistoryRow, ShareId
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.lifecycle import RETRIED_HOLDS, is_held
 from quorate.scheduling.model.task import (
-    IN_DOUBT,
     State,
     Task,
     TaskId,
@@ -110,9 +109,7 @@ MAX_UNHASHED = 4_096
 Deferring the update saves work, because a task that is created and deleted between two updates is never hashed. The
 limit bounds the time for which an update blocks the event loop.
 """
-PARKED_REASONS = frozenset(
-    {"needs_intervention", "quarantined", "journal_full", "deadlocked", IN_DOUBT, *RETRIED_HOLDS}
-)
+PARKED_REASONS = frozenset({"needs_intervention", "quarantined", "journal_full", "deadlocked", *RETRIED_HOLDS})
 """The reasons for which the cluster, rather than a client, holds a task."""
 
 

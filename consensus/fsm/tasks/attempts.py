@@ -8,7 +8,7 @@ from quorate.consensus.fsm.records.coordination import attempt_lease
 from quorate.consensus.fsm.store import journals
 from quorate.consensus.fsm.store.store import CANCELLED, Store
 from quorate.consensus.fsm.store.unread_signals import decide_inherited
-from quorate.consensus.fsm.tasks import effects, failures, retries, submit, transitions, workflows
+from quorate.consensus.fsm.tasks import effects, failures, transitions, workflows
 from quorate.consensus.fsm.tasks.deadlines import restart_total_timeout
 from quorate.consensus.fsm.tasks.transitions import check_fence
 from quorate.consensus.protocol.commands import (
@@ -103,8 +103,6 @@ def make_ready(store: Store, command: MakeReady) -> None:
     task = transitions.live_task(store, command.task)
     if not is_held(task):
         raise Rejection("not_held.task", task=task.id, state=task.state)
-    if task.runtime is not None and task.runtime.withheld_key:
-        retries.check_key_holders(store, task)
     for child in workflows.list_stalled_children(store, task):
         _release(store, child, MakeReady(child.id))
     _release(store, task, command)
@@ -114,10 +112,6 @@ def _release(store: Store, task: Task, command: MakeReady) -> None:
     store.tasks.touch(task.id)
     store.leave(task)
     task.peer_failures = 0
-    if task.runtime is not None and task.runtime.withheld_key:
-        store.detach(task)
-        submit.take_unique_key(store, task)
-        store.attach(task)
     if task.reason == transitions.NEEDS_INTERVENTION:
         task.failures = 0
         restart_total_timeout(store, task)

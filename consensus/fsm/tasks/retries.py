@@ -84,7 +84,7 @@ def plan_retry(store: Store, command: RetryTask) -> RetryPlan:
         new = _describe_rerun(store, task)
         submission.rerun_of, submission.types_digest, submission.with_options = task, task.types_digest, [new]
     else:
-        check_key_holders(store, task)
+        _check_key_holders(store, task)
         new = NewTask(task.id, task.handler, task.args, task.namespace, after=task.after)
     submission.new[new.id] = new
     if task.after:
@@ -129,10 +129,9 @@ def _check_superseded(store: Store, task: Task, command: RetryTask) -> None:
     store.check_lookup(command.lookup_index)
 
 
-def check_key_holders(store: Store, task: Task) -> None:
-    """Reject a retry or release that would wait for its unique key forever, because a holder of it would wait too."""
-    withheld = (task.runtime or EMPTY_RUNTIME).withheld_key
-    key = (task.namespace, task.handler, withheld) if withheld else unique_key_of(task)
+def _check_key_holders(store: Store, task: Task) -> None:
+    """Reject a retry that would wait for its unique key forever, because a task with that key would wait for it."""
+    key = unique_key_of(task)
     holders = None if key is None else store.unique_keys.get(key)
     if not holders:
         return

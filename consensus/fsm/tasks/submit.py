@@ -55,7 +55,6 @@ from quorate.scheduling.messages import coded
 from quorate.scheduling.model.declaration import apply_declaration
 from quorate.scheduling.model.options import TaskRuntime
 from quorate.scheduling.model.task import (
-    IN_DOUBT,
     TERMINAL_STATES,
     Lineage,
     NewTask,
@@ -204,7 +203,7 @@ def _deduplicate(
                 continue
             if existing is not None:
                 task = msgspec.structs.replace(task, after=(existing,), run_after_failure=True)  # noqa: PLW2901
-            if (unique_key := unique_key_of(task)) is not None and not task.is_in_doubt:
+            if (unique_key := unique_key_of(task)) is not None:
                 unique_keys[unique_key] = task.id
             plan.with_options.append(task)
         plan.new[task.id] = task
@@ -227,8 +226,6 @@ def _find_original(
 def _debounce(store: Store, plan: SubmissionPlan, task: NewTask, existing: TaskId) -> bool:
     """Merge a debounced submission into the task that has its unique key. Return False if it needs its own task."""
     holder = plan.new.get(existing) or store.tasks.records[existing]
-    if is_outdated(store, task, holder):
-        return True
     if not is_replaceable(holder):
         return False
     plan.replacements[existing] = task
@@ -369,29 +366,10 @@ def _create_record(store: Store, plan: SubmissionPlan, new: NewTask, old: Task |
     task.types_digest = plan.types_digest or task.types_digest
     if old or new.own_options or new.options is not None:
         note_own_options(store, task, new)
-    if new.is_in_doubt:
-        _put_in_doubt(task)
     _link_to_earlier_tasks(store, task, plan.rerun_of)
     if plan.on_created is not None:
         plan.on_created(new, task)
     return task
-
-
-def _put_in_doubt(task: Task) -> None:
-    """Mark a held task that may have run before. With its unique key, it would absorb all later submissions."""
-    task.reason = IN_DOUBT
-    if task.options is not None and task.options.unique_key:
-        runtime_of(task).withheld_key = task.options.unique_key
-        task.options = replace(task.options, unique_key="")
-
-
-def take_unique_key(store: Store, task: Task) -> None:
-    """Let a detached task that is retried or released take its unique key, behind any other task that has it."""
-    if task.options is not None and task.runtime is not None and task.runtime.withheld_key:
-        task.options = replace(task.options, unique_key=task.runtime.withheld_key)
-        task.runtime.withheld_key = ""
-    if unique_key_of(task) in store.unique_keys:
-        runtime_of(task).key_turn = task.seq
 
 
 def _link_to_earlier_tasks(store: Store, task: Task, rerun_of: Task | None) -> None:
@@ -486,7 +464,7 @@ def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ..
         mark_workflow(store, task)
     if task.options is not None:
         start_expiry(store, task, new.waited_ms)
-        postpone(store, task, new)
+        postpone(store, task)
     if new.supersedes is not None:  # The record outlasts this task, which may expire or be purged before the failure.
         archive.put(store, name_superseded(new.supersedes), task.namespace, new.supersedes, b"", is_failure=True)
         row_renewals.supersede(store, new.supersedes, task)
@@ -560,8 +538,7 @@ def resume_task(store: Store, plan: SubmissionPlan, task: Task) -> None:
     task.queue, task.retry = queue_for_retry(store, task), policy_for_retry(store, task)
     task.timeout_ms, task.options = timeout_for_retry(store, task), options_for_retry(store, task)
     task.args, task.after = _redirect_results(plan, plan.new[task.id]), plan.after.get(task.id, ())
-    take_unique_key(store, task)
-    if store.forbids_overlap(task):
+    if unique_key_of(task) in store.unique_keys or store.forbids_overlap(task):
         runtime_of(task).key_turn = task.seq
     if (failed_dependency := _begin(store, task, False, "retried")) is not None:
         _fail_immediately(store, task, failed_dependency)
@@ -627,16 +604,8 @@ def is_replaceable(task: Task | NewTask) -> bool:
     return isinstance(task, NewTask) or not (task.started_attempts or task.state is HELD or is_in_failure_handler(task))
 
 
-def is_outdated(store: Store, new: NewTask, task: Task | NewTask) -> bool:
-    """Return whether `task` has received a later submission while `new` was waiting in an outbox."""
-    runtime = task.runtime if isinstance(task, Task) else None
-    if runtime is None or new.outbox == runtime.debounced_outbox:
-        return False  # Submissions from one source arrive in order, which is more exact than their estimated times.
-    return runtime.debounced_age > max(0, store.age - new.waited_ms)
-
-
-def postpone(store: Store, task: Task, new: NewTask) -> None:
-    """Set the start time of a task, if it is debounced. `new` is its latest submission."""
+def postpone(store: Store, task: Task) -> None:
+    """Set the start time of a task, if it is debounced."""
     options = task.options
     if options is None or not options.debounce_ms:
         return
@@ -647,7 +616,6 @@ def postpone(store: Store, task: Task, new: NewTask) -> None:
     start = store.age + options.debounce_ms
     runtime.delay_until_age = start = min(start, runtime.debounce_limit_age or start)
     task.not_before_ms = max(1, min(store.scheduling_ms + start - store.age, MAX_MS))
-    runtime.debounced_age, runtime.debounced_outbox = max(0, store.age - new.waited_ms), new.outbox
 
 
 def replace_submission(store: Store, task: Task, new: NewTask) -> None:
@@ -664,7 +632,7 @@ def replace_submission(store: Store, task: Task, new: NewTask) -> None:
     runtime.held_throttle = None  # A workflow has one if its first claim was withdrawn.
     start_expiry(store, task, new.waited_ms)
     start_total_timeout(store, task)
-    postpone(store, task, new)
+    postpone(store, task)
     store.attach(task)
     store.stale_priorities.update(dict.fromkeys((*task.after, task.id)))
     if task.state is not State.READY or runtime.delay_until_age > store.age:

@@ -356,7 +356,7 @@ def send_start_signal(store: Store, request: NewTask, task: Task) -> None:
         update = updates.create(store, task, request.key, signal.name, signal.value, submission=request.digest)
     # A fixed deadline or expiry time may have ended this run, and would then end the next one at once.
     options = replace(request.options, expires_at_ms=0)
-    start = replace(request, key="", digest=b"", signal=None, waited_ms=0, outbox="", deadline_ms=0, options=options)
+    start = replace(request, key="", digest=b"", signal=None, waited_ms=0, deadline_ms=0, options=options)
     declared = store.declaration_of(request.handler)
     types_digest = b"" if declared is None else declared.types_digest  # A deploy may precede the next run.
     _deliver_signal(store, task, Signalled(signal.name, signal.value, update, encode((start, types_digest))))

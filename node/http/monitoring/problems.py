@@ -180,7 +180,7 @@ def _check_interventions(machine: StateMachine, namespace: str | None) -> Iterat
     if diverged := reasons.pop(DIVERGED, 0):
         yield "workflows_diverged", f"The code of {_count(diverged, 'task')} no longer matches a workflow's journal."
     if parked := reasons.total():
-        causes = "errors, peer failures, a lost value, a full journal, a deadlock or an unconfirmed delivery"
+        causes = "errors, peer failures, a lost value, a full journal or a deadlocked workflow"
         yield "needs_intervention", f"The cluster is holding {_count(parked, 'task')} after {causes}."
     if dropped := machine.count_dropped_signals(namespace):
         yield "signals_dropped", f"Failed workflows are keeping {_count(dropped, 'signal')} that no run has read."

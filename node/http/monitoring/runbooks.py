@@ -258,6 +258,7 @@ RUNBOOKS: Final = {
         "stalled-tasks",
         Step("List the entries on this peer.", "quorate --endpoints HOST:PORT island outbox list"),
         Step("Waiting entries need a quorum and free quota. Keep this peer's disk, which has the only copy."),
+        Step("An unknown entry may have taken effect. Check that before you treat it like a rejected one."),
         Step("Submit a rejected entry again, and then delete it.", "quorate island outbox delete NUMBER"),
     ),
     "conflicts_open": _warning(

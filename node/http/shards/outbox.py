@@ -4,6 +4,7 @@ Invariants:
 - The entries for one shard are delivered in order, except that a namespace that is over its quota or is being
   transferred does not delay others.
 - Every attempt derives the same task IDs and idempotency keys from the entry's seed, so the tasks are created once.
+  No attempt is made after those keys may have expired.
 """
 
 import asyncio
@@ -36,10 +37,6 @@ SEED_HEADER: Final = "Quorate-Outbox-Seed"
 """The value from which the recipient derives the task IDs. Only a peer may send it."""
 WAITED_HEADER: Final = "Quorate-Outbox-Waited"
 """The value for `NewTask.waited_ms`. It is ignored without `SEED_HEADER`."""
-OUTBOX_HEADER: Final = "Quorate-Outbox-Peer"
-"""The value for `NewTask.outbox`. It is ignored without `SEED_HEADER`."""
-IN_DOUBT_HEADER: Final = "Quorate-Outbox-In-Doubt"
-"""Asks the recipient to hold the tasks that it creates. It is ignored without `SEED_HEADER`."""
 TIMEOUT_S: Final = 4.0
 BYTES_PER_S: Final = 50_000
 """The slowest link that a large submission is given time for."""
@@ -94,6 +91,10 @@ class OutboxDelivery:
         for entry in entries:
             if entry.number not in outbox.remote or entry.number in outbox.sending_remote:
                 continue  # It was deleted, or the worker of its previous shard is still sending it.
+            if outbox.may_be_forgotten(entry.number):
+                outbox.give_up(entry)
+                self.gateway.wake()
+                continue
             if not blocked.isdisjoint(entry.namespaces):
                 continue
             outbox.sending_remote.add(entry.number)
@@ -137,11 +138,8 @@ class OutboxDelivery:
             "Content-Type": JSON,
             LINKS_HEADER: "link",
             SEED_HEADER: submission.seed,
-            OUTBOX_HEADER: self.peer.id,
             WAITED_HEADER: str(self.peer.outbox.measure_wait_ms(entry)),
         }
-        if self.peer.outbox.may_be_forgotten(entry.number):
-            headers[IN_DOUBT_HEADER] = "true"
         optional = {"Idempotency-Key": _quote(submission.key), "traceparent": entry.tasks[0].trace}
         return ShardRequest(
             method=api.SUBMIT.method,

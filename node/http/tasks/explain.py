@@ -35,7 +35,7 @@ from quorate.scheduling.messages.rejections import OBSTACLES
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.lifecycle import RETRIED_HOLDS, VALUE_LOST, describe_hold
 from quorate.scheduling.model.options import TaskRuntime
-from quorate.scheduling.model.task import IN_DOUBT, State, Task, TaskError, TaskId, decode_timeline
+from quorate.scheduling.model.task import State, Task, TaskError, TaskId, decode_timeline
 
 MAX_LISTED_DEPENDENCIES: Final = 20
 MAX_NAMED_DESCENDANTS: Final = 3
@@ -177,9 +177,6 @@ class _Explainer:
             decided = f" (decided by {self.info.plan.strategy})" if self.info.plan else ""
             yield f"the task needs operator intervention{decided}{_error_suffix(task.error)}"
             yield f"{advice} or cancel it"
-        elif task.reason == IN_DOUBT:
-            yield "an outbox sent the task so long ago that the cluster may have run and forgotten it"
-            yield f"if it has had no effect, {advice}, and otherwise cancel it"
         else:
             yield f"the task was submitted{_optional(' by ', task.principal)} as held"
             yield advice

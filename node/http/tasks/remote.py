@@ -14,7 +14,7 @@ from aiohttp import web
 from quorate.api.endpoint import Endpoint
 from quorate.consensus.islands.outbox import RemoteSubmission
 from quorate.consensus.replica.lookup import check_dependency_shards
-from quorate.node.admission.decode import count_tasks, is_batch
+from quorate.node.admission.decode import is_batch
 from quorate.node.admission.errors import ProblemError, problem_from_outcome
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.service import HttpService
@@ -24,6 +24,7 @@ from quorate.node.http.tasks.outbox import submit_to_outbox
 from quorate.node.http.tasks.submit import Submission, submission_context
 from quorate.node.http.tasks.validation import require_valid_tasks
 from quorate.scheduling.model import ulid
+from quorate.scheduling.model.task import TaskId
 
 FORWARD_TIMEOUT_S: Final = 1.5
 """The time for the other shard to accept a submission before this peer stores it."""
@@ -34,7 +35,9 @@ async def forward_or_store(
 ) -> web.StreamResponse:
     wait_s = request.result_wait_s()
     seed = ulid.make(service.peer.wall_ms(), service.peer.ports.entropy.getrandbits(ulid.RANDOM_BITS))
-    submission = RemoteSubmission(await request.json_body(), request.idempotency_key(), seed)
+    body = await request.json_body()
+    submission = Submission(body, is_batch(body), request.idempotency_key(), submission_context(service, request))
+    submission.reject_debounce(service)
     client = service.shards.client
     if not client.is_failing(shard):
         original = await build_request(service, endpoint, request)
@@ -58,23 +61,30 @@ async def forward_or_store(
                 raise
             if problem.status == 504:
                 with suppress(ProblemError):  # A rejection would wrongly imply that the tasks were not accepted.
-                    return await _store(service, request, shard, submission, was_sent=True)
+                    return await _store(service, request, shard, submission, seed, was_sent=True)
                 raise
-    return await _store(service, request, shard, submission)
+    return await _store(service, request, shard, submission, seed)
 
 
 async def _store(
-    service: HttpService, request: HttpRequest, shard: str, remote: RemoteSubmission, *, was_sent: bool = False
+    service: HttpService,
+    request: HttpRequest,
+    shard: str,
+    submission: Submission,
+    seed: TaskId,
+    *,
+    was_sent: bool = False,
 ) -> web.StreamResponse:
     """Check what this shard can check, and store the submission together with its tasks, without their arguments.
 
     Task configs, and handlers and strategies that only the other shard provides, are checked on delivery.
     """
-    body, shard_map, change = remote.body, service.shards.map, msgspec.structs.replace
-    async with service.admission.admit_submission(count_tasks(body), len(body), request.timeout_s()):
-        submission = Submission(body, is_batch(body), remote.key, submission_context(service, request))
+    remote = RemoteSubmission(submission.body, submission.key, seed)
+    shard_map = service.shards.map
+    change = msgspec.structs.replace
+    async with service.admission.admit_submission(submission.count_tasks(), len(remote.body), request.timeout_s()):
         requests = [change(task, config=None, allow_unknown_handler=True) for task in submission.decode(service)]
-        tasks = await submission.build(requests, derive_ids(remote.seed, shard_map.tag_of_shard(shard)))
+        tasks = await submission.build(requests, derive_ids(seed, shard_map.tag_of_shard(shard)))
         require_valid_tasks(
             service, request.caller, [change(task, strategy=None) for task in requests], submission.prefix
         )

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from quorate.api import tasks as api
 from quorate.api.endpoint import JSON, NDJSON
 from quorate.api.tasks import SubmitQuery, TaskBatchRequest, TaskInfo, TaskRequest
-from quorate.consensus.islands.outbox import hold_in_doubt, with_delivery_key
+from quorate.consensus.islands.outbox import with_delivery_key
 from quorate.node.admission.decode import count_tasks, decode, is_batch
 from quorate.node.admission.errors import ProblemError, invalid_field, too_large
 from quorate.node.admission.tasks import SubmissionContext, admit_batch, admit_task
@@ -20,7 +20,7 @@ from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
-from quorate.node.http.shards.outbox import IN_DOUBT_HEADER, OUTBOX_HEADER, SEED_HEADER, WAITED_HEADER, derive_ids
+from quorate.node.http.shards.outbox import SEED_HEADER, WAITED_HEADER, derive_ids
 from quorate.node.http.tasks import outbox
 from quorate.node.http.tasks.blobs import fetch_result, stream_task
 from quorate.node.http.tasks.large_values import admit_task_blobs, read_large_body
@@ -79,6 +79,13 @@ class Submission:
             raise too_large("tasks", f"{detail}; send fewer tasks or use a stream (application/x-ndjson)")
         return tasks
 
+    def reject_debounce(self, service: HttpService) -> None:
+        """Reject `debounce` with `accept=local`, because a late delivery would replace newer arguments."""
+        for position, task in enumerate(self.decode(service)):
+            if task.debounce:
+                detail = "`debounce` cannot be combined with accept=local; remove it, or submit without the outbox"
+                raise invalid_field(self.prefix.format(position) + "debounce", detail)
+
     async def build(self, requests: Sequence[TaskRequest], new_id: Callable[[], TaskId]) -> list[NewTask]:
         if self.is_batch:
             return await admit_batch(requests, self.key, self.context, new_id)
@@ -99,8 +106,10 @@ async def post_tasks(service: HttpService, request: HttpRequest, query: SubmitQu
     submission = Submission(body, is_batch(body), key, context)
     if submission.is_batch and submission.count_tasks() == 1 and not submission.decode(service):
         return service.responses.build(b'{"tasks":[]}', status=201)
-    if is_local and service.peer.isolated_s > ISOLATED_S:
-        return await _store_in_outbox(service, request, submission)
+    if is_local:
+        submission.reject_debounce(service)
+        if service.peer.isolated_s > ISOLATED_S:
+            return await _store_in_outbox(service, request, submission)
     try:
         ids = await _commit(service, request, submission, timeout_s, is_awaited=wait_s > 0)
     except ProblemError as problem:
@@ -194,9 +203,7 @@ async def _build_tasks(
     except msgspec.DecodeError:
         raise invalid_field(WAITED_HEADER, "expected a number of milliseconds") from None
     built = await submission.build(requests, new_id)
-    outbox = request.headers.get(OUTBOX_HEADER, "")
-    tasks = [with_delivery_key(replace(task, waited_ms=waited_ms, outbox=outbox)) for task in built]
-    return list(map(hold_in_doubt, tasks)) if IN_DOUBT_HEADER in request.headers else tasks
+    return [with_delivery_key(replace(task, waited_ms=waited_ms)) for task in built]
 
 
 async def _store_in_outbox(service: HttpService, request: HttpRequest, submission: Submission) -> web.StreamResponse:

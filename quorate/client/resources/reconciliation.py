@@ -43,7 +43,7 @@ class AsyncOutboxEntries(AsyncResource):
         """Submit a task to the cluster, or store it in the outbox if the peer cannot reach a quorum of its shard.
 
         Args:
-            task: A task request, such as `charge.request("o-1", 999)`.
+            task: A task request, such as `charge.request("o-1", 999)`. It cannot have `debounce`.
 
         Returns:
             The outbox entry. Its number is 0 if the cluster accepted the task directly.
@@ -79,7 +79,7 @@ class AsyncOutboxEntries(AsyncResource):
         return await self._transport.call(reconciliation_api.GET_OUTBOX_ENTRY, number)
 
     async def delete(self, number: int) -> None:
-        """Withdraw a waiting outbox entry, or delete a rejected or unreadable one.
+        """Withdraw a waiting outbox entry, or delete a rejected, unknown or unreadable one.
 
         Args:
             number: Entry number.

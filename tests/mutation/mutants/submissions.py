@@ -42,17 +42,18 @@ def keep_first_debounced_arguments(patch: Patcher) -> None:
 
 def debounce_into_started_task(patch: Patcher) -> None:
     """Return a debounced task that has already started, which loses the new arguments."""
-    patch.setattr(submit, "is_outdated", lambda _store, _new, task: not submit.is_replaceable(task))
+    debounce = submit._debounce
+    patch.setattr(submit, "_debounce", lambda *arguments: debounce(*arguments) or True)
 
 
 def ignore_debounce_limit(patch: Patcher) -> None:
     """Count `debounce_max` from the latest submission instead of the first."""
     postpone = submit.postpone
 
-    def mutated(store: Store, task: Task, new: NewTask) -> None:
+    def mutated(store: Store, task: Task) -> None:
         if task.runtime is not None:
             task.runtime.debounce_limit_age = 0
-        postpone(store, task, new)
+        postpone(store, task)
 
     patch.setattr(submit, "postpone", mutated)
 

@@ -137,8 +137,9 @@ def outbox_returns_after_its_task_has_expired() -> None:
     world.network.unstall(leader, site)
     cluster.run_until(lambda: not cluster.peer(site).outbox.waiting, 20.0, "the outbox is empty")
     cluster.run(5.0)
-    again = cluster.find(leader, task.id)
-    require(again is not None and again.attempt == 0, "outbox_runs_once", "the task has run again")
+    require(cluster.find(leader, task.id) is None, "outbox_runs_once", "the task was created again")
+    (entry,) = cluster.peer(site).outbox.entries.values()
+    require(entry.state == "unknown", "outbox_runs_once", f"the outbox entry is {entry.state}")
 
 
 def _commit(cluster: ScenarioCluster, command: Command) -> None:

@@ -3,11 +3,12 @@
 import pytest
 
 from quorate.consensus.islands.outbox import OutboxEntry, RemoteSubmission
-from quorate.consensus.protocol.commands import Cancel, Done, MakeReady, Refused, SetNamespace
+from quorate.consensus.protocol.commands import Cancel, Done, Refused, SetNamespace
 from quorate.consensus.protocol.commands.cluster import Limits
 from quorate.consensus.replica.settings import PeerSettings
 from quorate.netsim.world.world import World
-from quorate.scheduling.model.task import NewTask, State
+from quorate.scheduling.model.journal import Signalled
+from quorate.scheduling.model.task import NewTask, StartSignal, State, TaskOptions
 from tests.netsim.cluster import ReplyRecorder, cluster, leader_id, others, running, start_peers, submit, wait_for_reply
 
 
@@ -188,45 +189,77 @@ def test_wait_of_an_entry_ignores_a_change_of_the_clock() -> None:
             assert [peer.outbox.measure_wait_ms(entry) // 1_000 for entry in entries] == [2, 2]
 
 
-def test_label_does_not_put_a_held_task_in_doubt() -> None:
-    world = cluster()
-    site = others(world, leader_id(world))[0]
-    reply = accept(world, site, held=True, labels={"in_doubt": "yes"})
-    assert wait_until_drained(world, site)
-    held = running(world, site).machine.tasks[outbox_entry(world, site, reply).ids[0]]
-    assert (held.state, held.reason) == (State.HELD, "")
+def start_forgetful_cluster() -> tuple[World, str, str]:
+    """Return a cluster that keeps its keys for a minute, its leader, and a follower."""
+    world = World(1)
+    limits = Limits(history_ms=60_000)
+    world.settings_of = lambda peer: PeerSettings(me=peer, voters=world.ids, cluster="sim", limits=limits)
+    leader = leader_id(start_peers(world))
+    world.run(1.0)
+    return world, leader, others(world, leader)[0]
+
+
+def expire_keys(world: World, leader: str) -> None:
+    world.run(120.0)
+    assert wait_for_reply(world, submit(world, leader))  # An idle cluster keeps its recently ended tasks.
+    world.run(1.0)
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_entry_that_the_cluster_may_have_run_and_forgotten_is_held(restarts: bool) -> None:
-    world, limits = World(1), Limits(history_ms=20_000)
-    world.settings_of = lambda peer: PeerSettings(me=peer, voters=world.ids, cluster="sim", limits=limits)
-    leader = leader_id(start_peers(world))
-    site, peer = others(world, leader)[0], running(world, leader)
-    world.run(1.0)
+def test_entry_that_the_cluster_may_have_run_and_forgotten_is_not_sent_again(restarts: bool) -> None:
+    world, leader, site = start_forgetful_cluster()
+    peer = running(world, leader)
     world.network.stall(leader, site)
-    sent = accept(world, site)
+    sent = accept(world, site, key="order-1")
     (task,) = outbox_entry(world, site, sent).ids
     assert world.run_until(lambda: peer.find(task) is not None, 1.0)
     with world.fault("partition", site):
         world.run(15.0)
         unsent = accept(world, site)
-        world.run(120.0)
-        assert wait_for_reply(world, submit(world, leader))  # An idle cluster keeps its recently ended tasks.
-        world.run(1.0)
-        assert peer.find(task) is None
+        assert outbox_entry(world, site, sent).state == "waiting"
         if restarts:
             world.lose_power(site)
+        expire_keys(world, leader)
+        assert peer.find(task) is None
+        if restarts:
             world.start(site)
     world.network.unstall(leader, site)
     assert wait_until_drained(world, site)
     assert succeeds(world, site, unsent)
-    held = peer.machine.tasks[task]
-    assert (held.state, held.reason, peer.machine.count_parked(["default"]).total()) == (State.HELD, "in_doubt", 1)
-    peer.propose(MakeReady(task), peer.now() + 10.0, ReplyRecorder())
+    assert peer.find(task) is None
+
+    world.lose_power(site)
+    world.start(site)
+    entry = outbox_entry(world, site, sent)
+    assert entry.state == "unknown"
+    assert "sim.work with the key 'order-1'" in entry.reason
+    assert running(world, site).outbox.delete(entry.number)
+
+
+def test_signal_with_start_whose_key_has_expired_takes_effect_once() -> None:
+    world, leader, site = start_forgetful_cluster()
+    peer = running(world, leader)
+    options = TaskOptions(unique_key="cart")
+    run = NewTask(peer.new_id(), "sim.work", b"{}", held=True, options=options)
+    submitted = ReplyRecorder()
+    peer.submit([run], peer.now() + 10.0, submitted)
     world.wake(leader)
-    assert succeeds(world, site, sent)
-    assert not peer.machine.count_parked(["default"]).total()
+    assert wait_for_reply(world, submitted)
+    world.run(1.0)
+
+    def count_signals() -> int:
+        entries = peer.machine.workflows.read(run.id, 0).entries
+        return sum(isinstance(entry.event, Signalled) for entry in entries)
+
+    world.network.stall(leader, site)
+    sent = accept(world, site, options=options, signal=StartSignal("add", b"1"))
+    assert world.run_until(lambda: count_signals() == 1, 1.0)
+    with world.fault("partition", site):
+        expire_keys(world, leader)
+    world.network.unstall(leader, site)
+    assert wait_until_drained(world, site)
+    world.run(5.0)
+    assert (count_signals(), outbox_entry(world, site, sent).state) == (1, "unknown")
 
 
 def test_outbox_sequence_numbers_are_not_reused_after_restart() -> None:

@@ -178,20 +178,3 @@ def test_duplicate_needs_no_quota_but_an_open_namespace(log: LogHarness) -> None
     assert log.submit(debounced(1)) == log.submit(debounced(2))
     log.done(SetNamespace("default", closed=True))
     log.rejected(Submit((debounced(3),), log.machine.index), "namespace_closed", "namespace")
-
-
-def test_submission_from_an_outbox_replaces_only_older_arguments(log: LogHarness) -> None:
-    log.wait(1_000)
-    log.submit(debounced(1))
-    log.wait(50)
-    assert (log.submit(debounced(2, waited_ms=500, outbox="a")), log.task(1).args) == ([id_of(1)], b"[1]")
-    for number, waited_ms in ((3, 20), (4, 30)):  # The first delivery was slow, so the second one looks older.
-        log.submit(debounced(number, waited_ms=waited_ms, outbox="a"))
-        assert log.task(1).args == b"[%d]" % number
-
-
-def test_submissions_from_two_outboxes_are_ordered_by_their_times(log: LogHarness) -> None:
-    log.wait(1_000)
-    for number, outbox, waited_ms, winner in ((1, "a", 300, 1), (2, "b", 500, 1), (3, "b", 100, 3), (4, "a", 200, 3)):
-        log.submit(debounced(number, waited_ms=waited_ms, outbox=outbox))
-        assert log.task(1).args == b"[%d]" % winner

@@ -107,6 +107,18 @@ async def test_submission_with_outbox_fallback_rejects_unknown_handler(
     assert (await site.get("/v1/outbox"))[1]["entries"] == []
 
 
+@pytest.mark.parametrize(("quorum", "isolated_s"), [(True, 0.0), (False, 0.0), (False, 9.0)])
+async def test_debounce_is_rejected_with_accept_local(site: Site, quorum: bool, isolated_s: float) -> None:
+    debounced = {**TASK, "unique_key": "u", "debounce": 5}
+    assert (await site.post("/v1/tasks", debounced))[0] == 201
+    site.peer.quorum = quorum
+    site.peer.isolated_s = isolated_s
+    for body, field in ((debounced, "debounce"), ({"tasks": [TASK, debounced]}, "tasks[1].debounce")):
+        status, data = await site.post("/v1/tasks?accept=local", body)
+        assert (status, data["field"]) == (400, field)
+    assert (await site.get("/v1/outbox"))[1]["entries"] == []
+
+
 async def test_outbox_stores_task_that_allows_an_unknown_handler(site: Site) -> None:
     site.peer.quorum, site.peer.isolated_s = False, 9.0
     status, _ = await site.post("/v1/tasks?accept=local", {"handler": "shop.missing", "allow_unknown_handler": True})
