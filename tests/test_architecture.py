@@ -45,15 +45,13 @@ DYNAMIC_CALLS = {"eval", "exec"}
 
 # Files whose sleeps use virtual time.
 VIRTUAL_SLEEPS: dict[str, str] = {
-    "tests/agents/test_usage.py": "handlers of a simulated cluster",
+    "tests/agents/test_example.py": "handlers of a simulated cluster",
+    "tests/agents/test_guide.py": "handlers of a simulated cluster",
     "tests/workflows/test_backlog_order.py": "handlers of a simulated cluster",
     "tests/workflows/test_failure_groups.py": "handlers of a simulated cluster",
     "tests/workflows/test_step_timeouts.py": "handlers of a simulated cluster",
     "tests/live/threaded_steps.py": "steps that outlast their timeout or block their event loop",
     "tests/node/workers/bad_handlers.py": "handlers that block their worker, and their slow neighbours",
-    "tests/agents/test_cancellation.py": "handlers of a simulated cluster",
-    "tests/agents/test_runs.py": "handlers of a simulated cluster",
-    "tests/agents/test_values.py": "handlers of a simulated cluster",
     "tests/workflows/generated/oracle.py": "programs on an event loop with virtual time",
     "tests/workflows/generated/application.py": "handlers of a simulated cluster",
     "tests/workflows/generated/hostile.py": "handlers of a simulated cluster",
@@ -102,8 +100,8 @@ VAGUE_MODULES = {"helper", "helpers", "manager", "misc", "util", "utils"}
 
 # The pattern makes an exception for the HTTP header "User-Agent".
 FOREIGN_WORDS = re.compile(r"(?<!user-)(?<!user_)\bagents?\b", re.IGNORECASE)
-# The word is also allowed in the files of the Pydantic AI adapter, and in lines that refer to it.
-ADAPTER = re.compile(r"pydantic[ _-]ai|agents\.md|examples/agent\b|tests/agents\b", re.IGNORECASE)
+# The word is also allowed in the guide, example and tests for Pydantic AI, and in lines that refer to them.
+LLM_TOPIC = re.compile(r"pydantic[ _-]ai|agents\.md|examples/agent\b|tests/agents\b", re.IGNORECASE)
 MACHINE_PATHS = re.compile(r"(?<![\w.~}/-])/(?:work|root|tmp)(?![\w-])")
 
 UNBOUNDED_QUEUES = {"Queue", "LifoQueue", "PriorityQueue", "SimpleQueue"}
@@ -335,7 +333,7 @@ def test_repository_files_contain_no_details_of_the_development_machine(pattern:
         for path in text_files()
         for number, line in enumerate(path.read_text("utf-8").splitlines(), 1)
         if pattern.search(line)
-        if not (pattern is FOREIGN_WORDS and ADAPTER.search(f"{relative(path)} {line}"))
+        if not (pattern is FOREIGN_WORDS and LLM_TOPIC.search(f"{relative(path)} {line}"))
     ]
     assert not found, f"{why}: {found}"
 

@@ -32,7 +32,7 @@ django.setup()
 assert quorate.__file__.startswith(sys.prefix), quorate.__file__
 names = [found.name for found in pkgutil.walk_packages(quorate.__path__, "quorate.")]
 for name in names:
-    if not name.endswith(".__main__") and ".pydantic_ai" not in name:
+    if not name.endswith(".__main__"):
         importlib.import_module(name)
 print(*names)
 """

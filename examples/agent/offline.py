@@ -7,7 +7,7 @@ from pydantic_ai import ModelMessage, ModelResponse, ToolCallPart, ToolReturnPar
 from pydantic_ai.models.function import AgentInfo
 
 
-def respond(messages: list[ModelMessage], info: AgentInfo) -> ModelResponse:
+async def respond(messages: list[ModelMessage], info: AgentInfo) -> ModelResponse:
     """Look up each order that the complaint names, and refund it if its parcel is lost."""
     parts = [part for message in messages for part in message.parts]
     complaint = next(part for part in parts if isinstance(part, UserPromptPart))

@@ -1,30 +1,22 @@
-"""An agent that investigates a complaint, and waits for a person's approval before it refunds the order."""
+"""A workflow in which an agent investigates a complaint, and a person approves each refund."""
 
 import asyncio
-import os
 from dataclasses import dataclass
 from datetime import timedelta
-
-from pydantic import BaseModel
-from pydantic_ai import Agent, DeferredToolRequests, DeferredToolResults, ToolCallPart
-from pydantic_ai.models.function import FunctionModel
+from typing import Any
 
 import quorate
-from examples.agent import offline, shop
-from quorate.contrib.pydantic_ai import QuorateDurability
+from examples.agent.assistant import Resolution, ToolCall, call_tool, take_turn
 
 APPROVAL_TIMEOUT = timedelta(days=3)
-
-
-class Resolution(BaseModel):
-    reply: str
-    refunded_cents: int
+TURNS_MAX = 20
 
 
 @dataclass
 class Proposal:
     id: str
-    call: str
+    tool: str
+    args: dict[str, Any]
 
 
 @dataclass
@@ -37,37 +29,10 @@ decision = quorate.Signal("decision", Decision)
 pending = quorate.Published("pending", Proposal | None)
 """The tool call that waits for a decision."""
 
-agent = Agent(
-    os.environ.get("SUPPORT_MODEL") or FunctionModel(offline.respond),
-    name="support",
-    instructions="Check the price and the parcel of the customer's order. Refund it only if the parcel is lost.",
-    output_type=[Resolution, DeferredToolRequests],
-    capabilities=[QuorateDurability(model_retry=quorate.Retry(max=5))],
-)
 
-
-@agent.tool_plain
-def look_up_price(order: str) -> int:
-    """Return the price of an order in cents."""
-    return shop.read_price(order)
-
-
-@agent.tool_plain
-def track_parcel(order: str) -> str:
-    """Return the state of an order's delivery."""
-    return shop.read_delivery(order)
-
-
-@agent.tool_plain(requires_approval=True)
-def refund(order: str, cents: int) -> str:
-    """Pay money back to the customer."""
-    shop.pay(order, cents, key=quorate.current().call_id)
-    return "paid"
-
-
-async def ask_for_approval(call: ToolCallPart) -> bool:
+async def ask_for_approval(call: ToolCall) -> bool:
     # The model chooses the ID of a call, and may use it again.
-    proposal = Proposal(str(quorate.current().uuid()), f"{call.tool_name} {call.args_as_json_str()}")
+    proposal = Proposal(str(quorate.current().uuid()), call.tool, call.args)
     pending.set(proposal)
     try:
         async with asyncio.timeout(APPROVAL_TIMEOUT.total_seconds()):
@@ -76,15 +41,25 @@ async def ask_for_approval(call: ToolCallPart) -> bool:
             return answer.approved
     except TimeoutError:
         return False
+    finally:
+        pending.set(None)
+
+
+async def call_tools(calls: list[ToolCall]) -> dict[str, Any]:
+    """Ask for the approvals one at a time, and then run the permitted calls in parallel."""
+    permitted = [call for call in calls if call.tool != "refund" or await ask_for_approval(call)]
+    values = await asyncio.gather(*[call_tool(call.tool, call.args) for call in permitted])
+    results = {call.id: "The call was denied." for call in calls}
+    return results | {call.id: value for call, value in zip(permitted, values, strict=True)}
 
 
 @quorate.workflow("support.resolve")
 async def resolve(complaint: str) -> Resolution:
-    result = await agent.run(complaint)
-    while isinstance(result.output, DeferredToolRequests):
-        decisions = DeferredToolResults()
-        for call in result.output.approvals:
-            decisions.approvals[call.tool_call_id] = await ask_for_approval(call)
-        pending.set(None)
-        result = await agent.run(message_history=result.all_messages(), deferred_tool_results=decisions)
-    return result.output
+    turn = await take_turn(complaint, [], {})
+    history = [turn.messages]
+    while turn.output is None:
+        if len(history) == TURNS_MAX:
+            raise quorate.Fail(f"the agent has not answered after {TURNS_MAX} turns")
+        turn = await take_turn(None, history, await call_tools(turn.calls))
+        history.append(turn.messages)
+    return turn.output

@@ -3,7 +3,7 @@
 import pytest
 
 import quorate
-from examples.agent import shop, support
+from examples.agent import assistant, shop, support
 from quorate.testing import Cluster
 
 Payments = dict[str, tuple[str, int]]
@@ -13,7 +13,7 @@ Payments = dict[str, tuple[str, int]]
 def payments(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> Payments:
     paid: Payments = {}
 
-    def pay(order: str, cents: int, key: str) -> None:
+    async def pay(order: str, cents: int, key: str) -> None:
         cluster.call_external(paid.setdefault, key, (order, cents))
 
     monkeypatch.setattr(shop, "pay", pay)
@@ -21,9 +21,9 @@ def payments(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> Payments:
     return paid
 
 
-def read_proposal(cluster: Cluster, handle: quorate.Handle[support.Resolution]) -> support.Proposal:
+def read_proposal(cluster: Cluster, handle: quorate.Handle[assistant.Resolution]) -> support.Proposal:
     cluster.run(3600)
-    proposal = handle.read(support.pending).value
+    proposal: support.Proposal | None = handle.read(support.pending).value
     assert proposal is not None
     return proposal
 
@@ -32,7 +32,7 @@ def read_proposal(cluster: Cluster, handle: quorate.Handle[support.Resolution]) 
 def test_approved_refund_is_paid_once(cluster: Cluster, payments: Payments) -> None:
     handle = support.resolve.submit("I never received o-1")
     proposal = read_proposal(cluster, handle)
-    assert proposal.call == 'refund {"order":"o-1","cents":2500}'
+    assert (proposal.tool, proposal.args) == ("refund", {"order": "o-1", "cents": 2_500})
     assert not payments
     handle.signal(support.decision, support.Decision(proposal.id, approved=True))
     assert handle.result().refunded_cents == 2_500
@@ -51,7 +51,7 @@ def test_repeated_approval_does_not_approve_the_next_refund(cluster: Cluster, pa
     approval = support.Decision(read_proposal(cluster, handle).id, approved=True)
     handle.signal(support.decision, approval)
     handle.signal(support.decision, approval)
-    assert "o-2" in read_proposal(cluster, handle).call
+    assert read_proposal(cluster, handle).args["order"] == "o-2"
     assert handle.result().refunded_cents == 2_500
     assert list(payments.values()) == [("o-1", 2_500)]
 

@@ -158,8 +158,6 @@ class Context:
     """The worker's hooks, set before the handler is called."""
     workflow: "WorkflowBody | None" = None
     """Internal runtime of the workflow whose body has this context."""
-    _timeout_attributes: dict[str, str] | None = None
-    """What an adapter wants to record with the error of a step, if the step has timed out."""
     origin: "Context | None" = None
     """Internal link from the context of an inline step to that of its workflow."""
     calls_in_pools: "dict[Future[Any], bool] | None" = None

@@ -7,7 +7,6 @@ import errno
 import traceback
 from collections.abc import Iterable
 from types import TracebackType
-from typing import NamedTuple
 
 from msgspec.structs import asdict, replace
 
@@ -40,24 +39,6 @@ MEMBER_MESSAGE_MAX = 200
 MEMBER_ATTRIBUTES_MAX_BYTES = 2 * 1024
 CODE_ATTRIBUTES = ("code", "sqlstate", "pgcode", "status_code", "status", "errno")
 """Attributes in which HTTP clients, database drivers and the OS store error codes."""
-_ADVICE = "__quorate_retry_advice__"
-
-
-class RetryAdvice(NamedTuple):
-    """What an adapter knows about the error of a step. Unlike `Fail` and `RetryAfter`, it keeps the error."""
-
-    is_permanent: bool = False
-    min_delay_ms: int = 0
-
-
-def advise_retry(exception: Exception, advice: RetryAdvice) -> None:
-    vars(exception)[_ADVICE] = advice
-
-
-def take_retry_advice(exception: BaseException) -> RetryAdvice:
-    """Return the advice for an exception and remove it, because other code may raise the same object again."""
-    advice: RetryAdvice = object.__getattribute__(exception, "__dict__").pop(_ADVICE, RetryAdvice())
-    return advice
 
 
 def to_task_error(exception: BaseException, raised: BaseException | None = None) -> TaskError:

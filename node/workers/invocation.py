@@ -24,7 +24,7 @@ from quorate.node.handlers.context import Context, reset_current, set_current
 from quorate.node.handlers.effects import InvalidEffectError
 from quorate.node.handlers.values import NoRoomError, ValueLostError
 from quorate.node.workers.arguments import encode_result, prepare_arguments
-from quorate.node.workers.errors import flatten_group, sanitize, skip_own_frames, take_retry_advice, to_task_error
+from quorate.node.workers.errors import flatten_group, sanitize, skip_own_frames, to_task_error
 from quorate.node.workers.event_loops import switch_loop
 from quorate.node.workers.interruption import await_interruptibly, call_interruptibly, timeout_error
 from quorate.node.workers.libraries.scopes import enter_async_scopes, enter_scopes
@@ -344,9 +344,8 @@ def _outcome_from_exception(exception: BaseException, context: Context) -> Attem
     log_failure(context, error, exception)
     if isinstance(instruction, RetryAfter):
         return Failed(error, context.elapsed_ms, "retry", round(instruction.seconds * 1000))
-    advice = take_retry_advice(exception)
-    is_final = instruction is not None or advice.is_permanent or _is_over_limit(context)
-    return Failed(error, context.elapsed_ms, "fail" if is_final else "", advice.min_delay_ms)
+    is_final = instruction is not None or _is_over_limit(context)
+    return Failed(error, context.elapsed_ms, "fail" if is_final else "")
 
 
 def _is_over_limit(context: Context) -> bool:

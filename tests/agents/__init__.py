@@ -1,1 +1,1 @@
-"""Tests of Pydantic AI agents in workflows."""
+"""The guide and the example that run a Pydantic AI agent in ordinary steps."""

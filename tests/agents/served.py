@@ -1,28 +1,26 @@
-"""An agent with the OpenAI provider, for real peers. Its model and its tool call the server at `OPENAI_BASE_URL`."""
+"""Additions to the example for real peers. Its tool `track_parcel` calls the server at `OPENAI_BASE_URL`."""
 
+import asyncio
 import os
 import urllib.request
 
-from pydantic_ai import Agent
-
 import quorate
-from quorate.contrib.pydantic_ai import QuorateDurability
-
-agent = Agent("openai-chat:gpt-4o", name="bot", capabilities=[QuorateDurability()])
+from examples.agent import assistant, shop
 
 
-@agent.tool_plain
-def fetch(page: str) -> str:
-    url = f"{os.environ['OPENAI_BASE_URL']}/{page}?{quorate.current().call_id}"
+def fetch(url: str) -> str:
     with urllib.request.urlopen(url) as response:
-        return response.read().decode()
+        body: bytes = response.read()
+    return body.decode()
 
 
-@quorate.workflow("research")
-async def research() -> str:
-    return (await agent.run("go")).output
+async def read_delivery(order: str) -> str:
+    return await asyncio.to_thread(fetch, f"{os.environ['OPENAI_BASE_URL']}/{order}?{quorate.current().call_id}")
+
+
+shop.read_delivery = read_delivery
 
 
 @quorate.workflow("careless")
-async def careless() -> str:
-    return (await agent.run("go", instructions=lambda: fetch("instructions"))).output
+async def careless() -> None:
+    await assistant.agent.run("go")

@@ -1,4 +1,4 @@
-"""An agent on three real peers, with a real provider class and a local server in place of its API."""
+"""The example agent on three real peers, with a real provider class and a local server in place of its API."""
 
 import contextlib
 import json
@@ -19,9 +19,14 @@ from tests.polling import eventually
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 PATIENCE_S = 180
-MODULE = "tests.agents.served"
-TURNS = [["first"], ["fast", "slow"], []]
-"""The pages that the model asks for in each response."""
+MODULES = ("examples.agent.support", "tests.agents.served")
+TURNS = [["first"], ["fast", "slow"]]
+"""The orders that the model tracks in each response before its answer."""
+ANSWER = {"reply": "done", "refunded_cents": 0}
+
+
+def describe_call(call_id: str, tool: str, args: dict[str, Any]) -> dict[str, Any]:
+    return {"id": call_id, "type": "function", "function": {"name": tool, "arguments": json.dumps(args)}}
 
 
 class Provider(ThreadingHTTPServer):
@@ -46,12 +51,12 @@ class ProviderHandler(BaseHTTPRequestHandler):
         request = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
         turn = sum(message["role"] == "assistant" for message in request["messages"])
         self.server.requests.append(f"model {turn}")
-        calls = [
-            {"id": page, "type": "function", "function": {"name": "fetch", "arguments": json.dumps({"page": page})}}
-            for page in TURNS[turn]
-        ]
-        message = {"role": "assistant", "content": None if calls else "done", "tool_calls": calls}
-        choice = {"index": 0, "message": message, "finish_reason": "tool_calls" if calls else "stop"}
+        if turn < len(TURNS):
+            calls = [describe_call(order, "track_parcel", {"order": order}) for order in TURNS[turn]]
+        else:
+            calls = [describe_call("answer", "final_result", ANSWER)]
+        message = {"role": "assistant", "content": None, "tool_calls": calls}
+        choice = {"index": 0, "message": message, "finish_reason": "tool_calls"}
         usage = {"prompt_tokens": 5, "completion_tokens": 2, "total_tokens": 7}
         self._respond(
             {
@@ -82,15 +87,16 @@ def provider() -> Iterator[Provider]:
 
 
 def test_no_recorded_request_is_repeated_after_kill_9(tmp_path: Path, provider: Provider) -> None:
-    cluster = LiveCluster(tmp_path, more=f"modules: [{MODULE}]\n")
+    cluster = LiveCluster(tmp_path, more=f"modules: [{', '.join(MODULES)}]\n")
     urls = [cluster.url(peer) for peer in cluster.ids]
     env = {"OPENAI_BASE_URL": f"http://127.0.0.1:{provider.server_port}", "OPENAI_API_KEY": "none", "no_proxy": "*"}
+    env["SUPPORT_MODEL"] = "openai-chat:gpt-4o"
     with cluster.running(env), quorate.Client(urls, timeout=PATIENCE_S) as client:
-        with pytest.raises(RuntimeError, match="cannot perform I/O"):
+        with pytest.raises(RuntimeError, match="such as Pydantic AI, in a step"):
             client.submit("careless").result(PATIENCE_S)
         assert not provider.requests
 
-        handle = client.submit("research")
+        handle = client.submit("support.resolve", "go")
 
         def has_recorded_four_steps() -> bool:
             return sum(entry.outcome == "succeeded" for entry in client.journal(handle.id)) == 4
@@ -99,13 +105,13 @@ def test_no_recorded_request_is_repeated_after_kill_9(tmp_path: Path, provider: 
         slow = eventually(lambda: [path for path in provider.requests if "slow" in path], PATIENCE_S, "it has started")
         provider.requests.clear()
 
-        command = [sys.executable, "-m", "quorate.cli", "task", "replay", MODULE]
+        command = [sys.executable, "-m", "quorate.cli", "task", "replay", *MODULES]
         subprocess.run(command, env=cluster.environment({**env, "QUORATE_ENDPOINTS": ",".join(urls)}), check=True)
 
         cluster.kill(eventually(lambda: handle.info().peer or "", PATIENCE_S, "the workflow runs"))
         provider.released.set()
-        assert handle.result(PATIENCE_S) == "done"
+        assert handle.result(PATIENCE_S) == ANSWER
         assert set(provider.requests) == {slow[0], "model 2"}
 
-        concurrent = [client.submit("research") for _ in range(10)]
-        assert quorate.gather(concurrent, timeout=PATIENCE_S) == ["done"] * 10
+        concurrent = [client.submit("support.resolve", "go") for _ in range(10)]
+        assert quorate.gather(concurrent, timeout=PATIENCE_S) == [ANSWER] * 10

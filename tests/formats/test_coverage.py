@@ -35,7 +35,6 @@ EXEMPT_HASHES = {
     "consensus.replica.digests": REPLAYED,
     "consensus.raft.core.pysyncobj_adapter": "it compares an installed file with a constant",
     "contrib.otel.spans": "it only derives the IDs of traces",
-    "contrib.pydantic_ai.snapshots.digest": "it runs in the application, whose journals `task replay` checks",
     "contrib.tooz.codec.group_to_key": "it runs in clients, and a test below has its values",
     "conversion.extensions": "the result never leaves the process",
     "node.http.cluster.join_tokens.join": "it compares two hashes",

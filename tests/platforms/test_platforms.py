@@ -34,7 +34,7 @@ from quorate.cli.app import quorate as root
 
 django.conf.settings.configure()
 for found in pkgutil.walk_packages(quorate.__path__, "quorate."):
-    is_optional = ".tooz" in found.name or ".pydantic_ai" in found.name
+    is_optional = ".tooz" in found.name
     if not found.name.endswith(("__main__", "django.discovery", "django.models")) and not is_optional:
         importlib.import_module(found.name)
 

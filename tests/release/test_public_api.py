@@ -66,8 +66,6 @@ def find_private_names(text: str) -> Iterator[str]:
     "module", [pytest.param(name, marks=[pytest.mark.slow] if ".contrib." in name else []) for name in PUBLIC_MODULES]
 )
 def test_names_and_signatures_match_the_record(module: str) -> None:
-    if module == "quorate.contrib.pydantic_ai":
-        pytest.importorskip("pydantic_ai")
     changes = list(difflib.unified_diff(read_recorded()[module], list(describe_module(module)), n=0, lineterm=""))
     assert not changes, "\n".join(["run `make api` if the deprecation policy allows these changes:", *changes])
 

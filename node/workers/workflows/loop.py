@@ -36,8 +36,6 @@ _IO_ADVICE = "because every replay would repeat it; move it into a @quorate.step
 
 SAGAS = contextvars.ContextVar[tuple[list[Any], ...]]("quorate_sagas", default=())
 """For each enclosing saga, the calls and the asyncio tasks that were started inside it."""
-ALLOWS_ANYIO = contextvars.ContextVar("quorate_allows_anyio", default=False)
-"""True during the run of an agent, for which `quorate.contrib.pydantic_ai` orders the cancellations of anyio."""
 
 log = logging.getLogger("quorate.worker")
 
@@ -181,13 +179,12 @@ class _Loop:
         if not self.is_closing:
             self._start_branch(generator.aclose()).is_stopped = True  # Closing a generator is a cleanup.
 
-    def get_task_factory(self) -> None:
+    def get_task_factory(self) -> NoReturn:
         # Only anyio calls this. It cancels tasks in the order of memory addresses, which differs between replays.
-        if not ALLOWS_ANYIO.get():
-            raise RuntimeError(
-                "a workflow cannot use the task groups of anyio; use `asyncio.TaskGroup`, or a step. "
-                "A Pydantic AI agent needs the capability `quorate.contrib.pydantic_ai.QuorateDurability`"
-            )
+        raise RuntimeError(
+            "a workflow cannot use the task groups of anyio; use `asyncio.TaskGroup`, "
+            "or call the library that uses them, such as Pydantic AI, in a step"
+        )
 
     def get_debug(self) -> bool:
         return False

@@ -4,7 +4,7 @@ import sys
 from collections.abc import Iterable
 from types import FrameType
 
-_LIBRARY_PACKAGES = ("quorate", "asyncio", "contextlib", "anyio", "pydantic_ai", "pydantic_graph")
+_LIBRARY_PACKAGES = ("quorate", "asyncio", "contextlib")
 
 
 def find_package(frame: FrameType) -> str:

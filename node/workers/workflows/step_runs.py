@@ -6,12 +6,9 @@ Invariants:
 """
 
 import asyncio
-import json
 import threading
 from collections.abc import Callable
 from functools import partial
-
-from msgspec.structs import replace
 
 from quorate.node.handlers.context import Context
 from quorate.node.workers.invocation import CoroutineRunner, invoke_async_handler, invoke_handler
@@ -45,9 +42,6 @@ class StepRun:
 
     def report(self, outcome: AttemptOutcome | None) -> None:
         """Report the end of the step, when neither it nor one of its threads is running."""
-        if self.timeout is not None and (added := self.context._timeout_attributes):
-            attributes = json.loads(self.timeout.error.attributes or "{}") | added
-            self.timeout = Failed(replace(self.timeout.error, attributes=json.dumps(attributes)))
         self._report(StepEnded(self._call, self.timeout or outcome))
 
     # --- Stopping. Any thread may call these methods. ---

@@ -286,5 +286,4 @@ def _retry_delay_ms(call: Call, failed: Failed) -> int | None:
     retry, failures = call.payload.handler.retry, 1 + sum([each.error is not None for each in call.tries])
     if failed.retry_override == "retry":
         return failed.delay_ms if retry is not None and failures <= retry.max else None
-    delay_ms = None if failed.retry_override else next_retry_ms(retry, call.id, failures, failed.error)
-    return None if delay_ms is None else max(delay_ms, failed.delay_ms)
+    return None if failed.retry_override else next_retry_ms(retry, call.id, failures, failed.error)

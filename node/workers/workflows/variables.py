@@ -13,8 +13,8 @@ import sys
 from quorate.conversion.copying import copy_data
 from quorate.node.workers.invocation import copy_variables
 
-_OPAQUE_PACKAGES = ("quorate", "pydantic_ai")
-"""Their variables refer to the state of a running attempt or model request."""
+_OPAQUE_PACKAGES = ("quorate",)
+"""Their variables refer to the state of a running attempt."""
 
 
 def isolate_variables(source: contextvars.Context | None = None) -> contextvars.Context:
