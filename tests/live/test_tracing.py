@@ -288,6 +288,7 @@ def run_one_task_and_stop(directory: Path, endpoint: str) -> str:
         assert cluster.wait_for_task("a", task)["state"] == "succeeded"
         cluster.signal("a", signal.SIGTERM)
         assert cluster.wait_for_exit("a") == 0
+        assert "fork_unsafe" not in cluster.log("a")  # Neither the integration nor a start hook prevents forks.
         return cluster.log("a")
 
 
