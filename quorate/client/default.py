@@ -19,7 +19,7 @@ from quorate.client.handle import Handle
 from quorate.client.pipelining import find_pipeline, flush_pipeline_async
 from quorate.client.protocol.messages import namespace_of
 from quorate.client.protocol.tasks import FindOptions
-from quorate.client.runner import Run
+from quorate.client.runner import BlockingRunner, Run
 from quorate.client.sync import Client
 from quorate.client.threads import call_cancellably, call_in_thread
 from quorate.client.transactional.handles import AsyncTransactionalHandle, ImplicitTransactions, TransactionalHandle
@@ -96,6 +96,10 @@ def find_client() -> tuple[Client, Mapping[str, str]]:
         if data := os.environ.get("QUORATE_DATA"):
             return _create_client((locate_peer(data),), None), {}
     return _create_client(endpoints or None, None), {}
+
+
+def find_runner() -> BlockingRunner:
+    return find_client()[0]._runner
 
 
 def find_test_client() -> Client | None:

@@ -31,7 +31,7 @@ DATABASES = dict(
     limited=dict(server, OPTIONS=dict(pool=dict(min_size=1, max_size=1, timeout=0.1))),
 )
 backend = dict(BACKEND="quorate.contrib.django.QuorateBackend")
-TASKS = dict(default=backend, direct=dict(backend, OPTIONS=dict(DATABASES=[])))
+TASKS = dict(default=backend, direct=dict(backend, OPTIONS=dict(TRANSACTIONAL=False)))
 """
 
 EARLY = """

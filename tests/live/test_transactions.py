@@ -1,7 +1,9 @@
 """Transactional submissions with real peers, real databases and processes that exit, fork or are killed."""
 
+import socket
 import subprocess
 import sys
+import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -10,9 +12,9 @@ import pytest
 import quorate
 from tests.live import transaction_handlers as handlers
 from tests.live.postgres import PostgresServer
-from tests.live.processes import LiveCluster
+from tests.live.processes import ROOT, LiveCluster
 from tests.live.transaction_app import FRAMEWORKS
-from tests.live.transaction_drill import DATABASES, run_drill
+from tests.live.transaction_drill import DATABASES, open_database, run_drill
 from tests.polling import eventually
 
 pytestmark = pytest.mark.slow
@@ -46,6 +48,17 @@ metadata.create_all(engine)
 @pytest.mark.parametrize("framework", FRAMEWORKS)
 def test_each_commit_gives_one_task_while_processes_are_killed(tmp_path: Path, framework: str, database: str) -> None:
     run_drill(tmp_path, framework, database, transactions=300, rounds=2, peers="a")
+
+
+@pytest.mark.parametrize("database", ["postgresql", "mysql"])
+@pytest.mark.parametrize("framework", ["django", "sqlalchemy"])
+def test_relays_neither_wait_for_an_open_transaction_nor_deadlock(
+    tmp_path: Path, framework: str, database: str
+) -> None:
+    with open_database(database, tmp_path) as url:
+        command = [sys.executable, "-m", "tests.live.relay_locks", framework, url]
+        ran = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=240, check=False)
+    assert ran.returncode == 0, ran.stderr
 
 
 def run_program(cluster: LiveCluster, program: str) -> "subprocess.CompletedProcess[str]":
@@ -105,6 +118,98 @@ assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 11
     run_program(site, DJANGO + program)
 
 
+WEB_APPLICATION = """
+import asyncio, os, pathlib, threading
+from sqlalchemy import MetaData, create_engine
+from sqlalchemy.ext.asyncio import create_async_engine
+from quorate.contrib.sqlalchemy import TransactionalSubmissions
+
+submissions = TransactionalSubmissions(metadata := MetaData())
+engine = create_engine("sqlite:///web.sqlite3")
+
+def list_threads():
+    return " ".join(thread.name for thread in threading.enumerate())
+
+os.register_at_fork(before=lambda: pathlib.Path("threads").write_text(list_threads()))
+
+def serve(environ, start_response):
+    engine.connect().close()
+    start_response("200 OK", [])
+    return [list_threads().encode()]
+
+def create_app():
+    submissions.start(engine)
+    metadata.create_all(engine)
+    return serve
+
+async def prepare():
+    submissions.start(async_engine := create_async_engine("sqlite+aiosqlite:///web.sqlite3"))
+    async with async_engine.begin() as connection:
+        await connection.run_sync(metadata.create_all)
+    await async_engine.dispose()
+"""
+LEAVE_ROW = """
+import os, sys, types
+sys.modules["uwsgi"] = types.SimpleNamespace(has_threads=0)  # No relay runs.
+from tests.live.transaction_handlers import echo
+from web import engine, metadata, submissions
+metadata.create_all(engine)
+with engine.begin() as connection:
+    print(submissions.submit(connection, echo, "left behind").id, flush=True)
+os._exit(0)
+"""
+
+
+def has_task(client: quorate.Client, submission: str) -> bool:
+    try:
+        return bool(client.task(submission).result(60) == "left behind")
+    except quorate.NotFoundError:
+        return False
+
+
+@pytest.mark.parametrize(
+    ("setup", "arguments"),
+    [
+        ("create_app(); asyncio.run(prepare())", ["--preload", "web:serve"]),
+        ("", ["--preload", "--threads=2", "web:create_app()"]),
+        ("", ["web:create_app()"]),
+    ],
+    ids=["preloaded-module", "preloaded-factory", "factory"],
+)
+def test_relay_runs_in_a_worker_of_gunicorn_but_not_in_its_master(
+    site: LiveCluster, tmp_path: Path, setup: str, arguments: list[str]
+) -> None:
+    web = LiveCluster(tmp_path, "a")  # It only provides a directory and a launcher.
+    (tmp_path / "web.py").write_text(WEB_APPLICATION + setup)
+    submission = run_program(web, LEAVE_ROW).stdout.strip()
+    environment = web.environment({"QUORATE_ENDPOINTS": site.url("a"), "HOME": str(tmp_path)})
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        command = [sys.executable, "-m", "gunicorn", f"--bind=fd://{listener.fileno()}", "--timeout=0", *arguments]
+        url = f"http://127.0.0.1:{listener.getsockname()[1]}"
+        server = subprocess.Popen(command, cwd=tmp_path, env=environment, pass_fds=[listener.fileno()])
+    try:
+        with urllib.request.urlopen(url, timeout=60) as response:
+            assert b"quorate-relay" in response.read()
+        if "--preload" in arguments:
+            assert "quorate-relay" not in (tmp_path / "threads").read_text()
+        with quorate.Client(site.url("a")) as client:
+            eventually(lambda: has_task(client, submission), 60, "the worker has delivered the row")
+    finally:
+        server.terminate()
+        server.wait(60)
+
+
+def test_peer_forks_its_workers_and_relays_in_them_if_an_import_starts_the_relay(tmp_path: Path) -> None:
+    cluster = LiveCluster(tmp_path, "a", f"modules: [web, {handlers.__name__}]\nworkers: {{processes: 1}}\n")
+    application = WEB_APPLICATION.replace("///web", f"///{tmp_path}/web").replace('"threads"', f'"{tmp_path}/threads"')
+    (tmp_path / "web.py").write_text(application + "create_app()")
+    submission = run_program(cluster, LEAVE_ROW).stdout.strip()
+    with cluster.running({"QUORATE_ENDPOINTS": cluster.url("a")}), quorate.Client(cluster.url("a")) as client:
+        eventually(lambda: has_task(client, submission), 60, "the peer has delivered the row")
+    assert (tmp_path / "threads").read_text() == "MainThread"
+    assert "fork_unsafe" not in cluster.log("a")
+
+
 def test_async_handle_works_before_and_after_the_delivery(site: LiveCluster) -> None:
     program = """
 async def main():
@@ -155,6 +260,7 @@ from asgiref.sync import async_to_sync
 handle = echo.submit(1)
 with transaction.atomic():
     report(lambda: handle.result(5))
+    report(handle.cancel)
     report(lambda: async_to_sync(echo.ahandle(handle.id).result)(5))
 """
 WAITS_WITH_SQLALCHEMY = """
@@ -214,7 +320,7 @@ def report(wait):
 @pytest.mark.parametrize(
     ("program", "errors"),
     [
-        (DJANGO + WAITS_WITH_DJANGO, ["RuntimeError"] * 2),
+        (DJANGO + WAITS_WITH_DJANGO, ["RuntimeError"] * 3),
         (SQLALCHEMY + WAITS_WITH_SQLALCHEMY, ["RuntimeError"] * 2 + ["TimeoutError"] * 2),
         (SQLALCHEMY + WAITS_WITH_IMPLICIT_TRANSACTIONS, ["TimeoutError", "RuntimeError"]),
         (SQLALCHEMY + WAITS_WITH_ASYNC_SQLALCHEMY, ["RuntimeError", "TimeoutError"]),
@@ -302,33 +408,10 @@ def test_engine_replaces_its_connections_when_an_attempt_finds_the_server_read_o
     assert ran.stdout.split() == ["refused", "refused", "written"]
 
 
-def test_backlog_reports_the_rows_of_a_renamed_backend(tmp_path: Path) -> None:
-    program = """
-from django.test import override_settings
-from quorate.client.transactional.handles import TransactionalHandle
-from quorate.contrib.django.backend import find_transactions
-
-def configure(*names):
-    return override_settings(TASKS={name: {"BACKEND": "quorate.contrib.django.QuorateBackend"} for name in names})
-
-sys.modules["uwsgi"] = types.SimpleNamespace(has_threads=0)  # No relay runs.
-with configure("default", "mail"):
-    echo.submit(1)
-    orphan = TransactionalHandle.submit(*find_transactions("mail").locate(), echo.request(2))
-    assert [each.error for each in backlog.list()] == ["", ""]
-with configure("default", "email"):
-    assert b'quorate_transactional_submissions{state="pending"} 2.0' in backlog.render_metrics()
-    assert ["the backend 'mail' is no longer configured" in each.error for each in backlog.list()] == [False, True]
-    assert backlog.discard(orphan.id)
-"""
-    run_program(create_site(tmp_path), DJANGO + program)
-
-
 def test_peer_delivers_what_a_process_has_left_behind(tmp_path: Path) -> None:
     cluster = create_site(tmp_path, "quorate.contrib.django", handlers.__name__)
     during_outage = """
-kept, cancelled = echo.submit("kept"), echo.submit("cancelled")
-assert cancelled.cancel("too late") and isinstance(cancelled.exception(), quorate.TaskCancelledError)
+kept = echo.submit("kept")
 assert (kept.state, kept.done()) == ("scheduled", False)
 assert b'quorate_transactional_submissions{state="pending"} 1.0' in backlog.render_metrics()
 try:

@@ -5,6 +5,7 @@ It handles every `PROCESSES`th order, beginning after the last one that its pred
 
 import asyncio
 import contextlib
+import importlib
 import os
 import random
 import signal
@@ -46,7 +47,9 @@ def set_up_django(url: str) -> None:
     from django.conf import settings
 
     parts = make_url(url)
-    engine = "sqlite3" if parts.get_backend_name() == "sqlite" else "postgresql"
+    engine = parts.get_backend_name().replace("sqlite", "sqlite3")
+    if engine == "mysql":
+        importlib.import_module("pymysql").install_as_MySQLdb()  # Django's own driver would need a compiler.
     database = {"NAME": parts.database, "HOST": parts.host, "PORT": parts.port, "USER": parts.username}
     options = {"timeout": 60} if engine == "sqlite3" else {}
     settings.configure(
@@ -65,7 +68,7 @@ def serve_with_django(url: str) -> Callable[[int], None]:
         with contextlib.suppress(RollbackError), transaction.atomic(), connection.cursor() as cursor:
             # On SQLite, a deferred transaction that reads first would fail whenever a relay writes.
             cursor.execute("SELECT task FROM orders WHERE number = %s", [order])
-            assert cursor.fetchall() == []
+            assert not cursor.fetchall()
             if order % SAVEPOINT_EVERY == 0:
                 with contextlib.suppress(RollbackError), transaction.atomic():
                     confirm.submit(-order)
@@ -114,7 +117,8 @@ def serve_with_sqlalchemy(url: str) -> Callable[[int], None]:
 
 
 def serve_with_async_sqlalchemy(url: str) -> Callable[[int], None]:
-    submissions, engine = define_submissions(), create_async_engine(url.replace("sqlite:", "sqlite+aiosqlite:"))
+    submissions = define_submissions()
+    engine = create_async_engine(url.replace("sqlite:", "sqlite+aiosqlite:").replace("pymysql", "aiomysql"))
     _use_real_transactions(engine.sync_engine)
     submissions.start(engine)
 

@@ -20,12 +20,13 @@ from sqlalchemy import NullPool, create_engine, text
 
 import quorate
 from tests.live import transaction_handlers as handlers
+from tests.live.mariadb import run_mariadb
 from tests.live.postgres import PostgresServer
 from tests.live.processes import LiveCluster
 from tests.live.transaction_app import FRAMEWORKS, PROCESSES, SIGNAL_EVERY, is_rolled_back, name_collector
 from tests.polling import eventually
 
-DATABASES = ("sqlite", "postgresql")
+DATABASES = ("sqlite", "postgresql", "mysql")
 WAIT_S = 240.0
 SAMPLED_HANDLES = 50
 
@@ -35,9 +36,12 @@ def open_database(kind: str, directory: Path) -> Iterator[str]:
     """Yield the SQLAlchemy URL of an empty database."""
     if kind == "sqlite":
         yield f"sqlite:///{directory}/site.sqlite3?timeout=60"
-        return
-    with PostgresServer() as server:
-        yield f"postgresql+psycopg://postgres@127.0.0.1:{server.port}/postgres"
+    elif kind == "mysql":
+        with run_mariadb() as url:
+            yield url
+    else:
+        with PostgresServer() as server:
+            yield f"postgresql+psycopg://postgres@127.0.0.1:{server.port}/postgres"
 
 
 class Site:
@@ -128,7 +132,7 @@ def _audit(client: quorate.Client, orders: dict[int, str], expected: list[int]) 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--framework", choices=list(FRAMEWORKS), default="django")
-    parser.add_argument("--database", choices=DATABASES, action="append", help="The default is both.")
+    parser.add_argument("--database", choices=DATABASES, action="append", help="The default is all of them.")
     parser.add_argument("--transactions", type=int, default=10_000)
     parser.add_argument("--rounds", type=int, default=9, help="How often processes are killed.")
     options = parser.parse_args()

@@ -23,7 +23,7 @@ class SubmissionInfo(msgspec.Struct, frozen=True):
         target: The ID of the workflow that receives a signal, or an empty string for a task.
         created_at: When the application made the call.
         attempts: Number of failed deliveries.
-        error: Why the latest delivery failed or no relay attempts one, or an empty string.
+        error: Why the latest delivery failed, or an empty string.
     """
 
     id: str
@@ -41,24 +41,21 @@ class Backlog:
     Every method blocks while it queries the database.
     """
 
-    def __init__(self, list_relays: Callable[[], Iterable[Relay]]) -> None:
-        self._list_relays = list_relays
+    def __init__(self, find_relay: Callable[[], Relay | None]) -> None:
+        self._find_relay = find_relay
 
     def list(self) -> Iterator[SubmissionInfo]:
         """List the pending and the rejected submissions.
 
         Yields:
-            The submissions of each database, oldest first.
+            The submissions, oldest first.
         """
-        served = {(table.database.location, table.backend) for _, table in self._list_tables()}
-        for _, table in self._list_databases():
-            for backend, row in table.list_undelivered():
-                created_at = datetime.fromtimestamp(row.created_ms / 1000, UTC)
-                error = str(row.to_error()) if row.error else ""
-                if (table.database.location, backend) not in served:
-                    name = f"the backend {backend!r}" if backend else "the first backend"
-                    error = f"{name} is no longer configured for this database; restore it, or discard the submission"
-                yield SubmissionInfo(row.id, row.state, row.handler, row.target, created_at, row.attempts, error)
+        if (relay := self._find_relay()) is None:
+            return
+        for row in _find_table(relay).list_undelivered():
+            created_at = datetime.fromtimestamp(row.created_ms / 1000, UTC)
+            error = str(row.to_error()) if row.error else ""
+            yield SubmissionInfo(row.id, row.state, row.handler, row.target, created_at, row.attempts, error)
 
     def retry(self, submission_id: str) -> bool:
         """Make a rejected submission pending again.
@@ -69,11 +66,11 @@ class Backlog:
         Returns:
             False if no rejected submission has this ID.
         """
-        for relay, table in self._list_tables():
-            if table.retry(submission_id):
-                relay.hurry(relay.find_runner())
-                return True
-        return False
+        relay = self._find_relay()
+        if relay is None or not _find_table(relay).retry(submission_id):
+            return False
+        relay.hurry(relay.find_runner())
+        return True
 
     def discard(self, submission_id: str) -> bool:
         """Delete a pending or rejected submission.
@@ -84,7 +81,8 @@ class Backlog:
         Returns:
             False if no such submission has this ID, or if a relay is sending it.
         """
-        return any(table.discard(submission_id) for _, table in self._list_databases())
+        relay = self._find_relay()
+        return relay is not None and _find_table(relay).discard(submission_id)
 
     def render_metrics(self) -> bytes:
         """Return the metrics in the text format of Prometheus."""
@@ -103,11 +101,11 @@ class Backlog:
         from prometheus_client.core import GaugeMetricFamily
 
         counts, age_ms = {"pending": 0, "rejected": 0}, 0
-        for relay, table in self._list_databases():
-            for state, (count, oldest_ms) in table.summarize().items():
-                counts[state] += count
+        if (relay := self._find_relay()) is not None:
+            for state, (count, oldest_ms) in _find_table(relay).summarize().items():
+                counts[state] = count
                 if state == "pending":
-                    age_ms = max(age_ms, read_clock_ms(relay.find_runner()) - oldest_ms)
+                    age_ms = max(0, read_clock_ms(relay.find_runner()) - oldest_ms)
         name = "quorate_transactional_submissions"
         by_state = GaugeMetricFamily(name, "Transactional submissions that have not been delivered.", labels=["state"])
         for state, count in counts.items():
@@ -115,9 +113,6 @@ class Backlog:
         name = "quorate_oldest_transactional_submission_seconds"
         return by_state, GaugeMetricFamily(name, "Age of the oldest pending submission, or 0.", age_ms / 1000)
 
-    def _list_databases(self) -> Iterable[tuple[Relay, SubmissionTable]]:
-        """Like `_list_tables`, with only one backend for each database."""
-        return {table.database.location: (relay, table) for relay, table in self._list_tables()}.values()
 
-    def _list_tables(self) -> Iterator[tuple[Relay, SubmissionTable]]:
-        return ((relay, relay.find_table(relay.find_runner())) for relay in tuple(self._list_relays()))
+def _find_table(relay: Relay) -> SubmissionTable:
+    return relay.find_table(relay.find_runner())

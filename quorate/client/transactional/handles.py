@@ -25,7 +25,7 @@ from quorate.client.protocol.messages import namespace_of
 from quorate.client.protocol.tasks import HasId, TypedSignal, V_contra, build_signal
 from quorate.client.runner import BlockingRunner, Run
 from quorate.client.threads import call_cancellably, call_in_thread
-from quorate.client.transactional.relay import Relay, Transaction, list_relays, read_clock_ms
+from quorate.client.transactional.relay import Relay, Transaction, list_relays
 from quorate.client.transactional.rows import Row, name_stream
 from quorate.conversion.converter import Converter
 from quorate.conversion.requests import find_converter
@@ -90,7 +90,7 @@ class TransactionalHandle(CheckedHandle[T]):
         implicit: If set, signals are transactional too.
     """
 
-    __slots__ = ("_implicit", "_is_cancelled", "_public_id", "_relay", "_stream")
+    __slots__ = ("_implicit", "_public_id", "_relay", "_stream")
 
     def __init__(
         self,
@@ -104,7 +104,6 @@ class TransactionalHandle(CheckedHandle[T]):
         self._implicit = implicit
         self._relay: Relay | None = None
         self._stream = ""
-        self._is_cancelled = False
 
     @classmethod
     def submit(
@@ -136,29 +135,12 @@ class TransactionalHandle(CheckedHandle[T]):
         else:
             write_signal(*self._implicit.locate(), self, build_signal(signal, value), key)
 
-    def cancel(self, reason: str = "", *, force: bool = False) -> bool:
-        if (is_withdrawn := self._withdraw(reason)) is not None:
-            return is_withdrawn
-        return self._call(lambda core, task: core.cancel(task, reason, force))
-
     def __await__(self) -> Generator[Any, None, T]:
         yield from self._await_delivery(None).__await__()
         return (yield from super().__await__())
 
     def __repr__(self) -> str:
         return f"<handle of task {self._public_id}>"
-
-    def _withdraw(self, reason: str) -> bool | None:
-        """Cancel an undelivered row and return the outcome. Return None if only the cluster can cancel the task."""
-        if (row := self._find_undelivered()) is not None:
-            assert self._relay is not None
-            self._require_commit(self._relay)
-            if row.state == "rejected":
-                return False
-            table = self._relay.find_table(self._runner)
-            if table.cancel(row.id, reason, read_clock_ms(self._runner)):
-                return True
-        return True if self._is_cancelled else None
 
     def _read(self, consistency: Consistency, run: Run) -> TaskInfo:
         row = self._find_undelivered(with_body=True)
@@ -191,9 +173,6 @@ class TransactionalHandle(CheckedHandle[T]):
 
     def _wait_for_submission(self, timeout_s: float | None) -> float | None:
         return self._wait_for_delivery(timeout_s, self._runner.run)
-
-    def _needs_confirmation(self, core: ClientCore) -> bool:
-        return not self._is_cancelled and super()._needs_confirmation(core)
 
     def _wait_for_delivery(self, timeout_s: float | None, run: Run) -> float | None:
         """Wait until the task ID is known, and return what remains of the timeout."""
@@ -248,18 +227,15 @@ class TransactionalHandle(CheckedHandle[T]):
 
     def _require_possible_delivery(self, relay: Relay) -> None:
         """Raise `RuntimeError` if the wait for a pending row cannot end before the caller's transaction does."""
-        self._require_commit(relay)
-        if relay.find_table(self._runner).database.hides_delivery():
-            raise RuntimeError(
-                f"cannot wait for the submission {self.id} inside this transaction, which would never see its "
-                "delivery; wait after the transaction has ended"
-            )
-
-    def _require_commit(self, relay: Relay) -> None:
         if relay.find_uncommitted(self.id) is not None:
             raise RuntimeError(
                 f"the task of the submission {self.id} does not exist until its transaction commits; wait for it or "
                 "cancel it after the commit"
+            )
+        if relay.find_table(self._runner).database.hides_delivery():
+            raise RuntimeError(
+                f"cannot wait for the submission {self.id} inside this transaction, which would never see its "
+                "delivery; wait for the task or cancel it after the transaction has ended"
             )
 
     def _look_up_id(self, run: Run, consistency: Consistency = "linearizable") -> None:
@@ -269,15 +245,12 @@ class TransactionalHandle(CheckedHandle[T]):
             self._id = run(lambda core: core.transport.call(GET, self._public_id, query=query)).id
 
     def _find_undelivered(self, *, with_body: bool = False) -> Row | None:
-        """Return the pending or rejected row, if any. A row in another state provides the task ID."""
+        """Return the pending or rejected row, if any. A delivered row provides the task ID."""
         if self._id or not is_submission_id(self._public_id) or (row := self._find_row(with_body)) is None:
             return None
         check_handler(TaskInfo(row.id, State.SCHEDULED, handler=row.handler), self._converter)
         if row.state == "delivered":
             self._id = row.task
-        elif row.state == "cancelled":
-            self._info = describe_row(self._find_row(with_body=True) or row)
-            self._id, self._is_cancelled = row.id, True
         return None if self._id else row
 
     def _find_row(self, with_body: bool) -> Row | None:
@@ -321,9 +294,7 @@ def describe_row(row: Row) -> TaskInfo:
         submitted_at=datetime.fromtimestamp(row.created_ms / 1000, UTC),
         **{name: request[name] for name in shown if name in request},
     )
-    if row.state == "cancelled":
-        info.state, info.reason = State.CANCELLED, row.error
-    elif row.state == "rejected":
+    if row.state == "rejected":
         error = row.to_error()
         info.state, info.reason = State.FAILED, "rejected"
         info.error = ErrorInfo(
@@ -352,11 +323,6 @@ class AsyncTransactionalHandle(ThreadedHandle[T]):
         else:
             await implicit.call_async(lambda: self._handle.signal(signal, value, key=key))
 
-    async def cancel(self, reason: str = "", *, force: bool = False) -> bool:
-        if (is_withdrawn := await self._handle._use_database(partial(self._handle._withdraw, reason))) is not None:
-            return is_withdrawn
-        return await super().cancel(reason, force=force)
-
     async def info(self, consistency: Consistency = "linearizable") -> TaskInfo:
         handle = self._handle
         if (row := await handle._use_database(partial(handle._find_undelivered, with_body=True))) is not None:
@@ -368,9 +334,6 @@ class AsyncTransactionalHandle(ThreadedHandle[T]):
 
     def __repr__(self) -> str:
         return repr(self._handle)
-
-    def _needs_confirmation(self, core: ClientCore) -> bool:
-        return self._handle._needs_confirmation(core)
 
     async def _call(self, operation: Callable[[ClientCore, str], Coroutine[Any, Any, R]]) -> R:
         with self._handle._limit_delivery() as timeout_s:

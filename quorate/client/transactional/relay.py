@@ -5,7 +5,7 @@ application commits, and the committing thread delivers it.
 
 Invariants:
 - With a real cluster and database, writing a row and committing it never wait for the cluster or the thread.
-- While the cluster is unavailable, the relay claims no rows, so they can be cancelled and are never in doubt.
+- While the cluster is unavailable, the relay claims no rows, so they are never in doubt.
 - A process can fork at any moment. The child starts its own thread when it first needs one.
 """
 
@@ -17,7 +17,7 @@ import sys
 import threading
 import time
 import weakref
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Protocol
@@ -50,8 +50,8 @@ CLEANUP_INTERVAL_MS = 3_600_000
 
 IN_RELAY = contextvars.ContextVar("quorate.relay", default=False)
 """Whether the caller is the thread of a relay."""
-RELAY_SOURCES: list[Callable[[], Iterable["Relay"]]] = []
-"""Each integration adds a function that lists its relays, in which a handle looks for an undelivered row."""
+RELAY_FINDERS: list[Callable[[], "Relay | None"]] = []
+"""Each integration adds a function that returns its relay, in which a handle looks for an undelivered row."""
 
 logger = logging.getLogger("quorate")
 
@@ -87,15 +87,13 @@ class Relay:
 
     Args:
         database: The database that has the table.
-        backend: The name of the cluster in the rows. It is "" for that of the default client.
         find_runner: Returns the runner of the cluster's client, which a test may replace at any time.
     """
 
-    def __init__(self, database: Database, backend: str, find_runner: Callable[[], BlockingRunner]) -> None:
+    def __init__(self, database: Database, find_runner: Callable[[], BlockingRunner]) -> None:
         self.database = database
         self.find_runner = find_runner
-        self._backend = backend
-        self._table = SubmissionTable(database, backend)
+        self._table = SubmissionTable(database)
         self._memory_tables = weakref.WeakKeyDictionary[BlockingRunner, SubmissionTable]()
         self._commits = weakref.WeakValueDictionary[str, Commit]()
         self._threads: dict[int, _RelayThread] = {}
@@ -105,7 +103,7 @@ class Relay:
         if not (runner.is_simulated or self.database.is_in_memory()):
             return self._table
         if runner not in self._memory_tables:
-            self._memory_tables.setdefault(runner, SubmissionTable(MemoryDatabase(), self._backend))
+            self._memory_tables.setdefault(runner, SubmissionTable(MemoryDatabase()))
         return self._memory_tables[runner]
 
     def find_uncommitted(self, submission_id: str) -> Row | None:
@@ -192,7 +190,7 @@ class Relay:
 
 
 def list_relays() -> Iterator[Relay]:
-    return (relay for source in RELAY_SOURCES for relay in tuple(source()))
+    return filter(None, (find() for find in RELAY_FINDERS))
 
 
 def create_id(runner: BlockingRunner, namespace: str) -> str:

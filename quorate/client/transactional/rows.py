@@ -20,7 +20,7 @@ from quorate.errors import NotFoundError, RequestRejectedError, make_rejection_e
 from quorate.scheduling.model.addresses import is_submission_id
 from quorate.scheduling.model.ulid import is_task_id
 
-RowState = Literal["pending", "rejected", "delivered", "cancelled"]
+RowState = Literal["pending", "rejected", "delivered"]
 
 
 class Row(msgspec.Struct, frozen=True, kw_only=True):
@@ -35,12 +35,12 @@ class Row(msgspec.Struct, frozen=True, kw_only=True):
         size_bytes: The size of `body`.
         created_ms: When the application made the call.
         state: A delivered row is deleted, unless only the row can tell which task the ID stands for.
-        due_ms: When a pending row may be claimed, or when a delivered or cancelled one is deleted.
+        due_ms: When a pending row may be claimed, or when a delivered one is deleted.
         claim: The token of the round that is sending the row, or "".
         sent_ms: The earliest time at which the cluster may have accepted the row, or 0 if it certainly has not.
         attempts: The number of failed deliveries.
         task: The ID of the task, once the row is delivered.
-        error: The latest problem as JSON (RFC 9457), or the reason for the cancellation.
+        error: The latest problem as JSON (RFC 9457).
     """
 
     id: str

@@ -2,6 +2,7 @@
 
 Invariants:
 - Each statement of a relay commits by itself, so no lock outlasts it.
+- A relay never waits for a row that it has not selected, such as one whose transaction is still open.
 - No statement assumes that rows become visible in the order of `ordinal`, because transactions commit in any order.
 - Rows that keep failing never hold back a new row, except in their own stream.
 - On PostgreSQL, a row is never left in a table that the relay does not read.
@@ -14,7 +15,7 @@ Invariants:
 import sqlite3
 import threading
 import weakref
-from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, NamedTuple, Protocol
 
@@ -23,11 +24,12 @@ import msgspec
 from quorate.client.transactional.rows import Row
 
 TABLE_NAME = "quorate_submission"
+ID_INDEX_NAME = "quorate_submission_id"
 MAX_ROUND_ROWS = 100
 MAX_ROUND_BYTES = 256 * 1024
 """A round has at least one row, even if that is larger."""
 RECEIPT_RETENTION_MS = 30 * 24 * 3600 * 1000
-"""How long a delivered or cancelled row stays, if it stays at all."""
+"""How long a delivered row stays, if it stays at all."""
 
 _FIELDS = Row.__struct_fields__
 _COLUMNS = ", ".join(_FIELDS)
@@ -56,15 +58,11 @@ class Database(Protocol):
         """The quoted name of the table."""
 
     @property
-    def location(self) -> Hashable:
-        """A value that is equal for two objects that reach the same table."""
-
-    @property
-    def is_postgresql(self) -> bool:
-        """Whether the server is PostgreSQL."""
+    def vendor(self) -> str:
+        """The kind of server, such as "postgresql", "sqlite" or "mysql", which includes MariaDB."""
 
     def execute(self, statement: str, parameters: Mapping[str, Any], /) -> Result:
-        """Run a statement and commit it. A read, or a write to SQLite, may join the calling thread's transaction."""
+        """Run a statement and commit it. In Django, it joins the calling thread's transaction, if there is one."""
 
     def close(self) -> None:
         """Close the connection of the relay, which calls this when it becomes idle."""
@@ -80,17 +78,13 @@ class MemoryDatabase:
     """A private table for tests. It receives a row when the application commits."""
 
     table_name = TABLE_NAME
-    is_postgresql = False
+    vendor = "sqlite"
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._connection = sqlite3.connect(":memory:", isolation_level=None, check_same_thread=False)
-        self._connection.execute(f"CREATE TABLE {TABLE_NAME} (ordinal INTEGER PRIMARY KEY, backend, {_COLUMNS})")
+        self._connection.execute(f"CREATE TABLE {TABLE_NAME} (ordinal INTEGER PRIMARY KEY, {_COLUMNS})")
         weakref.finalize(self, self._connection.close)
-
-    @property
-    def location(self) -> Hashable:
-        return self
 
     def execute(self, statement: str, parameters: Mapping[str, Any], /) -> Result:
         with self._lock:
@@ -119,29 +113,32 @@ class Claim(NamedTuple):
 
 
 class SubmissionTable:
-    """The rows of one database that go to one cluster, which `backend` names.
+    """The rows of an application, which all go to one cluster."""
 
-    An operator lists, counts and discards the rows of all backends, because one may have been renamed or removed.
-    """
-
-    def __init__(self, database: Database, backend: str) -> None:
+    def __init__(self, database: Database) -> None:
         self.database = database
         self._name = database.table_name
-        self.backend = backend
         self._checked_oid: int | None = None
+        self._update = f"UPDATE {self._name}"
+        self._delete = f"DELETE FROM {self._name}"
+        if database.vendor == "mysql":
+            # MySQL locks every row that a write examines, and prefers to scan a small table. Without the index, a relay
+            # would wait for each open transaction that has submitted a task, and relays would deadlock.
+            self._update = f"UPDATE {self._name} FORCE INDEX ({ID_INDEX_NAME})"
+            self._delete = f"DELETE {self._name} FROM {self._name} FORCE INDEX ({ID_INDEX_NAME})"
 
     # --- The application ---
 
     def insert(self, row: Row, execute: Execute) -> None:
         values = ", ".join(f":{name}" for name in _FIELDS)
-        statement = f"INSERT INTO {self._name} (backend, {_COLUMNS}) VALUES (:backend, {values})"
-        parameters = {"backend": self.backend, **msgspec.structs.asdict(row)}
-        if not self.database.is_postgresql:
+        statement = f"INSERT INTO {self._name} ({_COLUMNS}) VALUES ({values})"
+        parameters = msgspec.structs.asdict(row)
+        if self.database.vendor != "postgresql":
             execute(statement, parameters)
             return
         ((oid,),) = execute(f"{statement} RETURNING {_TABLE_OID}", parameters | {"table": self._name}).rows
         if oid != self._checked_oid and self._is_other_table(oid, execute):
-            execute(f"DELETE FROM {self._name} WHERE id = :id", {"id": row.id})
+            execute(f"{self._delete} WHERE id = :id", {"id": row.id})
             raise RuntimeError(
                 f"the submission would never be delivered, because this transaction's `search_path` selects a table "
                 f"{self._name} that the relay does not read; keep only the table in the schema that a new connection "
@@ -165,16 +162,8 @@ class SubmissionTable:
 
     def find(self, submission_id: str, *, with_body: bool = False) -> Row | None:
         columns = _COLUMNS if with_body else _COLUMNS_WITHOUT_BODY
-        statement = f"SELECT {columns} FROM {self._name} WHERE id = :id AND backend = :backend"
+        statement = f"SELECT {columns} FROM {self._name} WHERE id = :id"
         return next(map(_to_row, self._run(statement, id=submission_id).rows), None)
-
-    def cancel(self, submission_id: str, reason: str, now_ms: int) -> bool:
-        """Withdraw a row, unless the cluster may have it."""
-        statement = (
-            f"UPDATE {self._name} SET state = 'cancelled', error = :reason, due_ms = :due_ms "
-            "WHERE id = :id AND state = 'pending' AND sent_ms = 0"
-        )
-        return self._run(statement, id=submission_id, reason=reason, due_ms=now_ms + RECEIPT_RETENTION_MS).changed > 0
 
     # --- The relay ---
 
@@ -200,7 +189,7 @@ class SubmissionTable:
         is_ready = "{0}.due_ms <= :now_ms AND {0}.attempts <= 1" if skips_failing else "{0}.due_ms <= :now_ms"
         is_in_order = self._is_in_order(f"NOT ({is_ready.format('e')})")
         statement = (
-            f"SELECT id, size_bytes, attempts FROM {self._name} t WHERE state = 'pending' AND backend = :backend "
+            f"SELECT id, size_bytes, attempts FROM {self._name} t WHERE state = 'pending' "
             f"AND {is_ready.format('t')} AND {is_in_order} ORDER BY ordinal LIMIT {limit}"
         )
         return self._run(statement, now_ms=now_ms, token="").rows
@@ -209,7 +198,7 @@ class SubmissionTable:
         """Claim those rows that are still due, and return the ones that no row of another round must precede."""
         values = {"token": claim.token, "now_ms": claim.at_ms}
         update = (
-            f"UPDATE {self._name} SET claim = :token, due_ms = :until_ms, "
+            f"{self._update} SET claim = :token, due_ms = :until_ms, "
             "sent_ms = CASE WHEN sent_ms = 0 THEN :now_ms ELSE sent_ms END "
             "WHERE id IN (:ids) AND state = 'pending' AND due_ms <= :now_ms"
         )
@@ -229,28 +218,32 @@ class SubmissionTable:
         """
         earlier_in_stream = (
             f"SELECT 1 FROM {self._name} e WHERE e.stream = t.stream AND e.ordinal < t.ordinal "
-            f"AND e.state = 'pending' AND e.backend = :backend AND {is_held_back}"
+            f"AND e.state = 'pending' AND {is_held_back}"
         )
         first_in_flight = (
-            f"SELECT MIN(ordinal) FROM {self._name} WHERE state = 'pending' AND backend = :backend "
+            f"SELECT MIN(ordinal) FROM {self._name} WHERE state = 'pending' "
             "AND stream <> '' AND claim <> '' AND claim <> :token AND due_ms > :now_ms"
         )
         is_first = f"t.ordinal <= COALESCE(({first_in_flight}), t.ordinal) AND NOT EXISTS ({earlier_in_stream})"
         return f"(t.stream = '' OR ({is_first}))"
 
     def delete(self, ids: Sequence[str]) -> None:
-        self._run(f"DELETE FROM {self._name} WHERE id IN (:ids)", ids)
+        if self.database.vendor != "mysql":
+            self._run(f"{self._delete} WHERE id IN (:ids)", ids)
+            return
+        for submission_id in ids:  # Despite the hint, MariaDB scans the table to delete most of its rows.
+            self._run(f"{self._delete} WHERE id = :id", id=submission_id)
 
     def keep_receipt(self, submission_id: str, task: str, now_ms: int) -> None:
         statement = (
-            f"UPDATE {self._name} SET state = 'delivered', task = :task, body = '', size_bytes = 0, claim = '', "
+            f"{self._update} SET state = 'delivered', task = :task, body = '', size_bytes = 0, claim = '', "
             "error = '', due_ms = :due_ms WHERE id = :id"
         )
         self._run(statement, id=submission_id, task=task, due_ms=now_ms + RECEIPT_RETENTION_MS)
 
     def release(self, ids: Sequence[str], claim: Claim) -> None:
         """Give back rows that the round has not sent."""
-        statement = f"UPDATE {self._name} SET {_UNCLAIM}, due_ms = 0 WHERE id IN (:ids) AND claim = :token"
+        statement = f"{self._update} SET {_UNCLAIM}, due_ms = 0 WHERE id IN (:ids) AND claim = :token"
         self._run(statement, ids, token=claim.token, unsent_ms=claim.at_ms)
 
     def record_failure(
@@ -258,7 +251,7 @@ class SubmissionTable:
     ) -> None:
         """Postpone rows or, without a time for the retry, reject them."""
         statement = (
-            f"UPDATE {self._name} SET {_UNCLAIM}, state = :state, due_ms = :due_ms, error = :error, "
+            f"{self._update} SET {_UNCLAIM}, state = :state, due_ms = :due_ms, error = :error, "
             "attempts = attempts + 1 WHERE id IN (:ids) AND claim = :token"
         )
         state, unsent_ms = "rejected" if retry_at_ms is None else "pending", 0 if is_in_doubt else claim.at_ms
@@ -268,17 +261,14 @@ class SubmissionTable:
 
     def find_next_due_ms(self, now_ms: int) -> int | None:
         """Return the time at which the next postponed row becomes due, or the next claim expires."""
-        statement = (
-            f"SELECT MIN(due_ms) FROM {self._name} WHERE state = 'pending' AND backend = :backend AND due_ms > :now_ms"
-        )
+        statement = f"SELECT MIN(due_ms) FROM {self._name} WHERE state = 'pending' AND due_ms > :now_ms"
         due_ms: int | None = self._run(statement, now_ms=now_ms).rows[0][0]
         return due_ms
 
     def delete_expired(self, now_ms: int) -> bool:
-        """Delete some of the delivered and cancelled rows whose time is up, and return whether there were any."""
+        """Delete some of the delivered rows whose time is up, and return whether there were any."""
         statement = (
-            f"SELECT id FROM {self._name} WHERE state IN ('delivered', 'cancelled') AND due_ms <= :now_ms "
-            f"LIMIT {MAX_ROUND_ROWS}"
+            f"SELECT id FROM {self._name} WHERE state = 'delivered' AND due_ms <= :now_ms LIMIT {MAX_ROUND_ROWS}"
         )
         if ids := [submission_id for (submission_id,) in self._run(statement, now_ms=now_ms).rows]:
             self.delete(ids)
@@ -286,15 +276,15 @@ class SubmissionTable:
 
     # --- The operator ---
 
-    def list_undelivered(self) -> Iterator[tuple[str, Row]]:
-        """Yield the pending and rejected rows with their backends and without their bodies, oldest first."""
+    def list_undelivered(self) -> Iterator[Row]:
+        """Yield the pending and rejected rows without their bodies, oldest first."""
         statement = (
-            f"SELECT ordinal, backend, {_COLUMNS_WITHOUT_BODY} FROM {self._name} "
+            f"SELECT ordinal, {_COLUMNS_WITHOUT_BODY} FROM {self._name} "
             f"WHERE state IN ('pending', 'rejected') AND ordinal > :ordinal ORDER BY ordinal LIMIT {MAX_ROUND_ROWS}"
         )
         ordinal = 0
         while page := self._run(statement, ordinal=ordinal).rows:
-            yield from ((values[1], _to_row(values[2:])) for values in page)
+            yield from (_to_row(values[1:]) for values in page)
             ordinal = page[-1][0]
 
     def summarize(self) -> dict[str, tuple[int, int]]:
@@ -307,19 +297,19 @@ class SubmissionTable:
 
     def retry(self, submission_id: str) -> bool:
         statement = (
-            f"UPDATE {self._name} SET state = 'pending', due_ms = 0, sent_ms = 0, attempts = 0, error = '' "
-            "WHERE id = :id AND backend = :backend AND state = 'rejected'"
+            f"{self._update} SET state = 'pending', due_ms = 0, sent_ms = 0, attempts = 0, error = '' "
+            "WHERE id = :id AND state = 'rejected'"
         )
         return self._run(statement, id=submission_id).changed > 0
 
     def discard(self, submission_id: str) -> bool:
-        statement = f"DELETE FROM {self._name} WHERE id = :id AND state IN ('pending', 'rejected') AND claim = ''"
+        statement = f"{self._delete} WHERE id = :id AND state IN ('pending', 'rejected') AND claim = ''"
         return self._run(statement, id=submission_id).changed > 0
 
     def _run(self, statement: str, ids: Sequence[str] = (), /, **values: object) -> Result:
         numbered = {f"id{number}": submission_id for number, submission_id in enumerate(ids)}
         statement = statement.replace(":ids", ", ".join(f":{name}" for name in numbered))
-        return self.database.execute(statement, {"backend": self.backend, **numbered, **values})
+        return self.database.execute(statement, numbered | values)
 
 
 def _to_row(values: Sequence[Any]) -> Row:

@@ -21,7 +21,7 @@ from quorate.client.blobs import load_value
 from quorate.client.core import MIDDLEWARE_FINDERS
 from quorate.client.sync import Client
 from quorate.client.transactional.backlog import Backlog
-from quorate.client.transactional.relay import RELAY_SOURCES, Relay, create_id
+from quorate.client.transactional.relay import RELAY_FINDERS, Relay, create_id
 from quorate.connections.callers import TRANSACTION_CHECKS
 from quorate.contrib.django import catalog, payload
 from quorate.contrib.django.api import (
@@ -52,7 +52,11 @@ if TYPE_CHECKING:
 APP_NAME = "quorate.contrib.django"
 MISSING_APP = (
     f"tasks cannot commit with a transaction, because {APP_NAME!r} is not in INSTALLED_APPS; add it and run `migrate`, "
-    "or set the backend's option DATABASES to [] to submit tasks at once"
+    "or set the backend's option TRANSACTIONAL to False to submit tasks at once"
+)
+SECOND_BACKEND = (
+    "only the first Quorate backend can submit tasks in transactions; set this one's option TRANSACTIONAL to False, or "
+    "remove it"
 )
 _STATUSES = {
     State.RUNNING: TaskResultStatus.RUNNING,
@@ -64,7 +68,7 @@ _STATUSES = {
 
 
 class BackendOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True, rename="upper"):
-    """The `OPTIONS` of a backend. None selects the default of `Client` or of the database routers."""
+    """The `OPTIONS` of a backend. None selects the default of `Client`."""
 
     endpoints: str | tuple[str, ...] | None = None
     token: str | None = None
@@ -74,7 +78,7 @@ class BackendOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True, re
     timeout: float | None = None
     connect_timeout: float | None = None
     namespace: Identifier = "default"
-    databases: tuple[str, ...] | None = None
+    transactional: bool = True
 
     def __repr__(self) -> str:
         return "<BackendOptions>"  # Django's error pages show local variables, and the token is a secret.
@@ -178,17 +182,15 @@ class QuorateBackend(BaseTaskBackend):
             yield checks.Error(f"TASKS[{self.alias!r}] has invalid connection settings: {error}", id="quorate.E002")
         for problem in filter(None, map(catalog.queue_problem, sorted(self.queues))):
             yield checks.Error(f"TASKS[{self.alias!r}]['QUEUES']: {problem}", id="quorate.E003")
-        yield from self._check_databases()
+        if self.options.get("TRANSACTIONAL", True):
+            yield from self._check_transactions()
 
-    def _check_databases(self) -> Iterator[checks.CheckMessage]:
-        databases = self.options.get("DATABASES")
-        has_database = connections[DEFAULT_DB_ALIAS].vendor != "unknown"
-        if (has_database if databases is None else databases) and not apps.is_installed(APP_NAME):
-            yield checks.Error(f"TASKS[{self.alias!r}]: {MISSING_APP}", id="quorate.E004")
-        for name in databases if isinstance(databases, list | tuple) else ():
-            if name not in connections.settings or not router.allow_migrate(name, "quorate", model_name="submission"):
-                problem = f"{name!r} is not in DATABASES, or a router keeps the app 'quorate' out of it"
-                yield checks.Error(f"TASKS[{self.alias!r}]['OPTIONS']['DATABASES']: {problem}", id="quorate.E005")
+    def _check_transactions(self) -> Iterator[checks.CheckMessage]:
+        if not apps.is_installed(APP_NAME):
+            if connections[DEFAULT_DB_ALIAS].vendor != "unknown":
+                yield checks.Error(f"TASKS[{self.alias!r}]: {MISSING_APP}", id="quorate.E004")
+        elif self.alias != next(_list_aliases()):
+            yield checks.Error(f"TASKS[{self.alias!r}]: {SECOND_BACKEND}", id="quorate.E005")
 
     def _parse_options(self) -> BackendOptions:
         options = {name: str(value) if isinstance(value, PurePath) else value for name, value in self.options.items()}
@@ -230,41 +232,37 @@ def find_transactions(alias: str | None = None) -> DjangoTransactions | None:
     """Return where a backend, by default the first, writes its submissions. Return None if it submits directly.
 
     Raises:
-        ImproperlyConfigured: The caller is in a transaction, but the app that has the table is not installed.
+        ImproperlyConfigured: The caller is in a transaction, but the app that has the table is not installed. Or the
+            backend is transactional, but is not the first.
     """
     if not (settings.configured and apps.models_ready):
         return None
-    first = next(_list_aliases(), None)
-    options = _options_of(alias or first)
-    databases = None if options is None else options.databases
+    options = _options_of(alias)
+    if options is not None and not options.transactional:
+        return None
     if not apps.is_installed(APP_NAME):
-        if options is not None and databases != () and list_open_transactions():
+        if options is not None and list_open_transactions():
             raise ImproperlyConfigured(MISSING_APP)
         return None
-    if databases is None:
-        databases = (router.db_for_write(apps.get_model("quorate", "Submission")),)
-    if not databases:
-        return None
-    # The first backend shares its rows and its client with `f.submit`.
-    if alias is None or alias == first:
-        return DjangoTransactions(databases, "", lambda: default.find_client()[0]._runner)
-    return DjangoTransactions(databases, alias, lambda: get_client(alias)._runner)
+    if alias is not None and alias != next(_list_aliases()):
+        raise ImproperlyConfigured(f"TASKS[{alias!r}]: {SECOND_BACKEND}")
+    return DjangoTransactions(router.db_for_write(apps.get_model("quorate", "Submission")))
 
 
-def list_relays() -> list[Relay]:
-    """Return the relay of each backend and database."""
+def find_relay() -> Relay | None:
+    """Return the relay, unless the project submits directly."""
     if not (settings.configured and apps.models_ready and apps.is_installed(APP_NAME)):
-        return []
-    found = filter(None, map(find_transactions, [None, *list(_list_aliases())[1:]]))
-    return [relay for transactions in found for relay in transactions.list_relays()]
+        return None
+    transactions = find_transactions()
+    return None if transactions is None else transactions.relay
 
 
 default.transaction_finders.append(find_transactions)
 TRANSACTION_CHECKS.append(may_be_in_transaction)
-RELAY_SOURCES.append(list_relays)
+RELAY_FINDERS.append(find_relay)
 MIDDLEWARE_FINDERS.append(catalog.list_submit_middleware)
 
-backlog = Backlog(list_relays)
+backlog = Backlog(find_relay)
 """The project's undelivered transactional submissions."""
 
 
@@ -292,7 +290,7 @@ def _shared_client(options: BackendOptions) -> Client:
 def _connect(options: BackendOptions) -> Client:
     if options not in _clients:
         arguments = msgspec.structs.asdict(options)
-        del arguments["namespace"], arguments["databases"]
+        del arguments["namespace"], arguments["transactional"]
         client = Client(**{name: value for name, value in arguments.items() if value is not None})
         atexit.register(client.close)
         _clients.setdefault(options, client)

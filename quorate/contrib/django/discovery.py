@@ -17,7 +17,7 @@ from quorate import tasks
 from quorate.context import current
 from quorate.contrib.django import catalog, database, payload, pools
 from quorate.contrib.django.api import Task, TaskContext, TaskError, TaskResult, TaskResultStatus, signals
-from quorate.contrib.django.backend import list_relays
+from quorate.contrib.django.backend import find_relay
 from quorate.scheduling.model.handler import HandlerDefinition
 from quorate.scheduling.model.hooks import Hook, on_worker_start, on_worker_stop
 from quorate.scheduling.model.outcomes import Snooze
@@ -48,23 +48,23 @@ def discover() -> list[HandlerDefinition | Hook]:
         database.manage_connections,
         database.manage_async_connections,
         *pools.list_hooks(),
-        start_relays,
-        stop_relays,
+        start_relay,
+        stop_relay,
         *map(_create_handler, catalog.load().values()),
         *(value for value in catalog.module_attributes() if issubclass(type(value), HandlerDefinition | Hook)),
     ]
 
 
 @on_worker_start
-def start_relays() -> None:
+def start_relay() -> None:
     """Deliver the transactional submissions that web processes leave behind when they are killed."""
-    for relay in list_relays():
+    if (relay := find_relay()) is not None:
         relay.start()
 
 
 @on_worker_stop
-def stop_relays() -> None:
-    for relay in list_relays():
+def stop_relay() -> None:
+    if (relay := find_relay()) is not None:
         relay.stop()
 
 

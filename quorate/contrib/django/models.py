@@ -2,13 +2,12 @@
 
 from django.db import models
 
-from quorate.client.transactional.table import TABLE_NAME
+from quorate.client.transactional.table import ID_INDEX_NAME, TABLE_NAME
 
 
 class Submission(models.Model):
     ordinal = models.BigAutoField(primary_key=True)
-    id = models.CharField(max_length=100, unique=True)
-    backend = models.CharField(max_length=100)
+    id = models.CharField(max_length=100)
     handler = models.TextField()
     target = models.TextField()
     stream = models.CharField(max_length=32)
@@ -28,6 +27,7 @@ class Submission(models.Model):
 
         db_table = TABLE_NAME
         default_permissions = ()
+        constraints = (models.UniqueConstraint(fields=["id"], name=ID_INDEX_NAME),)
         indexes = (
             models.Index(fields=["state", "ordinal"], name="quorate_submission_state"),
             models.Index(fields=["stream", "state", "ordinal"], name="quorate_submission_stream"),

@@ -1,32 +1,26 @@
 """Gives the relay of transactional submissions access to Django's connections and transactions.
 
 Invariants:
-- A row is written in an open transaction of the caller if there is one, or the call raises an error.
-- A row never outlives the rollback of the innermost block that the application has opened, on any database.
+- A row is written in the caller's `atomic` block, or commits at once. Any other transaction causes an error.
 - A handler writes a row only in a transaction that it has opened, or in an `on_commit` callback of its own.
-- Only a new row joins the caller's transaction. A lock on any other row would stall every relay until it ends.
 - The relay does not use Django's connection pool, which the requests that wait for a delivery may have exhausted.
 - The transaction that `TestCase` puts around a test does not count, so a test sees what production would do.
 """
 
 import functools
 import re
-from collections.abc import Callable, Hashable, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
-from asgiref.local import Local
 from asgiref.sync import AsyncToSync, sync_to_async
 from django.conf import settings
-from django.core.exceptions import ImproperlyConfigured
-from django.core.signals import request_started
 from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.transaction import TransactionManagementError
 
-from quorate.client.runner import BlockingRunner
+from quorate.client import default
 from quorate.client.transactional.relay import IN_RELAY, Commit, Relay, Transaction
 from quorate.client.transactional.table import TABLE_NAME, Result
 from quorate.platforms import delay_forks
@@ -34,55 +28,46 @@ from quorate.tasks import _find_context
 
 T = TypeVar("T")
 
-_relays: dict[tuple[str, str], Relay] = {}
-"""By database and backend."""
+_relays: dict[str, Relay] = {}
+"""By database. There is only one, unless a test changes the routers."""
 _callback_owner = ContextVar[object]("quorate.callback_owner", default=None)
 """The context of the handler whose `on_commit` callback is running. A test mode may run other handlers inside it."""
-_request = Local(thread_critical=True)
-"""Its attribute `is_active` says whether the owner of the current connections is serving a request."""
 
 
 @dataclass(frozen=True)
 class DjangoTransactions:
-    """The databases to which one backend writes its submissions. See `Relay` for the other attributes."""
+    """The transactions of the database that has the table."""
 
-    databases: Sequence[str]
-    backend: str
-    find_runner: Callable[[], BlockingRunner]
+    alias: str
+
+    @property
+    def relay(self) -> Relay:
+        if self.alias not in _relays:
+            _relays.setdefault(self.alias, Relay(DjangoDatabase(self.alias), default.find_runner))
+        return _relays[self.alias]
 
     def locate(self) -> tuple[Relay, Transaction]:
-        """Choose the database of the caller's own transaction, or else the first in a transaction, or the first."""
-        open_aliases = list_open_transactions()
-        own_aliases = [alias for alias in open_aliases if _has_own_transaction(connections[alias])]
-        if len(own_aliases) > 1:  # Django does not record which of them is the innermost.
+        if others := [alias for alias in list_open_transactions() if alias != self.alias]:
             raise TransactionManagementError(
-                f"a task can commit with only one transaction, but the databases {', '.join(map(repr, own_aliases))} "
-                "each have one open; submit where only one is open, or in `transaction.on_commit(..., using=...)` of "
-                "the outermost one"
+                f"a task cannot commit with the transaction on the database {others[0]!r}, because submissions are "
+                f"stored in {self.alias!r}; submit it outside that transaction, or in "
+                f"`transaction.on_commit(..., using={others[0]!r})`"
             )
-        open_aliases = own_aliases or open_aliases
-        alias = next((each for each in self.databases if each in open_aliases or not open_aliases), None)
-        if alias is None:
-            raise ImproperlyConfigured(
-                f"a task cannot commit with the transaction on the database {open_aliases[0]!r}, because submissions "
-                f"are stored in {', '.join(map(repr, self.databases))}; add it to the backend's option DATABASES"
+        connection = connections[self.alias]
+        if not _uses_autocommit(connection):  # Django does not report the commit of a manual transaction.
+            raise TransactionManagementError(
+                f"a task cannot be submitted while autocommit is off on the database {self.alias!r}; turn it on, and "
+                "use `transaction.atomic()`"
             )
-        return self._find_relay(alias), _Transaction(connections[alias])
+        return self.relay, _Transaction(connection)
 
     def takes_handler_submission(self) -> bool:
         return _takes_handler_submission()
 
     async def call_async(self, function: Callable[[], T], /) -> T:
-        if self.find_runner().is_simulated and not _has_outer_thread():
+        if self.relay.find_runner().is_simulated and not _has_outer_thread():
             return function()  # There is no transaction, and the cluster belongs to the calling thread.
         return await sync_to_async(function)()
-
-    def list_relays(self) -> list[Relay]:
-        return list(map(self._find_relay, self.databases))
-
-    def _find_relay(self, alias: str) -> Relay:
-        key = alias, self.backend
-        return _relays.get(key) or _relays.setdefault(key, Relay(DjangoDatabase(alias), self.backend, self.find_runner))
 
 
 @dataclass(frozen=True)
@@ -93,44 +78,20 @@ class DjangoDatabase:
     table_name: str = TABLE_NAME
 
     @property
-    def location(self) -> Hashable:
-        """The connection's address, which several aliases can share. Its user and options can select the schema."""
-        entry = connections[self.alias].settings_dict
-        address = [str(entry[name]) for name in ("ENGINE", "HOST", "PORT", "NAME", "USER")]
-        return (*address, *(entry["OPTIONS"].get(name) for name in ("service", "options")))
-
-    @property
-    def is_postgresql(self) -> bool:
-        return bool(connections[self.alias].vendor == "postgresql")
+    def vendor(self) -> str:
+        return str(connections[self.alias].vendor)
 
     def execute(self, statement: str, parameters: Mapping[str, Any], /) -> Result:
         connection = connections[self.alias]
-        # SQLite has one lock for the whole database, so a second connection would wait for the caller.
-        if not statement.startswith("SELECT") and connection.vendor != "sqlite" and _is_in_transaction(connection):
-            with ThreadPoolExecutor(1) as thread:  # Each thread has its own connection.
-                return thread.submit(self._execute_outside_pool, statement, parameters).result()
-        if IN_RELAY.get():
-            return self._execute_outside_pool(statement, parameters)
-        return self._execute(connection, statement, parameters)
-
-    def _execute_outside_pool(self, statement: str, parameters: Mapping[str, Any]) -> Result:
-        """Run a statement in a thread of Quorate's own, for which the holders of all pooled connections may wait."""
-        connection = connections[self.alias]
-        if "pool" in (shared := connection.settings_dict["OPTIONS"]):
+        if IN_RELAY.get() and "pool" in (shared := connection.settings_dict["OPTIONS"]):
             options = {name: value for name, value in shared.items() if name != "pool"}
             connection.settings_dict = connection.settings_dict | {"OPTIONS": options}
-        return self._execute(connection, statement, parameters)
-
-    def _execute(self, connection: Any, statement: str, parameters: Mapping[str, Any]) -> Result:
-        if connection.connection is not None or connection.in_atomic_block:
-            return _execute(connection, statement, parameters)
-        if IN_RELAY.get() and connection.vendor != "sqlite":
-            connection.set_autocommit(True)
+        is_connected = connection.connection is not None or connection.in_atomic_block
+        if is_connected or (IN_RELAY.get() and connection.vendor != "sqlite"):
             return _execute(connection, statement, parameters)
         # Nothing else would close the connection of a temporary thread, and SQLite's locks do not survive a fork.
         with delay_forks():
             try:
-                connection.set_autocommit(True)
                 return _execute(connection, statement, parameters)
             finally:
                 connection.close()
@@ -158,9 +119,8 @@ class _Transaction:
 
     def on_commit(self, commit: Commit, /) -> None:
         connection = self.connection
-        # Django does not report the commit of a manual transaction, so the relay has to poll for it.
-        if not (connection.in_atomic_block and _is_in_transaction(connection)):
-            commit(is_early=not connection.in_atomic_block and has_manual_transaction(connection))
+        if not _is_in_transaction(connection):
+            commit()
             return
         connection.on_commit(commit)
         if commit.is_in_memory and _commit_in_test not in connection.execute_wrappers:
@@ -180,9 +140,7 @@ def may_be_in_transaction() -> bool:
 def _takes_handler_submission() -> bool:
     if (owner := _callback_owner.get()) is not None and owner is _find_context():
         return True
-    # With the setting `AUTOCOMMIT` off, even a read begins a transaction, which the handler has no reason to commit.
-    opened = (connections[alias] for alias in list_open_transactions())
-    return any(each.in_atomic_block or each.settings_dict["AUTOCOMMIT"] for each in opened)
+    return bool(list_open_transactions())
 
 
 @functools.cache
@@ -213,18 +171,10 @@ def _mark_callback(callback: Callable[[], object], context: object) -> Callable[
     return call
 
 
-def note_request(signal: object, **_: object) -> None:
-    """Receive `request_started` and `request_finished`."""
-    _request.is_active = signal is request_started
-
-
-def _has_own_transaction(connection: Any) -> bool:
-    """Return whether the application has opened a transaction, as opposed to `ATOMIC_REQUESTS` or `AUTOCOMMIT`."""
-    if not connection.in_atomic_block:
-        return has_manual_transaction(connection) and bool(connection.settings_dict["AUTOCOMMIT"])
-    blocks = sum(not block._from_testcase for block in connection.atomic_blocks)
-    has_request_block = connection.settings_dict["ATOMIC_REQUESTS"] and getattr(_request, "is_active", False)
-    return blocks > (1 if has_request_block else 0)
+def _uses_autocommit(connection: Any) -> bool:
+    if connection.in_atomic_block:
+        return bool(connection.commit_on_exit)
+    return bool(connection.settings_dict["AUTOCOMMIT"] if connection.connection is None else connection.autocommit)
 
 
 def _has_outer_thread() -> bool:

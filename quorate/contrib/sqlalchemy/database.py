@@ -8,11 +8,11 @@ import os
 import socket
 import threading
 import weakref
-from collections.abc import Callable, Hashable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextvars import ContextVar
 from typing import Any, TypeVar
 
-from sqlalchemy import Connection, Engine, PoolProxiedConnection, Table, event, text
+from sqlalchemy import URL, Connection, Engine, PoolProxiedConnection, Table, event, text
 from sqlalchemy.util import greenlet_spawn
 
 from quorate.client.transactional.table import Result
@@ -29,6 +29,12 @@ which may be waiting for it, as in `asyncio.gather`."""
 def execute_on(connection: Connection, statement: str, parameters: Mapping[str, Any]) -> Result:
     result = connection.execute(text(statement), parameters)
     return Result(result.all(), 0) if result.returns_rows else Result([], result.rowcount)
+
+
+def name_database(engine: Engine) -> str:
+    """Return a name that is equal for two engines that differ only in their drivers, users or options."""
+    url = engine.url
+    return str(URL.create(url.get_backend_name(), host=url.host, port=url.port, database=url.database))
 
 
 class _PrivateLoop(asyncio.SelectorEventLoop):
@@ -58,14 +64,10 @@ class EngineDatabase:
 
     def __init__(self, engine: Engine, table: Table) -> None:
         self.table_name = engine.dialect.identifier_preparer.format_table(table)
-        self.is_postgresql = engine.dialect.name == "postgresql"
+        self.vendor = "mysql" if engine.dialect.name == "mariadb" else engine.dialect.name
         self._source = engine
         self._engines: dict[int, _PrivateEngine] = {}
         """By process ID. A child keeps the engine of its parent, so that it does not close the parent's connections."""
-
-    @property
-    def location(self) -> Hashable:
-        return self
 
     def execute(self, statement: str, parameters: Mapping[str, Any], /) -> Result:
         pid = os.getpid()
@@ -75,7 +77,7 @@ class EngineDatabase:
             with private.engine.connect() as connection:
                 with connection.execution_options(isolation_level="AUTOCOMMIT").begin():
                     result = execute_on(connection, statement, parameters)
-                if self._source.dialect.name == "sqlite":
+                if self.vendor == "sqlite":
                     connection.detach()  # It is then closed instead of returned to the pool.
             return result
 
@@ -89,15 +91,16 @@ class EngineDatabase:
     def is_in_memory(self) -> bool:
         url = self._source.url
         is_unnamed = not url.database or ":memory:" in url.database or url.query.get("mode") == "memory"
-        return self._source.dialect.name == "sqlite" and is_unnamed
+        return self.vendor == "sqlite" and is_unnamed
 
     def hides_delivery(self) -> bool:
         # A handle reads through its own connection, so only SQLite's lock on the whole database matters.
         # Neither flag suffices. By default, the driver begins only with a write, and with `autocommit=False` it begins
         # again as soon as it has committed.
         return any(
-            connection.dialect is self._source.dialect and getattr(pooled.driver_connection, "in_transaction", False)
+            getattr(pooled.driver_connection, "in_transaction", False)
             for connection, pooled in _list_open_transactions()
+            if name_database(connection.engine) == name_database(self._source)
         )
 
 

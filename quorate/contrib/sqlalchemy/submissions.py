@@ -1,10 +1,14 @@
 """Submits tasks and signals in the transaction of a SQLAlchemy session or connection."""
 
+import inspect
+import os
+import traceback
 import weakref
 from collections.abc import Callable, Coroutine, Mapping
 from typing import Any, ParamSpec, TypeVar, overload
 
-from sqlalchemy import BigInteger, Column, Connection, Dialect, Engine, Index, Integer, MetaData, String, Table, Text
+import greenlet
+from sqlalchemy import BigInteger, Column, Connection, Engine, Index, Integer, MetaData, String, Table, Text, event
 from sqlalchemy.dialects.mysql import LONGTEXT
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, AsyncSession, async_scoped_session
 from sqlalchemy.orm import Session, scoped_session
@@ -23,10 +27,11 @@ from quorate.client.protocol.tasks import (
 )
 from quorate.client.transactional.backlog import Backlog
 from quorate.client.transactional.handles import TransactionalHandle, write_signal
-from quorate.client.transactional.relay import RELAY_SOURCES, Relay, Transaction
-from quorate.client.transactional.table import TABLE_NAME
-from quorate.contrib.sqlalchemy.database import EngineDatabase
+from quorate.client.transactional.relay import RELAY_FINDERS, Relay, Transaction
+from quorate.client.transactional.table import ID_INDEX_NAME, TABLE_NAME
+from quorate.contrib.sqlalchemy.database import EngineDatabase, name_database
 from quorate.contrib.sqlalchemy.transactions import CallerTransaction
+from quorate.scheduling.model.hooks import on_worker_start
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -42,7 +47,6 @@ def _define_table(metadata: MetaData) -> Table:
         metadata,
         Column("ordinal", BigInteger().with_variant(Integer, "sqlite"), primary_key=True),
         Column("id", String(100), nullable=False),
-        Column("backend", String(100), nullable=False),
         Column("handler", Text, nullable=False),
         Column("target", Text, nullable=False),
         Column("stream", String(32), nullable=False),
@@ -56,7 +60,7 @@ def _define_table(metadata: MetaData) -> Table:
         Column("attempts", Integer, nullable=False),
         Column("task", String(100), nullable=False),
         Column("error", Text, nullable=False),
-        Index("quorate_submission_id", "id", unique=True),
+        Index(ID_INDEX_NAME, "id", unique=True),
         Index("quorate_submission_state", "state", "ordinal"),
         # Without `state`, SQLite may prefer the other index, and then needs quadratic time to order the streams.
         Index("quorate_submission_stream", "stream", "state", "ordinal"),
@@ -65,7 +69,7 @@ def _define_table(metadata: MetaData) -> Table:
 
 
 class TransactionalSubmissions:
-    """Submits tasks and signals that exist exactly if a transaction commits. Create one for the application.
+    """Submits tasks and signals that exist exactly if a transaction commits. Create one for each database.
 
     No method waits for the cluster. A relay delivers the committed rows through the default client.
 
@@ -75,33 +79,43 @@ class TransactionalSubmissions:
 
     Attributes:
         table: The table.
-        backlog: The undelivered submissions in the databases of the engines that this process has used.
+        backlog: The undelivered submissions in the database.
     """
 
     def __init__(self, metadata: MetaData) -> None:
         self.table = _define_table(metadata)
-        self._relays = weakref.WeakValueDictionary[Dialect, Relay]()
-        """Each engine has its own dialect, which its copies with other execution options share."""
-        self.backlog = Backlog(self._list_relays)
-        RELAY_SOURCES.append(self._list_relays)
+        self._relay: Relay | None = None
+        self._database_name = ""
+        self._started_pid = 0
+        self.backlog = Backlog(lambda: self._relay)
+        reference = weakref.ref(self)  # A suite that creates an application for each test must not accumulate engines.
+        RELAY_FINDERS.append(lambda: getattr(reference(), "_relay", None))
 
     def start(self, engine: Engine | AsyncEngine) -> None:
-        """Start the relay, a thread that also delivers the rows that other processes have left behind.
+        """Select the database and start the relay, a thread that also delivers what other processes have left behind.
 
-        Call this when a web process or a worker starts. It does not connect, and calling it again has no effect.
+        A process that is still loading the application may be about to fork. The relay then starts in each process that
+        later uses the engine, and in each worker of a peer. This method does not connect.
 
         Args:
-            engine: The engine whose database has the table.
+            engine: The engine whose database has the table. It replaces the database of an earlier call.
         """
-        self._find_relay(engine.sync_engine if isinstance(engine, AsyncEngine) else engine).start()
+        engine = engine.sync_engine if isinstance(engine, AsyncEngine) else engine
+        if name_database(engine) != self._database_name:
+            self.stop()
+            self._create_relay(engine)
+        self._started_pid = 0
+        event.listen(engine, "engine_connect", self._start_relay)
+        on_worker_start(self._start_relay)  # A peer finds the hook in the module that is being imported, if any.
+        self._start_relay()
 
     def stop(self) -> None:
         """Wait up to five seconds for the delivery of what this process has committed, and stop the relay.
 
         This also happens when the process exits.
         """
-        for relay in self._list_relays():
-            relay.stop()
+        if self._relay is not None:
+            self._relay.stop()
 
     @overload
     def submit(
@@ -131,7 +145,7 @@ class TransactionalSubmissions:
         Raises:
             TypeError: The arguments do not match the handler's signature or annotations.
             ValueError: An option is invalid.
-            RuntimeError: The transaction's `search_path` selects another table than the one that the relay reads.
+            RuntimeError: The session uses another database than the relay, or its `search_path` selects another table.
         """
         request = build_task_request(handler, args, kwargs, {})
         return TransactionalHandle.submit(*self._locate(session), {**default.find_client()[1], **request})
@@ -250,15 +264,39 @@ class TransactionalSubmissions:
         return self._find_relay(transaction.connection.engine), transaction
 
     def _find_relay(self, engine: Engine) -> Relay:
-        if (relay := self._relays.get(engine.dialect)) is None:
-            relay = Relay(EngineDatabase(engine, self.table), "", lambda: default.find_client()[0]._runner)
-            relay = self._relays.setdefault(engine.dialect, relay)
-            # The engine owns its relay, so a suite that creates an engine for each test accumulates no connections.
-            vars(engine).setdefault("_quorate_relays", []).append(relay)
+        relay = self._relay or self._create_relay(engine)
+        # A simulated cluster does not use the table, so a test may have its own engine.
+        if (name := name_database(engine)) != self._database_name and not relay.find_runner().is_simulated:
+            raise RuntimeError(
+                f"a task cannot commit with a transaction on {name}, because the relay reads {self._database_name}; "
+                "create a `TransactionalSubmissions` for each database"
+            )
         return relay
 
-    def _list_relays(self) -> list[Relay]:
-        return [relay for reference in self._relays.valuerefs() if (relay := reference()) is not None]
+    def _create_relay(self, engine: Engine) -> Relay:
+        self._database_name = name_database(engine)
+        self._relay = Relay(EngineDatabase(engine, self.table), default.find_runner)
+        return self._relay
+
+    def _start_relay(self, *_: object) -> None:
+        if self._relay is not None and self._started_pid != os.getpid() and not _is_loading_application():
+            self._started_pid = os.getpid()
+            self._relay.start()
+
+
+def _is_loading_application() -> bool:
+    """Return whether the caller runs in an import, or in an application factory that gunicorn has called.
+
+    A thread that starts then would run in the process that forks the workers, which could inherit its locks.
+    """
+    parent = greenlet.getcurrent().parent  # An async engine runs the queries of its caller in a greenlet.
+    for innermost in filter(None, [inspect.currentframe(), parent and parent.gr_frame]):
+        for frame, _ in traceback.walk_stack(innermost):
+            module = frame.f_globals.get("__name__")
+            is_import = frame.f_code.co_name == "<module>" and module != "__main__"
+            if is_import or module == "gunicorn.util":
+                return True
+    return False
 
 
 async def _run_sync(caller: object, function: Callable[[Any], R]) -> R:

@@ -10,24 +10,25 @@ import uuid
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from pathlib import Path
+from types import SimpleNamespace
 
 import django
 import pytest
 from asgiref.sync import async_to_sync, sync_to_async
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
-from django.core.handlers.base import BaseHandler
 from django.core.management import CommandError, call_command
-from django.core.signals import request_finished, request_started
 from django.db import connection, connections, transaction
 from django.test import override_settings
 from django.utils import timezone
 
 import quorate
-from quorate.client.transactional.relay import list_relays
+from quorate.client.transactional.table import SubmissionTable
 from quorate.contrib.django import backlog, get_client
 from quorate.contrib.django.api import InvalidTask, TaskResultDoesNotExist, signals, task_backends
+from quorate.contrib.django.backend import find_relay
 from quorate.contrib.django.database import DATABASE_THREADS
+from quorate.contrib.django.transactions import DjangoDatabase
 from tests.live.postgres import PostgresServer
 from tests.live.processes import ROOT, LiveCluster
 from tests.polling import eventually
@@ -251,18 +252,53 @@ def test_unknown_results_do_not_exist(tasks):
             tasks.add.get_result(result_id)
 
 
+def list_problems():
+    return [f"{message.id} {message.msg}" for message in checks.run_checks()]
+
+
+@pytest.fixture
+def _autocommit(monkeypatch):
+    monkeypatch.setitem(connections.settings["manual"], "AUTOCOMMIT", True)
+
+
+@pytest.mark.usefixtures("_autocommit")
 def test_system_checks(tasks):
-    assert checks.run_checks() == []
+    assert list_problems() == []
+    direct = {"TRANSACTIONAL": False}
     invalid = {
         "default": {"BACKEND": BACKEND, "OPTIONS": {"ENDPOINT": "a:1"}},
-        "address": {"BACKEND": BACKEND, "OPTIONS": {"ENDPOINTS": "a:port"}},
-        "queue": {"BACKEND": BACKEND, "QUEUES": ["two words"]},
-        "database": {"BACKEND": BACKEND, "OPTIONS": {"DATABASES": ["missing"]}},
+        "address": {"BACKEND": BACKEND, "OPTIONS": {"ENDPOINTS": "a:port", **direct}},
+        "queue": {"BACKEND": BACKEND, "QUEUES": ["two words"], "OPTIONS": direct},
+        "second": {"BACKEND": BACKEND},
     }
     with override_settings(TASKS=invalid):
         assert [message.id for message in checks.run_checks()] == [f"quorate.E00{number}" for number in (1, 2, 3, 5)]
         with pytest.raises(InvalidTask, match="invalid queue name"):
             tasks.add.using(backend="queue", queue_name="two words")
+        with pytest.raises(ImproperlyConfigured, match="only the first Quorate backend"):
+            tasks.add.using(backend="second", queue_name="default").enqueue(1)
+
+
+@pytest.mark.usefixtures("_autocommit")
+@pytest.mark.parametrize(
+    ("alias", "setting", "value"),
+    [("default", "AUTOCOMMIT", False), ("other", "AUTOCOMMIT", False), ("other", "ATOMIC_REQUESTS", True)],
+)
+def test_system_check_rejects_a_transaction_that_tasks_cannot_join(tasks, monkeypatch, alias, setting, value):
+    monkeypatch.setitem(connections.settings["default"], "ATOMIC_REQUESTS", True)
+    monkeypatch.setitem(connections.settings[alias], setting, value)
+    (problem,) = list_problems()
+    assert problem.startswith(f"quorate.E006 DATABASES[{alias!r}]")
+    assert f"turn {setting}" in problem
+    with override_settings(TASKS={"default": {"BACKEND": BACKEND, "OPTIONS": {"TRANSACTIONAL": False}}}):
+        assert list_problems() == []
+
+
+@pytest.mark.usefixtures("_autocommit")
+def test_system_check_rejects_routers_that_do_not_create_the_table(tasks):
+    with override_settings(DATABASE_ROUTERS=[SimpleNamespace(allow_migrate=lambda *_, **__: False)]):
+        (problem,) = list_problems()
+    assert problem.startswith("quorate.E006 Quorate stores submissions in the database 'default'")
 
 
 # --- Transactions ---
@@ -284,51 +320,23 @@ def test_only_committed_tasks_are_submitted(tasks):
     assert [exists(result) for result in (discarded, in_savepoint, eager)] == [False, False, True]
 
 
-def test_task_commits_with_the_transaction_of_any_listed_database(tasks):
-    add = tasks.add.using(backend="both", queue_name="default")
-    with rolled_back("other"):
-        discarded = add.enqueue(1)
-    with transaction.atomic("other"):
-        kept = add.enqueue(2)
-        with pytest.raises(ImproperlyConfigured, match="add it to the backend's option DATABASES"):
-            tasks.add.enqueue(3)
-    assert value_of(kept) == 2
-    assert not exists(discarded)
-
-
-@pytest.mark.parametrize("order", [("default", "other"), ("other", "default")])
-def test_submission_in_transactions_of_two_databases_is_refused(tasks, monkeypatch, order):
-    monkeypatch.setitem(connections["other"].settings_dict, "ATOMIC_REQUESTS", True)  # There is no request.
+@pytest.mark.parametrize("aliases", [["other"], ["default", "other"], ["other", "default"]])
+def test_submission_in_a_transaction_of_another_database_is_rejected(tasks, aliases):
     results = []
-    with transaction.atomic(order[0]), transaction.atomic(order[1]):
-        with pytest.raises(transaction.TransactionManagementError, match="only one transaction"):
+    with contextlib.ExitStack() as blocks:
+        for alias in aliases:
+            blocks.enter_context(transaction.atomic(alias))
+        with pytest.raises(transaction.TransactionManagementError, match="on the database 'other'"):
             tasks.add.enqueue(1)
-        transaction.on_commit(lambda: results.append(tasks.add.enqueue(2)), using=order[0])
+        transaction.on_commit(lambda: results.append(tasks.add.enqueue(2)), using="other")
     assert list(map(value_of, results)) == [2]
 
 
-@pytest.mark.parametrize("atomic_databases", [["default"], ["default", "other"]])
-def test_submission_in_an_atomic_request_joins_the_block_of_the_view(tasks, monkeypatch, atomic_databases):
-    add, results = tasks.add.using(backend="both", queue_name="default"), []
-
-    def view():
-        results.append(tasks.add.enqueue(1))
-        for alias in ("default", "other"):
-            with rolled_back(alias):
-                results.append(add.enqueue(2))
-        with transaction.atomic("other"):
-            results.append(add.enqueue(3))
-            with pytest.raises(ImproperlyConfigured, match="add it to the backend's option DATABASES"):
-                tasks.add.enqueue(4)
-
-    for alias in atomic_databases:
-        monkeypatch.setitem(connections[alias].settings_dict, "ATOMIC_REQUESTS", True)
-    request_started.send(None)
-    try:
-        BaseHandler().make_view_atomic(view)()
-    finally:
-        request_finished.send(None)
-    assert list(map(exists, results)) == [True, False, False, True]
+@pytest.mark.parametrize("block", [contextlib.nullcontext, transaction.atomic])
+def test_submission_in_a_manual_transaction_is_rejected(tasks, block):
+    transaction.set_autocommit(False)
+    with block(), pytest.raises(transaction.TransactionManagementError, match="autocommit is off"):
+        tasks.receipt.submit("manual")
 
 
 def test_submit_commits_with_the_transaction(tasks):
@@ -413,24 +421,11 @@ def test_async_handle_works_after_the_thread_of_its_request_has_left(tasks):
 
 
 def test_row_of_a_slow_transaction_is_delivered_after_later_rows(tasks):
-    add = tasks.add.using(backend="both", queue_name="default")
-    with transaction.atomic("other"):
-        slow = add.enqueue(1)
-        with ThreadPoolExecutor(1) as pool:
-            assert pool.submit(lambda: (value_of(add.enqueue(2)), connections.close_all())).result()[0] == 2
-    assert value_of(slow) == 1
-
-
-@pytest.mark.parametrize("how", ["cancel", "discard"])
-def test_withdrawal_in_a_transaction_is_final_and_does_not_stall_the_relay(tasks, postgres, how):
     with transaction.atomic():
-        withdrawn = tasks.receipt.submit("withdrawn")
-        with connection.cursor() as cursor:
-            cursor.execute("UPDATE quorate_submission SET due_ms = %s WHERE id = %s", [2**60, withdrawn.id])
-    with rolled_back(), rolled_back("other"):  # The backlog can reach the table through either alias.
-        assert withdrawn.cancel() if how == "cancel" else backlog.discard(withdrawn.id)
-        postgres.query(f"SELECT id FROM quorate_submission WHERE id = '{withdrawn.id}' FOR UPDATE NOWAIT")
-    assert withdrawn.id not in [each.id for each in backlog.list()]
+        slow = tasks.add.enqueue(1)
+        with ThreadPoolExecutor(1) as pool:
+            assert pool.submit(lambda: (value_of(tasks.add.enqueue(2)), connections.close_all())).result()[0] == 2
+    assert value_of(slow) == 1
 
 
 def test_command_lists_retries_and_discards_a_rejected_row(tasks):
@@ -515,14 +510,13 @@ def test_write_on_a_shared_thread_does_not_join_the_transaction_of_an_earlier_ca
 
 
 def test_caller_that_holds_a_connection_needs_no_second_one_from_the_pool(tasks, monkeypatch):
-    for relay in list_relays():
-        relay.stop()  # The next thread reads the settings again.
+    find_relay().stop()  # The next thread reads the settings again.
     connection.ensure_connection()
     monkeypatch.setattr(connections["default"], "settings_dict", copy.deepcopy(connection.settings_dict))
     monkeypatch.setitem(connections.settings["default"]["OPTIONS"], "pool", {"is_unusable": True})
     # The relay of the worker must not deliver the row instead.
-    table = next(list_relays())._table
-    monkeypatch.setattr(table, "backend", "private")
+    connection.cursor().execute("CREATE TABLE private (LIKE quorate_submission INCLUDING ALL)")
+    monkeypatch.setattr(find_relay(), "_table", SubmissionTable(DjangoDatabase("default", "private")))
 
     async def submit_and_wait():
         handle = await tasks.receipt.asubmit("pool")
@@ -530,10 +524,10 @@ def test_caller_that_holds_a_connection_needs_no_second_one_from_the_pool(tasks,
         await handle.result(60)
         return await tasks.receipt.ahandle(handle.id).cancel()
 
-    assert async_to_sync(submit_and_wait)() is False
-    undelivered = quorate.task("shop.not_deployed")(lambda: None).submit()
-    with transaction.atomic():
-        eventually(lambda: table.cancel(undelivered.id, "", 0), 60, "the row is withdrawn")
+    try:
+        assert async_to_sync(submit_and_wait)() is False
+    finally:
+        find_relay().stop()  # Its thread reads the private table.
 
 
 def test_database_restart_between_the_steps_of_a_workflow_fails_none(tasks, postgres):

@@ -19,8 +19,7 @@ BACKEND = "quorate.contrib.django.QuorateBackend"
 ENDPOINTS = [os.environ["SITE_ENDPOINT"]]
 TASKS = {
     "default": {"BACKEND": BACKEND, "QUEUES": ["default", "mail"], "OPTIONS": {"ENDPOINTS": ENDPOINTS}},
-    "eager": {"BACKEND": BACKEND, "OPTIONS": {"ENDPOINTS": ENDPOINTS, "DATABASES": []}},
-    "both": {"BACKEND": BACKEND, "OPTIONS": {"ENDPOINTS": ENDPOINTS, "DATABASES": ["default", "other"]}},
+    "eager": {"BACKEND": BACKEND, "OPTIONS": {"ENDPOINTS": ENDPOINTS, "TRANSACTIONAL": False}},
 }
 try:
     import django.tasks  # noqa: F401

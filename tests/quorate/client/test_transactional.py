@@ -27,9 +27,9 @@ class Application:
 
     def __init__(self, cluster: Cluster) -> None:
         self.runner = cluster._runner
-        self.relay = Relay(MemoryDatabase(), "", lambda: self.runner)
+        self.relay = Relay(MemoryDatabase(), lambda: self.runner)
         self.table = self.relay.find_table(self.runner)
-        self.backlog = Backlog(lambda: [self.relay])
+        self.backlog = Backlog(lambda: self.relay)
 
     def execute(self, statement: str, parameters: Mapping[str, Any], /) -> Result:
         raise AssertionError("a simulated cluster has a private table")
@@ -164,9 +164,10 @@ def test_rejected_row_is_kept_and_blocks_only_its_dependents(
     with caplog.at_level(logging.ERROR, "quorate"):
         assert other.result() == 3
     assert f"rejected the transactional submission {rejected.id}" in caplog.text
-    assert (app.list_states(), rejected.state, rejected.cancel()) == (["rejected"] * 2, "failed", False)
-    with pytest.raises(quorate.RequestRejectedError, match="already used"):
-        rejected.result()
+    assert (app.list_states(), rejected.state) == (["rejected"] * 2, "failed")
+    for call in (rejected.result, rejected.cancel):
+        with pytest.raises(quorate.RequestRejectedError, match="already used"):
+            call()
     first.result()
     cluster.bulk.purge(ids=[first.id])
     assert app.backlog.retry(rejected.id)
@@ -221,17 +222,25 @@ def test_signal_through_a_handle_reaches_only_a_task_of_its_handler(app: Applica
 
 def test_outage_keeps_rows_and_shows_their_age(cluster: Cluster, app: Application) -> None:
     cluster.kill("a")
-    kept, cancelled = app.submit(confirm.request(1)), app.submit(confirm.request(2))
+    kept = app.submit(confirm.request(1))
     with pytest.raises(TimeoutError, match="not delivered"):
         kept.result(20)
-    assert cancelled.cancel("too late")
+    with pytest.raises(quorate.ConnectError, match="not delivered"):
+        kept.cancel()
     metrics = dict(line.rsplit(" ", 1) for line in app.backlog.render_metrics().decode().splitlines())
     assert metrics['quorate_transactional_submissions{state="pending"}'] == "1.0"
     assert float(metrics["quorate_oldest_transactional_submission_seconds"]) >= 20
     cluster.restart("a")
     assert (kept.result(), len(list(cluster.tasks()))) == (1, 1)
+
+
+def test_cancel_waits_for_the_delivery(cluster: Cluster, app: Application) -> None:
+    handle = app.submit(confirm.options(delay=60).request(1))
+    assert app.list_states() == ["pending"]
+    assert handle.cancel("too late")
+    assert (app.list_states(), [task.state for task in cluster.tasks()]) == ([], ["cancelled"])
     with pytest.raises(quorate.TaskCancelledError, match="too late"):
-        cancelled.result()
+        handle.result()
 
 
 @pytest.mark.parametrize("is_forgotten", [False, True])
@@ -260,7 +269,7 @@ def test_row_that_was_never_sent_does_not_expire(cluster: Cluster, app: Applicat
 def test_receipt_resolves_the_id_of_a_submission_with_its_own_key(
     app: Application, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(relay_module, "RELAY_SOURCES", [lambda: [app.relay]])
+    monkeypatch.setattr(relay_module, "RELAY_FINDERS", [lambda: app.relay])
     first, repeated = (app.submit(confirm.options(key="own").request(1)) for _ in range(2))
     assert confirm.handle(first.id).result() == confirm.handle(repeated.id).result() == 1
     assert first.info().id == repeated.info().id

@@ -115,7 +115,7 @@ def test_flask_session_submits_when_it_commits(cluster: Cluster) -> None:
 
 
 def test_table_has_a_column_for_each_field() -> None:
-    assert set(submissions.table.columns.keys()) == {"ordinal", "backend", *Row.__struct_fields__}
+    assert set(submissions.table.columns.keys()) == {"ordinal", *Row.__struct_fields__}
 
 
 @pytest.mark.parametrize("reverse", [False, True])
@@ -128,7 +128,7 @@ def test_search_among_held_streams_is_linear_in_any_order_of_the_indexes(engine:
         connection.execute(str(CreateTable(submissions.table).compile(engine)))
         for index in indexes:
             connection.execute(str(CreateIndex(index).compile(engine)))
-        table = SubmissionTable(database, "")
+        table = SubmissionTable(database)
         for n in range(2 * streams):
             stream, due_ms = str(n % streams), 2 if n < streams else 0
             row = Row(id=str(n), handler="h", stream=stream, body="", size_bytes=0, created_ms=0, due_ms=due_ms)
@@ -182,15 +182,30 @@ def test_factory_can_add_the_table_repeatedly() -> None:
     assert len(second.table.indexes) == 3
 
 
+def test_submission_in_a_transaction_of_another_database_is_rejected() -> None:
+    own = TransactionalSubmissions(MetaData())
+    own.start(create_engine("sqlite:///:memory:"))
+    other = create_engine("sqlite://")
+    with Session(other) as session:
+        with pytest.raises(RuntimeError, match="on sqlite://, because the relay reads"):
+            own.submit(session, confirm, 1)
+        with override_mode("inline"):  # A test may replace the application's engine.
+            handle = own.submit(session, confirm, 2)
+            session.commit()
+            assert handle.result() == 2
+    other.dispose()
+
+
 def test_engine_of_a_finished_test_is_released() -> None:
     engine = create_engine("sqlite://")
+    own = TransactionalSubmissions(MetaData())
     with override_mode("inline"), Session(engine) as session:
-        submissions.start(engine)
-        submissions.submit(session, confirm, 1)
+        own.start(engine)
+        own.submit(session, confirm, 1)
         session.commit()
     engine.dispose()
     reference = weakref.ref(engine)
-    del engine, session
+    del engine, session, own
     gc.collect()
     assert reference() is None
 

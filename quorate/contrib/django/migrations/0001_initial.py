@@ -10,8 +10,7 @@ class Migration(migrations.Migration):
             name="Submission",
             fields=[
                 ("ordinal", models.BigAutoField(primary_key=True, serialize=False)),
-                ("id", models.CharField(max_length=100, unique=True)),
-                ("backend", models.CharField(max_length=100)),
+                ("id", models.CharField(max_length=100)),
                 ("handler", models.TextField()),
                 ("target", models.TextField()),
                 ("stream", models.CharField(max_length=32)),
@@ -29,6 +28,7 @@ class Migration(migrations.Migration):
             options={
                 "db_table": "quorate_submission",
                 "default_permissions": (),
+                "constraints": [models.UniqueConstraint(fields=["id"], name="quorate_submission_id")],
                 "indexes": [
                     models.Index(fields=["state", "ordinal"], name="quorate_submission_state"),
                     models.Index(fields=["stream", "state", "ordinal"], name="quorate_submission_stream"),

@@ -235,7 +235,6 @@ def place_orders(name):
     with transaction.atomic():
         receipt.options(key=name).submit(f"{name} key")
         context.submit(receipt, f"{name} context {attempt=}")
-    Order.objects.using("manual").exists()  # This begins a transaction that never commits.
     receipt.submit(f"{name} {attempt=}")
     async_to_sync(receipt.asubmit)(f"{name} async {attempt=}")
     if attempt == 1:
