@@ -53,7 +53,8 @@ def test_peer_that_returns_after_an_undetectable_rollback_stops_serving(cluster:
 
     cluster.start("a")
     eventually(lambda: "state_diverged" in cluster.log("a"), 30.0, "a reports the contradiction")
-    assert not cluster.is_ready("a")
+    # The peer can learn of the contradiction before it listens for HTTP requests.
+    eventually(lambda: cluster.request("a", "GET", "/readyz")[0] == 503, 30.0, "a answers that it is not ready")
     for path in (f"/v1/tasks/{task}", f"/v1/tasks/{task}?consistency=stale", "/v1/events"):
         status, problem = cluster.request("a", "GET", path)
         assert (status, "contradicted" in problem["detail"]) == (503, True)
