@@ -817,7 +817,7 @@ def _may_have_timed_out_in_stall(job: WorkerJob, outcome: AttemptOutcome) -> boo
     """Return whether a neighbour may have used up a handler's own timeout, such as that of `asyncio.timeout`."""
     if job.delayed_s < STALL_S or job.cancelled or job.is_workflow or not job.attempt.fence:
         return False
-    return isinstance(outcome, Failed) and "Timeout" in outcome.error.type
+    return isinstance(outcome, Failed) and not outcome.retry_override and "Timeout" in outcome.error.type
 
 
 def _bind_to_attempt(attempt: Attempt, request: RpcRequest) -> RpcRequest:
