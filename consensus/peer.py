@@ -41,7 +41,6 @@ from quorate.consensus.islands.runner import NO_FENCE
 from quorate.consensus.islands.upload import ResultUploader
 from quorate.consensus.leader.cron import CronScheduler
 from quorate.consensus.leader.leader import Leader
-from quorate.consensus.leader.row_renewals import RowRenewer
 from quorate.consensus.leader.status_reports import StatusReporter
 from quorate.consensus.leader.transfer import ManualTransfers
 from quorate.consensus.protocol import codec, messages
@@ -117,7 +116,6 @@ class Peer:
         self.client_keepalives = KeepaliveBatcher(replica)
         self.leader = Leader(replica)
         self.cron = CronScheduler(replica, self.leader, self.annotator)
-        self.row_renewer = RowRenewer(replica)
         self.reporter = StatusReporter(replica, self.leader, self.meter)
         self.transfers = ManualTransfers(replica, self.leader.transfer_policy)
         self.upgrades = UpgradeManager(replica, self.proctor)
@@ -145,7 +143,6 @@ class Peer:
                 self.intake,
                 self.outbox,
                 self.eraser,
-                self.row_renewer,
                 self.handler_rpc,
                 replica.backfill,
                 replica.blobs.scrubber,
@@ -462,7 +459,7 @@ class Peer:
         replica.digests.on_applied(machine, applied)
         if not replica.divergence.verify(applied):
             return
-        if machine.level != level or machine.erasure_index == index or machine.due_renewals:
+        if machine.level != level or machine.erasure_index == index:
             replica.ticker.request_tick()
         if applied.ended or applied.archived:
             self.ports.failpoints.hit("apply.history")

@@ -501,7 +501,7 @@ class HandlerOptions(SharedOptions, total=False):
         checkpoint_interval: Time after which `Context.checkpoint_due` becomes true.
         idempotent: Whether running the same task twice is harmless.
         compensates: Whether the handler undoes work. If it has run as the `on_failure` handler of a workflow, a retry
-            cannot resume that workflow, and needs `rerun`.
+            can only start that workflow again, with `from_="start"`.
         version: Version of the handler. A rollout decides which version each task uses.
         cron: Run the handler on a schedule: a rule such as "0 9 * * *" (in UTC), a `Cron` with further options, or a
             list of them. The schedule exists for as long as the code of a peer declares it.

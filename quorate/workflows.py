@@ -40,7 +40,8 @@ from quorate.tasks import (
 if TYPE_CHECKING:
     from quorate.api.tasks import TaskInfo
     from quorate.node.workers.workflows.body import Body
-    from quorate.scheduling.workflows.replay import Trigger
+    from quorate.node.workers.workflows.loop import OpenSaga
+    from quorate.scheduling.workflows.calls import Trigger
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -456,13 +457,16 @@ class Saga:
 
     def __init__(self) -> None:
         self._body = _require_workflow("quorate.saga")
-        self._calls: list[Any] | None = None
+        self._open: OpenSaga | None = None
         self._starts: list[Callable[[], Any]] = []
 
     def __call__(self, function: ConfiguredTask[P, Any] | Step[P, Any], /, *args: P.args, **kwargs: P.kwargs) -> None:
-        """Register a compensation. Do so before the call that it undoes, which may take effect and still fail."""
+        """Register a compensation. Do so before the call that it undoes, which may take effect and still fail.
+
+        A manual retry counts the block's next call as undone by it, and needs a choice to repeat any other call.
+        """
         self._body.check_active()  # An eviction can unwind the block before a branch that it has started.
-        if self._calls is None:
+        if self._open is None:
             raise RuntimeError("a compensation can be registered only inside the block `with quorate.saga() as undo:`")
         inline = function.step_handler if isinstance(function, Step) else None
         task: object = function if inline is None else ConfiguredTask(inline, {})
@@ -474,14 +478,16 @@ class Saga:
         with restoring() if self._body.is_replaying else contextlib.nullcontext():
             request = task.request(*args, **kwargs)
         self._starts.append(self._body.prepare(request, inline, compensates=True))
+        self._open.block.unpaired_compensations += 1
 
     def _leave(self, error: BaseException | None) -> "Iterator[Trigger]":
-        yield from self._body.exit_saga(self._calls or [], self._starts, error)
-        self._calls = None
+        if self._open is not None:
+            yield from self._body.exit_saga(self._open, self._starts, error)
+        self._open = None
 
     def __enter__(self) -> Self:
         self._body.require_sync("`with quorate.saga()`", "`async with quorate.saga()`")
-        self._calls = self._body.enter_saga()
+        self._open = self._body.enter_saga()
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: TracebackType | None) -> None:
@@ -489,7 +495,7 @@ class Saga:
             self._body.block(trigger, is_shielded=True)
 
     async def __aenter__(self) -> Self:
-        self._calls = self._body.enter_saga()
+        self._open = self._body.enter_saga()
         return self
 
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: TracebackType | None) -> None:

@@ -148,11 +148,11 @@ class JournalService:
                 respond(_as_delay_if_temporary(problem))
 
         ended = [old for old in map(replica.find, repeated) if old is not None]
-        ended += [old for old in map(replica.find, request.ignored) if old is not None and has_failed_for_caller(old)]
         archived = [old for old in ended if old.state is not State.SUCCEEDED and replica.machine.needs_restore(old)]
         if archived:
             restore_archives(replica, archived, replica.now() + RPC_TIMEOUT_S, on_restored)
             return
+        ended += [old for old in map(replica.find, request.ignored) if old is not None and has_failed_for_caller(old)]
         # The results of lookups are always replaced, because a worker could forge them.
         has_lookups = lookup.new_tasks or lookup.duplicates or request.ignored
         stage = StageTasks(lookup.new_tasks, replica.machine.index, lookup.found) if has_lookups else None

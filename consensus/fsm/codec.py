@@ -22,7 +22,6 @@ from quorate.consensus.protocol.commands import (
     IdempotentCommand,
     Op,
     Reconcile,
-    RenewRow,
     RetryTask,
     SetNamespace,
 )
@@ -96,7 +95,6 @@ def _check_tasks(records: Iterable[bytes]) -> None:
 _NESTED_CHECKS: dict[type, Callable[[Any], object]] = {
     IdempotentCommand: _check_wrapped,
     RetryTask: lambda command: _check_tasks([command.record]),
-    RenewRow: lambda command: _check_tasks([command.record]),
     AppendJournal: lambda command: _check_tasks(command.history.values()),
     Reconcile: lambda command: _check_tasks(result.record for result in command.results),
     SetNamespace: lambda command: command.retry and decode_retry(command.retry),

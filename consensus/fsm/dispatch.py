@@ -139,8 +139,6 @@ APPLY: dict[type, Callable[[Store, Any], Done | None]] = {
     commands.MakeReady: attempts.make_ready,
     commands.RetryTask: retries.retry,
     commands.RestoreArchive: archive.restore,
-    commands.RenewRow: retries.renew_row,
-    commands.FinishRenewal: retries.finish_renewal,
     commands.PurgeTasks: actions.purge,
     commands.PurgeRecords: actions.purge_records,
     commands.SetPriority: actions.set_priority,

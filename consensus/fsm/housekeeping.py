@@ -15,7 +15,7 @@ from quorate.consensus.fsm.coordination import barriers, locks, sessions, votes,
 from quorate.consensus.fsm.reconciliation import conflict_policies, conflicts, episodes
 from quorate.consensus.fsm.records.sort_keys import SEQ_BITS, seq_in
 from quorate.consensus.fsm.resources import blobs, breakers, kv
-from quorate.consensus.fsm.store import archive, retention, row_renewals
+from quorate.consensus.fsm.store import archive, retention
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import (
     deadlines,
@@ -187,7 +187,6 @@ JOBS: tuple[Job, ...] = (
     Job("lock_index.break_expiry.head", _timer, _for_timer("primitives", locks.record_break), is_cleanup=True),
     Job("conflict_index.settled.head", conflicts.next_expiry, conflicts.expire, is_cleanup=True),
     Job("conflict_index.closed_episodes.head", episodes.next_expiry, _drop_from("reconciliations"), is_cleanup=True),
-    Job("renewal_timers.head", row_renewals.next_due, row_renewals.make_due, is_cleanup=True, is_tracked=True),
     *_expire_history("failures", is_failure=True),
     *_expire_history("ordinary", is_failure=False),
     Job("blob_index.unreferenced.head", _timer, blobs.delete, is_cleanup=True),

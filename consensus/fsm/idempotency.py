@@ -52,7 +52,7 @@ def apply_once(store: Store, wrapper: IdempotentCommand, apply_command: Callable
     if isinstance(command, SendSignal) and command.update_key:
         command = replace(command, lookup_index=wrapper.lookup_index)
     result = apply_command(store, command)
-    namespace = _find_namespace(store, command, result)
+    namespace = _find_namespace(store, command)
     _put_key(store, name, namespace, KeyRecord(digest, result.value))
     if wrapper.recipient is not None:
         key, task = wrapper.recipient
@@ -70,13 +70,13 @@ def repeat_result(known: KeyRecord, command: Command) -> Done:
 def hash_request(command: Command) -> bytes:
     # What the proposing peer adds, such as a record of its history or a new ID, differs between retries of a request.
     if isinstance(command, RetryTask):
-        command = RetryTask(command.task, rerun=command.rerun)
+        command = RetryTask(command.task, choice=command.choice)
     elif isinstance(command, TriggerSchedule):
         command = replace(command, task=NO_TASK, priority_offset_ms=None)
     return hash_bytes(pack(command))
 
 
-def _find_namespace(store: Store, command: Command, result: Done) -> str:
+def _find_namespace(store: Store, command: Command) -> str:
     """Return the namespace whose share of the history holds the key of an applied command. A session has none."""
     if isinstance(command, ChangeValue):
         return command.change.namespace
@@ -84,8 +84,7 @@ def _find_namespace(store: Store, command: Command, result: Done) -> str:
         return command.namespace
     if not isinstance(command, SendSignal | Cancel | MakeReady | RetryTask):
         return ""
-    task_id = TaskId(result.value[0]) if isinstance(command, RetryTask) else command.task  # A rerun has a new ID.
-    task = store.tasks.records.get(task_id) or store.tombstones.records.get(task_id)
+    task = store.tasks.records.get(command.task) or store.tombstones.records.get(command.task)
     return "" if task is None else task.namespace
 
 

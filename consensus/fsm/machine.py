@@ -82,7 +82,6 @@ class StateMachine:
         self.blobs = store.blob_index
         self.history, self.history_shares = store.history_index, store.history_shares.records
         self.recent_records = store.recent_records.records
-        self.row_renewals, self.due_renewals = store.row_renewals.records, store.due_renewals
         self.schedules = ScheduleQueries(store)
         self.kv = kv.KvQueries(store)
         self.workflows = WorkflowQueries(store)

@@ -45,6 +45,7 @@ from quorate.consensus.replica.proposer import Reply
 from quorate.consensus.replica.replica import Replica
 from quorate.consensus.replica.ticker import Wait, WaitList
 from quorate.scheduling.model.effects import PutValue
+from quorate.scheduling.model.retries import RetryFrom
 from quorate.scheduling.model.task import NewTask, State, TaskId
 
 MAX_DEFERRED = 1_000
@@ -188,7 +189,16 @@ class Intake(WaitList):
 
     # --- manual retries
 
-    def retry(self, task: TaskId, deadline: float, reply: Reply, key: str = "", *, rerun: bool = False) -> None:
+    def retry(
+        self,
+        task: TaskId,
+        deadline: float,
+        reply: Reply,
+        key: str = "",
+        *,
+        choice: RetryFrom | None = None,
+        ended_by: int | None = None,
+    ) -> None:
         """Retry a failed task with a fresh retry budget. `key` is an optional idempotency key. See `RetryTask`."""
         replica = self._replica
 
@@ -205,7 +215,7 @@ class Intake(WaitList):
             if record.state is State.FAILED and replica.machine.needs_restore(record):
                 restore_archives(replica, [record], deadline, lambda problem: reply(problem, 0) if problem else start())
                 return
-            retry = look_up_retry(replica, record, rerun=rerun)
+            retry = look_up_retry(replica, record, choice, ended_by)
             on_outcome = self._repeat_if_stale(deadline, start, reply)
             if key:
                 self._propose_once(IdempotentCommand(key, pack(retry)), deadline, on_outcome)

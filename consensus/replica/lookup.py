@@ -4,8 +4,7 @@ Invariant: the state machine never reads the history database. The peer that rec
 instead. It adds the results to the proposed command, together with the log index at which they were valid.
 """
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from functools import partial
+from collections.abc import Callable, Mapping, Sequence
 from itertools import accumulate, pairwise
 from types import MappingProxyType
 from typing import NamedTuple
@@ -23,7 +22,8 @@ from quorate.consensus.replica.replica import Replica
 from quorate.conversion.blobs import find_blobs
 from quorate.conversion.plain import TAG
 from quorate.scheduling.model.addresses import Address
-from quorate.scheduling.model.failures import has_failed_for_caller
+from quorate.scheduling.model.failures import retry_point_of
+from quorate.scheduling.model.retries import RetryEffect, RetryFrom, RetryPoint, assess_retry
 from quorate.scheduling.model.shards import ShardMap
 from quorate.scheduling.model.task import NewTask, State, Task, TaskId, unique_key_of
 
@@ -212,101 +212,62 @@ def _move_to_blob(
         found[task] = msgspec.structs.replace(found[task], result=reference)
 
 
-def look_up_retry(replica: Replica, task: Task, *, rerun: bool) -> RetryTask:
+def look_up_retry(replica: Replica, task: Task, choice: RetryFrom | None, ended_by: int | None = None) -> RetryTask:
     """Return the command that retries a task, with all that the state machine needs from the history."""
     machine = replica.machine
-    reruns: dict[TaskId, TaskId] = {}
-    for dependency in filter(None, map(replica.find, task.after)):
-        if (latest := find_latest_run(replica, dependency).id) != dependency.id:
-            reruns[dependency.id] = latest
-    found, _missing = look_up_ended(replica, [*task.after, *reruns.values()])  # `apply` reports missing tasks.
+    found, _missing = look_up_ended(replica, task.after)  # `apply` reports missing tasks.
     return RetryTask(
         task.id,
         b"" if task.id in machine.tasks else pack(task),  # A tombstone can expire before the command is applied.
         machine.index,
         found,
-        rerun,
-        has_child_obstacle(replica, task),
+        choice,
+        ended_by,
+        _find_child_risks(replica, task),
         _find_newest_seq(replica, task),
-        reruns,
-        _is_replaced(replica, task),
-        _find_caller(replica, task, partial(_cannot_resume, replica)),
-        _find_caller(replica, task, lambda workflow: workflow.id in machine.tasks),
     )
 
 
-def preview_retry(replica: Replica, task: Task, *, rerun: bool) -> Refused | bool:
-    """Return the rejection of a retry that is proposed now, or else whether it would run a workflow again."""
-    command = look_up_retry(replica, task, rerun=rerun)
+def preview_retry(
+    replica: Replica, task: Task, choice: RetryFrom | None, ended_by: int | None = None
+) -> Refused | None:
+    """Return the rejection of a retry that is proposed now, if any."""
+    command = look_up_retry(replica, task, choice, ended_by)
     if task.after and (archive := read_archive(replica, task)) is not None:  # A retry would restore it first.
         command = msgspec.structs.replace(command, found=(*archive.dependencies, *command.found))
     try:
-        return replica.machine.plan_retry(command).is_rerun
+        replica.machine.plan_retry(command)
     except Rejection as rejection:
-        return rejection.outcome
+        if rejection.outcome.reason != "needs_choice":
+            return rejection.outcome
+        effect = find_retry_effect(replica, task, choice)
+        return Refused("needs_choice", f"{rejection.outcome.detail}, which would {effect.description}")
+    return None
 
 
-def find_latest_run(replica: Replica, task: Task) -> Task:
-    """Follow the reruns of a workflow to the last one that is retained. Return any other task itself."""
-    while task.runtime is not None and task.runtime.rerun_as:
-        if (rerun := replica.find(TaskId(task.runtime.rerun_as))) is None:
-            break
-        task = rerun
-    return task
+def find_retry_effect(replica: Replica, task: Task, choice: RetryFrom | None) -> RetryEffect:
+    """Return what the retry of an ended task would do, also in its child workflows."""
+    if task.runtime is None or not task.runtime.has_journal:
+        return RetryEffect("run again")
+    point = retry_point_of(task).including(_find_child_risks(replica, task))
+    return assess_retry(point, replica.machine.find_obstacle(task), choice)
 
 
-def has_child_obstacle(replica: Replica, task: Task) -> bool:
-    """Return whether a workflow must repeat a child workflow that cannot be resumed, at any depth."""
-    for child in map(replica.find, () if task.runtime is None else task.runtime.repeated_workflows):
-        if child is None:
-            return True
-        is_repeated = child.state in (State.FAILED, State.CANCELLED)
-        if is_repeated and (replica.machine.find_obstacle(child) or has_child_obstacle(replica, child)):
-            return True
-    return False
-
-
-def count_consumed_signals(replica: Replica, task: Task) -> int:
-    """Count the signals and updates that a retry with `rerun` would not deliver again, also to child workflows."""
-    runtime = task.runtime or EMPTY_RUNTIME
-    if replica.machine.find_obstacle(task):
-        return runtime.consumed_signals
-    children = filter(None, map(replica.find, runtime.repeated_workflows))
-    repeated = [child for child in children if child.state in (State.FAILED, State.CANCELLED)]
-    return sum([count_consumed_signals(replica, child) for child in repeated])
-
-
-def _list_callers(replica: Replica, task: Task) -> Iterator[tuple[Task, Task]]:
-    """Yield a failed call with the workflow that has received its error, and so on while that has failed too."""
-    while task.lineage is not None and has_failed_for_caller(task):
-        if (workflow := replica.find(task.lineage.parent)) is None:
-            return
-        yield task, workflow
-        task = workflow
-
-
-def _is_replaced(replica: Replica, task: Task) -> bool:
-    """Return whether a call has failed a workflow that has since been run again from the start, at any depth."""
-    for call, workflow in _list_callers(replica, task):
-        runtime = workflow.runtime or EMPTY_RUNTIME
-        if runtime.rerun_as or runtime.reruns > (call.runtime or EMPTY_RUNTIME).caller_reruns:
-            return True
-    return False
-
-
-def _cannot_resume(replica: Replica, workflow: Task) -> bool:
-    return workflow.state in (State.FAILED, State.CANCELLED) and bool(replica.machine.find_obstacle(workflow))
-
-
-def _find_caller(replica: Replica, task: Task, prevents_retry: Callable[[Task], bool]) -> TaskId | None:
-    """Return the outermost caller that prevents a retry. A compensation is exempt, because no rerun repeats it."""
-    found = None
-    for call, workflow in _list_callers(replica, task):
-        if call.runtime is not None and call.runtime.is_compensation:
-            break
-        if prevents_retry(workflow):
-            found = workflow.id
-    return found
+def _find_child_risks(replica: Replica, task: Task) -> RetryPoint:
+    risks = RetryPoint()
+    for call, handler in ((task.runtime or EMPTY_RUNTIME).repeated_workflows or {}).items():
+        child = replica.find(call)
+        obstacle = "journal_lost" if child is None else replica.machine.find_obstacle(child)
+        if child is None or obstacle == "journal_lost":
+            risks = risks.including(RetryPoint(expired=(handler,)))
+        elif obstacle:
+            risks = risks.including(RetryPoint(repeats=(handler,)))
+        else:
+            inner = retry_point_of(child).including(_find_child_risks(replica, child))
+            if child.namespace != task.namespace and not inner.is_safe:
+                inner = RetryPoint(repeats=(handler,))  # The caller may have no access to the calls of that workflow.
+            risks = risks.including(inner)
+    return risks
 
 
 def _find_newest_seq(replica: Replica, task: Task) -> int:
@@ -338,9 +299,7 @@ def find_addressed(replica: Replica, address: Address) -> Task | None:
     # `find` hides a row that has expired.
     task = None if found is None else replica.find(found.id if isinstance(found, Task) else found)
     if task is not None or address.handler:
-        latest = task and find_latest_run(replica, task)
-        # A failure outlasts its successful rerun in the history, and must not pass for the outcome of the work.
-        return None if latest and latest.runtime and latest.runtime.rerun_as else latest
+        return task
     duplicate = find_key_use(replica, address.namespace, address.key)
     return None if duplicate is None else replica.find(duplicate.id)
 

@@ -107,6 +107,7 @@ from quorate.netsim.checkers.retention import (
     RetentionChanges,
     RetentionKept,
 )
+from quorate.netsim.checkers.retries import RetriesAdmitted, RetriesRepeatNothing
 from quorate.netsim.checkers.schedules import DeclaredSchedules, OccurrenceOnce, RunsDoNotOverlap
 from quorate.netsim.checkers.streams import EveryEventOnce, WaitersWoken, WaitResults
 from quorate.netsim.checkers.submissions import (
@@ -114,7 +115,6 @@ from quorate.netsim.checkers.submissions import (
     DelaysEnforced,
     NoDuplicates,
     RejectedNeverApplied,
-    RerunOnce,
     TaskDurability,
     UniqueWhilePending,
 )
@@ -164,6 +164,8 @@ _SCRIPT_CHECKERS: tuple[type[Checker], ...] = (
     DivergenceHeld,
     ChildrenSurviveDeploys,
     StepsCommittedOnce,
+    RetriesAdmitted,
+    RetriesRepeatNothing,
     KeysRemembered,
     StartSignalsDelivered,
     UpdatesAnswered,
@@ -181,7 +183,6 @@ _SCRIPT_CHECKERS: tuple[type[Checker], ...] = (
     WorkflowsContinue,
     WorkflowsTakeTurns,
     WritesRestartTimeouts,
-    RerunOnce,
 )
 """The checkers for scripted workflows and their journals."""
 ALL_CHECKERS: tuple[type[Checker], ...] = (

@@ -1,12 +1,13 @@
 """Check the values that scripted workflows publish, each of which grows with the index of their actions.
 
 Invariants:
-- No value decreases or disappears. One that changes gets a higher version than any value of its workflow had before,
-  and one that does not change keeps its version.
+- No value disappears, and one decreases only when a retry has rewound a saga or the whole workflow. One that changes
+  gets a higher version than any value of its workflow had before, and one that does not change keeps its version.
 - A value is committed before a later step starts, and no later than a later reply or the workflow's success.
 - Code that has diverged publishes nothing. It sets a value that is lower than all others.
 """
 
+from collections import Counter
 from itertools import pairwise
 
 import msgspec
@@ -66,14 +67,22 @@ class PublishedInOrder(Checker):
             if task.state is State.SUCCEEDED and final.value < execution.published:
                 raise self.violation(f"workflow {task.id} succeeded without publishing {execution.published}")
         for task_id, seen in self._seen.items():
+            decreases = Counter[str]()
             for old, new in pairwise(seen):
-                if not _may_follow(old, new):
+                decreases.update([name for name in old.keys() & new.keys() if new[name].value < old[name].value])
+                if not _may_follow(old, new) or max(decreases.values(), default=0) > self._count_rewinds(task_id):
                     raise self.violation(f"workflow {task_id} published {old}, and then {new}")
+
+    def _count_rewinds(self, task: TaskId) -> int:
+        log = self.world.workflows
+        sagas = [each.first for each in log.executions if each.task == task and each.script.is_saga]
+        starts = max([key.starts for key in log.journals[task]], default=0)
+        return starts + len({(each.started, each.rewinds) for each in sagas if each.rewinds})
 
 
 def _may_follow(old: dict[str, Published], new: dict[str, Published]) -> bool:
     latest = max([each.version for each in old.values()], default=0)
     changed = {name: each for name, each in new.items() if each != old.get(name)}
     return old.keys() <= new.keys() and all(
-        each.version > latest and (name not in old or each.value > old[name].value) for name, each in changed.items()
+        each.version > latest and (name not in old or each.value != old[name].value) for name, each in changed.items()
     )

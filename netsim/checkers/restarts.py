@@ -3,7 +3,7 @@
 Invariants:
 - Unless it is retried, a workflow reads no signal that arrived after its cancellation. No script reads in its cleanup.
 - The children from before a restart are cancelled with their workflow.
-- The progress of a workflow does not disappear.
+- The progress of a workflow does not disappear, unless it is retried from the start.
 """
 
 from quorate.consensus.protocol.events import TaskEvent
@@ -20,7 +20,7 @@ class RestartsInvisible(TaskEventChecker):
     _cancelled: set[TaskId] = set()
     """The workflows that have ended as cancelled, and whose children have yet to be checked."""
     _retried: set[TaskId] = set()
-    _with_progress: set[TaskId] = set()
+    _with_progress: set[tuple[TaskId, int]] = set()
 
     def on_task_event(self, event: TaskEvent) -> None:
         if event.handler in WORKFLOWS and event.state is State.CANCELLED:
@@ -52,10 +52,12 @@ class RestartsInvisible(TaskEventChecker):
         return [event.call for event in events if isinstance(event, Called) and event.kind == "task"]
 
     def _check_progress(self, host: SimHost) -> None:
-        for record in filter(None, map(host.live_peer.machine.workflows.get, self.world.workflows.journals)):
+        journals = self.world.workflows.journals
+        for record in filter(None, map(host.live_peer.machine.workflows.get, journals)):
+            starts = max([key.starts for key in journals[record.task]], default=0)
             if record.progress is not None:
-                self._with_progress.add(record.task)
-            elif record.task in self._with_progress:
+                self._with_progress.add((record.task, starts))
+            elif (record.task, starts) in self._with_progress:
                 raise self.violation(f"workflow {record.task} has lost its progress")
 
     def end(self) -> None:

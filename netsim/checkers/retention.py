@@ -11,7 +11,6 @@ from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import Done, Limits, PurgeTasks, SetLimits
 from quorate.consensus.protocol.commands.cluster import RetentionLimits
 from quorate.consensus.replica.archives import read_journal
-from quorate.consensus.replica.lookup import find_latest_run
 from quorate.consensus.storage.snapshot import snapshot_index
 from quorate.consensus.storage.wal import segment_number
 from quorate.netsim.checkers.core.checker import Checker, LedgerChecker
@@ -124,8 +123,6 @@ class RetentionKept(LedgerChecker):
       workflow. Otherwise, it has reported the missing tasks as lost, or as early expiries of their namespace.
     - A namespace loses tasks only after it has put more than an equal share into their pool. Failures have their own
       pool, so successes never expire them.
-    - Once the cluster is idle, no child workflow that a retry would resume expires before its failed parent, and
-      no workflow expires before its ended rerun, which relies on its idempotency key.
     """
 
     name = "retention_kept"
@@ -159,39 +156,9 @@ class RetentionKept(LedgerChecker):
             self._next_search_at[host.id] = self.world.now + SEARCH_INTERVAL_S
             self._search(host.live_peer)
 
-    def outstanding(self) -> str:
-        waiting = [host.id for host in self.world.live() if host.live_peer.machine.due_renewals]
-        return f"peer {waiting[0]} still has history rows to renew" if waiting else ""
-
     def end(self) -> None:
         for host in self.world.live():
             self._search(host.live_peer)
-            for task in self.world.workflows.journals:
-                if (found := host.live_peer.find(task)) is not None and found.state is State.FAILED:
-                    self._check_children(host.live_peer, found)
-                    self._check_reruns(host.live_peer, found)
-
-    def _check_reruns(self, peer: Peer, original: Task) -> None:
-        run = find_latest_run(peer.replica, original)
-        # The age of a log entry would not be comparable, because it includes the downtime that was revoked.
-        if run.state in TERMINAL_STATES and original.ended_age < run.ended_age:
-            raise self.violation(
-                f"peer {peer.id} counts the retention of workflow {original.id} and its idempotency key from "
-                f"{run.ended_age - original.ended_age} ms before that of its rerun {run.id}"
-            )
-
-    def _check_children(self, peer: Peer, workflow: Task) -> None:
-        if workflow.runtime is None or workflow.runtime.obstacle:
-            return
-        for child in filter(None, map(peer.find, workflow.runtime.repeated_workflows)):
-            if child.state not in (State.FAILED, State.CANCELLED) or child.archive is None:
-                continue
-            if child.ended_age < workflow.ended_age:
-                raise self.violation(
-                    f"peer {peer.id} will expire the child workflow {child.id} "
-                    f"{workflow.ended_age - child.ended_age} ms before {workflow.id}, whose retry needs it"
-                )
-            self._check_children(peer, child)
 
     def _search(self, peer: Peer) -> None:
         machine, missing = peer.machine, dict[ShareId, list[TaskId]]()

@@ -177,7 +177,7 @@ class RunsDoNotOverlap(LedgerChecker):
     _workflows: set[TaskId] = set()
     _unfinished: set[TaskId] = set()
     _retries: set[TaskId] = set()
-    """The runs that were retried or run again by hand, and have not been claimed since."""
+    """The runs that were retried by hand, and have not been claimed since."""
     _checked_retries: set[TaskId] = set()
     """Those of them whose schedule has allowed no overlap since the retry."""
     _claims: dict[int, TaskEvent] = {}
@@ -206,8 +206,7 @@ class RunsDoNotOverlap(LedgerChecker):
                 self._follow(event)
 
     def _check_event(self, event: TaskEvent, *, is_checked: bool) -> None:
-        is_rerun = event.record.runtime is not None and bool(event.record.runtime.rerun_of)
-        if event.record.schedule and (event.kind == "retried" or (event.kind == "submitted" and is_rerun)):
+        if event.record.schedule and event.kind == "retried":
             self._retries.add(event.task)
             if is_checked:
                 self._checked_retries.add(event.task)

@@ -8,7 +8,6 @@ Invariants:
 - After each log entry, at most one unfinished task has a given unique key, apart from a debounced task that waits
   for one that has started, and the next run of a workflow that waits for the failure handler of the previous one.
   A retried task does not count until it starts, and neither does a debounced task that is submitted behind it.
-- A failed workflow is run again from the start at most once, and every response names that run.
 - A submission never returns a task that had finished before the submission was first sent.
 - All responses to one idempotency key name the same task, even if that task belongs to another request.
 - A delayed task's start time is the time of the log entry that accepted it plus the delay, and it does not run earlier.
@@ -184,36 +183,13 @@ class UniqueWhilePending(LedgerChecker):
         if event.kind != "submitted":
             return event.kind == "retried"
         is_debounced = event.record.options is not None and event.record.options.debounce_ms > 0
-        return bool(_original_of(event)) or (is_debounced and not self._queued.isdisjoint(pending))
+        return is_debounced and not self._queued.isdisjoint(pending)
 
     def _is_waiting_pair(self, first: TaskEvent, second: TaskEvent, *others: TaskEvent) -> bool:
         """Return whether the second task is debounced or follows a failure handler, and waits for the first."""
         is_debounced = second.record.options is not None and second.record.options.debounce_ms > 0
         may_follow = (is_debounced and first.attempt > 0) or first.task in self._failing
         return may_follow and second.state is State.BLOCKED and not others
-
-
-class RerunOnce(TaskEventChecker):
-    name = "rerun_once"
-
-    _reruns: dict[str, TaskId] = {}
-
-    def on_task_event(self, event: TaskEvent) -> None:
-        if event.kind == "retried" and event.task in self._reruns:
-            raise self.bad_entry(f"resumes workflow {event.task}, which was run again as {self._reruns[event.task]}")
-        if event.kind == "submitted" and (original := _original_of(event)):
-            if original in self._reruns:
-                raise self.bad_entry(f"runs workflow {original} again, although {self._reruns[original]} has done so")
-            self._reruns[original] = event.task
-
-    def end(self) -> None:
-        for original, run in self.record.reruns:
-            if self._reruns.get(original) != run:
-                raise self.violation(f"a response named {run} as the rerun of {original}, but the log does not")
-
-
-def _original_of(event: TaskEvent) -> str:
-    return "" if event.record.runtime is None else event.record.runtime.rerun_of
 
 
 class DebounceEnforced(LedgerChecker):

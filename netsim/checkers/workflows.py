@@ -38,6 +38,7 @@ from quorate.scheduling.model.journal import (
     JournalEvent,
     Retried,
     Signalled,
+    Started,
     Suspend,
     TimedOut,
 )
@@ -57,22 +58,19 @@ class StepsCommittedOnce(TaskEventChecker):
         runs = self._list_runs()
         for execution in self.world.workflows.executions:
             for label, _, run, _ in execution.seen:
-                if run is not None and run != max(runs[label], default=None):
-                    raise self.violation(f"call {label} committed the run {run}, but its runs were {runs[label]}")
+                if run is not None and run != max(found := runs[execution.results[label]], default=None):
+                    raise self.violation(f"call {label} committed the run {run}, but its runs were {found}")
             for task in set(execution.staged) - self._submitted:
                 raise self.violation(f"a step of workflow {execution.task} was committed without its task {task}")
 
-    def _list_runs(self) -> defaultdict[str, list[tuple[int, int]]]:
+    def _list_runs(self) -> defaultdict[TaskId, list[tuple[int, int]]]:
         """List the runs of each call, in the form of `Observation.run`."""
-        log = self.world.workflows
-        labels = {child: label for execution in log.executions for label, child in execution.children.items()}
-        runs: defaultdict[str, list[tuple[int, int]]] = defaultdict(list)
+        runs: defaultdict[TaskId, list[tuple[int, int]]] = defaultdict(list)
         for start in self.world.started_attempts:
-            if start.attempt.task in labels:
-                runs[labels[start.attempt.task]].append((start.attempt.fence, 0))
-        for number, step in enumerate(log.steps, 1):
+            runs[start.attempt.task].append((start.attempt.fence, 0))
+        for number, step in enumerate(self.world.workflows.steps, 1):
             if step.attempt is not None:
-                runs[step.label].append((step.attempt.attempt.fence, number))
+                runs[step.call].append((step.attempt.attempt.fence, number))
         return runs
 
 
@@ -80,13 +78,13 @@ class ReplaysAgree(Checker):
     name = "replays_agree"
 
     def end(self) -> None:
-        longest: dict[tuple[TaskId, int, int], list[Observation]] = {}
+        longest: dict[tuple[Started | None, int], list[Observation]] = {}
         for execution in sorted(self.world.workflows.executions, key=lambda execution: -len(execution.seen)):
             if execution.is_changed:
                 continue
             task, seen, outcome = execution.task, execution.seen, execution.first.outcome
             retries = sum(isinstance(event, Retried) for event in execution.first.journal)
-            other = longest.setdefault((task, execution.script.restarts, retries), seen)
+            other = longest.setdefault((execution.first.started, retries), seen)
             if other[: len(seen)] != seen:
                 raise self.violation(f"one execution of workflow {task} saw {seen}, and another saw {other}")
         changed = {execution.first for execution in self.world.workflows.executions if execution.is_changed}
@@ -246,7 +244,8 @@ class SagasCompensate(Checker):
             has_raised = isinstance(observed.outcome, Failed | AcceptCancel) and not _was_interrupted(observed)
             if execution is None or not has_raised:
                 continue
-            labels = [step.label for step in log.steps if step.label in execution.compensations]
+            steps = [step for step in log.steps if step.attempt and step.attempt.is_same_pass(observed)]
+            labels = [step.label for step in steps if step.label in execution.compensations]
             if list(dict.fromkeys(labels)) != execution.compensations[::-1]:
                 raise self.violation(f"a saga registered {execution.compensations}, but ended after running {labels}")
 
@@ -260,23 +259,17 @@ class ScriptsFollowed(TaskEventChecker):
     name = "scripts_followed"
 
     _ended: list[Task] = []
-    _reruns: set[TaskId] = set()
 
     def on_task_event(self, event: TaskEvent) -> None:
-        if event.record.runtime is not None and event.record.runtime.rerun_of:
-            self._reruns.add(event.task)
         if event.handler in WORKFLOWS and event.kind in ("succeeded", "failed"):
             self._ended.append(event.record)
 
     def end(self) -> None:
         log, injected = self.world.workflows, self.world.injected
         has_steady_clocks = not (injected["clock_jump"] or injected["clock_jump_all"])
-        restarts_before: dict[TaskId, int] = {}
         for execution in log.executions:
             task, script = execution.task, execution.script
-            # A rerun begins with the arguments of the original's latest restart.
-            earlier = restarts_before.setdefault(task, script.restarts if task in self._reruns else 0)
-            if script.restarts != earlier + execution.first.restarts:
+            if script.restarts != execution.first.restarts:
                 raise self.violation(f"workflow {task} ran {script} after {execution.first.restarts} restarts")
             # Both the duration and the clock are rounded to milliseconds.
             if has_steady_clocks and any(slept_ms < script.run_s * 1000 - 1 for slept_ms in execution.sleeps_ms):

@@ -252,7 +252,24 @@ WorkflowAction = Literal[
     "step", "stage", "child", "spawn", "parallel", "nested", "sleep", "signal", "race", "restart", "fail", "hang",
     "long_sleep", "deadlock", "serve", "handle", "send",
 ]  # fmt: skip
-WorkflowStop = Literal["", "cancel", "force", "deadline", "total_timeout", "retry", "revive", "rerun"]
+WorkflowStop = Literal["", "cancel", "force", "deadline", "total_timeout", "retry", "revive"]
+
+
+class WorkflowRetry(StrictSpec, frozen=True):
+    """A request to retry a workflow, which the client sends whether or not the cluster can accept it.
+
+    Attributes:
+        after_s: The time since the submission or, with `failures`, since that failure.
+        failures: How many failures of the workflow the client waits for.
+        choice: Where the workflow continues.
+        kind: A `bulk` request is sent twice at once, and again after the next failure. A `call` is a request for each
+            failed child instead of the workflow.
+    """
+
+    after_s: Seconds = 0.0
+    failures: NonNegative = 1
+    choice: Literal["failure", "start"] | None = None
+    kind: Literal["single", "bulk", "call"] = "single"
 
 
 class WorkflowParams(StrictSpec, frozen=True, tag="workflow"):
@@ -274,13 +291,14 @@ class WorkflowParams(StrictSpec, frozen=True, tag="workflow"):
         run_s: The duration of each step, child and sleep.
         signals: The number of signals that the client sends. It must cover the `signal` and `race` actions.
         stop: How the workflow is stopped `stop_s` after its submission. With `retry`, it is retried if it has failed.
-            With `revive`, it fails at its total timeout, and is then retried and cancelled. With `rerun`, several
-            requests without an idempotency key ask to run it again from the start.
+            With `revive`, it fails at its total timeout, and is then retried and cancelled.
         stop_at: The index of an action. If set, the time until a `cancel` or `force` counts from its start instead.
         change_s: The time after the submission at which incompatible code is deployed for two seconds.
         loses_worker: Whether each attempt is lost with its shared worker, unless it runs isolated.
         priority: The priority of the workflow, which its calls inherit.
         repeats_keys: Whether the client repeats its requests once their keys have left the replicated state.
+        reports_error: Whether the workflow runs a step after its error, so that a retry needs a choice.
+        retries: Further requests to retry the workflow, which have no idempotency key.
     """
 
     actions: tuple[WorkflowAction, ...] = ("step", "child")
@@ -297,6 +315,8 @@ class WorkflowParams(StrictSpec, frozen=True, tag="workflow"):
     loses_worker: bool = False
     priority: Priority = 0
     repeats_keys: bool = False
+    reports_error: bool = False
+    retries: tuple[WorkflowRetry, ...] = ()
 
 
 OperationParams = (

@@ -26,6 +26,7 @@ from quorate.netsim.scenario.operations import (
     VoteParams,
     WorkflowAction,
     WorkflowParams,
+    WorkflowRetry,
     WorkflowStop,
 )
 from quorate.netsim.scenario.scenario import Conditions, Flow, Operation, Scenario, TaskFlow, peer_names
@@ -34,6 +35,7 @@ from quorate.netsim.workload.dags import NAMESPACES
 from quorate.netsim.world.clock import SeededEntropy
 from quorate.netsim.world.workers import HANDLER
 from quorate.scheduling.model.options import DeadlineAction, OnConflict, OnPartition
+from quorate.scheduling.model.retries import RetryFrom
 from quorate.scheduling.model.schedules import CatchUp, Overlap
 from quorate.scheduling.policy.votes import Choice, VoteRule
 
@@ -170,9 +172,11 @@ ACTIONS: tuple[tuple[float, WorkflowAction], ...] = (
 )  # fmt: skip
 ENDLESS_ACTIONS: tuple[WorkflowAction, ...] = ("hang", "hang", "long_sleep")
 STOPS: tuple[tuple[float, WorkflowStop], ...] = (
-    (3, ""), (4, "cancel"), (1, "force"), (0.7, "deadline"), (0.7, "total_timeout"), (1.5, "retry"),
-    (1.5, "revive"), (1, "rerun"),
+    (3, ""), (4, "cancel"), (1, "force"), (0.7, "deadline"), (0.7, "total_timeout"), (2.5, "retry"),
+    (1.5, "revive"),
 )  # fmt: skip
+CHOICES: tuple[tuple[float, RetryFrom | None], ...] = ((3, None), (1, "failure"), (1, "start"))
+RETRY_KINDS: tuple[tuple[float, Literal["single", "bulk", "call"]], ...] = ((2, "single"), (1, "bulk"), (1, "call"))
 MAX_PAUSE_S = 1.5
 """The maximum duration of a generated pause."""
 MOVING_NAMESPACES = 4
@@ -338,9 +342,6 @@ def generate_workflow(rng: SeededEntropy, longest_s: float) -> WorkflowParams:
     stop = rng.weighted_choice(STOPS)
     if stop == "retry":
         actions.insert(rng.below(len(actions) + 1), "fail")
-    elif stop == "rerun":
-        # A script expects the signals in sequence, but a rerun receives only some. The step needs a compensation.
-        actions = [*[action for action in actions if action not in ("signal", "race")], "step", "fail"]
     elif rng.with_probability(0.6 if stop else 0.3):
         actions.append(rng.choice(ENDLESS_ACTIONS) if stop else "fail")
     is_slow = rng.with_probability(0.04)  # Its steps exceed the timeout of an attempt.
@@ -348,19 +349,34 @@ def generate_workflow(rng: SeededEntropy, longest_s: float) -> WorkflowParams:
     is_aimed = stop in ("cancel", "force") and rng.with_probability(0.8)
     stop_s = rng.rounded(0.0, rng.choice((0, 2, 6)) * run_s, 3) if is_aimed else rng.rounded(0.01, 10 * longest_s, 3)
     stop_at = rng.choice((rng.below(len(actions)), len(actions) - 1))
-    is_saga = stop == "rerun" or rng.with_probability(0.2 if stop in ("retry", "revive") else 0.6)
+    is_saga = rng.with_probability(0.2 if stop == "revive" else 0.6)
+    # Nothing would end an endless action after the retry of a workflow that was to be cancelled.
+    may_be_retried = stop == "total_timeout" or "fail" in actions
     return WorkflowParams(
         actions=tuple(actions),
         is_async=rng.with_probability(0.5),
         is_saga=is_saga,
         needs_operator=is_saga and rng.with_probability(0.2),
         run_s=run_s,
-        signals=actions.count("signal") + actions.count("race") + (0 if stop == "rerun" else rng.below(3)),
+        signals=actions.count("signal") + actions.count("race") + rng.below(3),
         stop=stop,
         stop_s=stop_s,
         stop_at=stop_at if is_aimed else None,
         change_s=rng.rounded(0.01, 3 * longest_s, 3) if rng.with_probability(0.15) else 0.0,
+        reports_error="fail" in actions and rng.with_probability(0.3),
+        retries=_generate_retries(rng, longest_s) if may_be_retried else (),
     )
+
+
+def _generate_retries(rng: SeededEntropy, longest_s: float) -> tuple[WorkflowRetry, ...]:
+    """Most requests follow a failure at once, so that they meet the cancelled calls that have yet to stop."""
+    retries = []
+    for number in range(1 + rng.below(3)):
+        failures = rng.weighted_choice(((1, 0), (3, 1), (2 * number, 2)))
+        is_prompt = failures and rng.with_probability(0.7)
+        after_s = 0.0 if is_prompt else rng.rounded(0.0, 6 * longest_s, 3)
+        retries.append(WorkflowRetry(after_s, failures, rng.weighted_choice(CHOICES), rng.weighted_choice(RETRY_KINDS)))
+    return tuple(retries)
 
 
 def _tenants(rng: SeededEntropy, at: float, _count: int, _conditions: Conditions) -> Iterator[Operation]:

@@ -22,9 +22,8 @@ from quorate.consensus.protocol.commands import (
     SendSignal,
 )
 from quorate.consensus.replica.keys import find_update
-from quorate.consensus.replica.lookup import find_latest_run
 from quorate.consensus.replica.proposer import Reply, ignore
-from quorate.netsim.scenario.operations import WorkflowParams
+from quorate.netsim.scenario.operations import WorkflowParams, WorkflowRetry
 from quorate.netsim.workload.base import Connection, SimClient
 from quorate.netsim.world.clock import WALL_START_MS
 from quorate.netsim.world.workflows import ASYNC_WORKFLOW, CHANGE_S, SIGNAL, SYNC_WORKFLOW, UPDATE, WorkflowScript
@@ -40,14 +39,11 @@ FINAL_REJECTIONS = (
     "already_ended",
     "not_found",
     "not_failed",
-    "not_retryable",
-    "already_rerun",
-    "call_replaced",
-    "call_abandoned",
-    "workflow_running",
+    "already_retried",
+    "needs_choice",
+    "call_of_workflow",
 )
-RERUN_DELAYS_S = (0.0, 0.0, 2.0)
-"""The first two requests for a rerun are concurrent, usually through different peers."""
+FAILURE_POLL_S = 0.02
 REPEAT_AFTER_S = 17.0
 """The time after which a key has left the replicated state, and is only in the history."""
 UNFINISHED = "requests for workflows have not succeeded"
@@ -66,7 +62,11 @@ class WorkflowClient(SimClient):
         self._request(0.0, self._submit, self._on_submitted)
 
     def _request(
-        self, delay_s: float, send: Send, on_done: Callable[[Done], None] = lambda _done: None
+        self,
+        delay_s: float,
+        send: Send,
+        on_done: Callable[[Done], None] = lambda _done: None,
+        on_rejected: Callable[[], None] = lambda: None,
     ) -> Callable[[], None]:
         """Send a request after a delay. Return a function that ends the delay early."""
         self.shared.pending[UNFINISHED] += 1
@@ -92,6 +92,8 @@ class WorkflowClient(SimClient):
                 self.shared.pending[UNFINISHED] -= 1
                 if isinstance(outcome, Done):
                     on_done(outcome)
+                else:
+                    on_rejected()
 
         self.world.after(delay_s, end_delay)
         return partial(self.world.after, 0.0, end_delay)
@@ -133,7 +135,7 @@ class WorkflowClient(SimClient):
         script = WorkflowScript(
             params.actions, params.is_saga, params.run_s, changed_at, params.needs_operator, throttle=params.throttle
         )
-        script = replace(script, loses_worker=params.loses_worker)
+        script = replace(script, loses_worker=params.loses_worker, reports_error=params.reports_error)
         throttle = Throttle(params.throttle, running=1) if params.throttle else None
         if "send" in params.actions:
             script = replace(script, key=self.key)
@@ -159,17 +161,50 @@ class WorkflowClient(SimClient):
             self._plan_cancellation()
         elif params.stop in ("retry", "revive"):
             self._request(params.stop_s, self._retry, self._on_retried)
-        elif params.stop == "rerun":
-            for delay_s in RERUN_DELAYS_S:
-                self._request(params.stop_s + delay_s, partial(self._retry, rerun=True), self._on_rerun)
+        for retry in params.retries:
+            self._after_failures(retry.failures, partial(self._plan_retry, retry))
 
-    def _on_rerun(self, done: Done) -> None:
-        if (run := TaskId(done.value[0])) != self._task:
-            self.record.reruns.append((self._task, run))
+    def _after_failures(self, count: int, callback: Callable[[], None], seen: frozenset[int] = frozenset()) -> None:
+        """Call a function once the client has seen a number of failures. `seen` has the `end_seq` of those so far."""
+        leader = self.world.leader()
+        task = None if leader is None else leader.find(self._task)
+        if task is not None and task.state is State.FAILED:
+            seen |= {task.end_seq}
+        if len(seen) >= count:
+            callback()
+        elif task is None or task.state not in (State.SUCCEEDED, State.CANCELLED):
+            has_failed = task is not None and task.state is State.FAILED
+            self.world.after(
+                OPERATOR_POLL_S if has_failed else FAILURE_POLL_S, self._after_failures, count, callback, seen
+            )
+
+    def _plan_retry(self, retry: WorkflowRetry) -> None:
+        leader = self.world.leader()
+        if retry.kind == "single" or leader is None:
+            self._request_retry(self._task, retry)
+        elif retry.kind == "bulk":
+            send = partial(self._request_retry, self._task, retry, leader.machine.end_seq)
+            send()
+            send()
+            self._after_failures(2, send)
+        else:
+            executions = [each for each in self.world.workflows.executions if each.task == self._task]
+            for child in dict.fromkeys([child for each in executions for child in each.children.values()]):
+                if (found := leader.find(child)) is not None and found.state is State.FAILED:
+                    self._request_retry(child, retry)
+
+    def _request_retry(self, task: TaskId, retry: WorkflowRetry, ended_by: int | None = None) -> None:
+        def send(connection: Connection, reply: Reply) -> None:
+            def reply_unless_early(outcome: Outcome, index: int) -> None:
+                is_early = isinstance(outcome, Refused) and outcome.reason == "not_ended"
+                reply(Refused("not_failed", "the client does not wait") if is_early else outcome, index)
+
+            connection.peer.retry(task, connection.deadline, reply_unless_early, choice=retry.choice, ended_by=ended_by)
+
+        self._request(retry.after_s, send, lambda _done: self.record.retried_tasks.append(task))
 
     def _on_retried(self, done: Done) -> None:
         self._repeat_late("the retry", self._retry, done)
-        self._signal_after(0)  # The failed workflow may have rejected a signal, so the client sends all of them again.
         if self._params.stop == "revive":
             self._cancel()
 
@@ -187,20 +222,17 @@ class WorkflowClient(SimClient):
         self.world.after(OPERATOR_POLL_S, self._release_when_held)
         leader = self.world.leader()
         task = None if leader is None else leader.find(self._task)
-        if leader is not None and task is not None:
-            task = find_latest_run(leader.replica, task)
         if task is None or (task.state, task.reason) != (State.HELD, "needs_intervention"):
             return
         if connection := self.connect():
             connection.propose(MakeReady(task.id))
 
-    def _retry(self, connection: Connection, reply: Reply, *, rerun: bool = False) -> None:
+    def _retry(self, connection: Connection, reply: Reply) -> None:
         found = connection.peer.find(self._task)
         if found is None or found.state not in TERMINAL_STATES:
             reply(Refused("no_quorum", "the client waits for the workflow to end"), 0)
         else:
-            key = "" if rerun else f"retry of {self.key}"
-            connection.peer.retry(self._task, connection.deadline, reply, key, rerun=rerun)
+            connection.peer.retry(self._task, connection.deadline, reply, f"retry of {self.key}")
 
     def _signal_after(self, previous: int) -> None:
         """Note that the signal `previous` was acknowledged, and send the next one or repeat an earlier one."""
@@ -210,9 +242,19 @@ class WorkflowClient(SimClient):
         if number <= self._params.signals:
             signal = msgspec.msgpack.encode(SendSignal(self._task, SIGNAL, b"%d" % number))
             send = partial(_propose, IdempotentCommand(f"{self.key}/{number}", signal))
-            send_now = self._request(self.rng.random() * SIGNAL_GAP_S, send, partial(self._on_signalled, number, send))
+            on_done = partial(self._on_signalled, number, send)
+            send_now = self._request(self.rng.random() * SIGNAL_GAP_S, send, on_done, self._signal_after_retry)
             if self.rng.with_probability(0.5):  # The signal then races with a suspension, a restart or the end.
                 self.world.workflows.watch(self._task, self.world.workflows.count_reached(self._task), send_now)
+
+    def _signal_after_retry(self) -> None:
+        """Send all signals again when the workflow that has rejected one is retried, by whichever request."""
+        leader = self.world.leader()
+        task = None if leader is None else leader.find(self._task)
+        if task is None or task.state is State.FAILED:
+            self.world.after(OPERATOR_POLL_S, self._signal_after_retry)
+        elif task.state not in TERMINAL_STATES:
+            self._signal_after(0)
 
     def _on_signalled(self, number: int, send: Send, done: Done) -> None:
         self._repeat_late(f"signal {number}", send, done)

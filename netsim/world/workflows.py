@@ -10,6 +10,8 @@ Invariants:
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from functools import cached_property
+from itertools import pairwise
 from typing import NamedTuple, Protocol
 
 import msgspec
@@ -26,9 +28,11 @@ from quorate.scheduling.model.journal import (
     Ended,
     JournalEvent,
     JournalPage,
+    Raised,
     Record,
     Retried,
     SignalsWithdrawn,
+    Started,
     TimedOut,
 )
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, Stopping, Task, TaskError, TaskId
@@ -45,6 +49,9 @@ PUBLISHED_SERVED = "served"
 """The published names: the index of an action, a third of it, and the index of the latest action that has replied."""
 READ_STEP = "r"
 """The suffix in the label of a step that runs for an update which its workflow has read."""
+UNDO_STEP = "undo "
+REPORT_STEP = "report "
+"""The prefixes in the labels of a compensation, and of the step with which a workflow reports its error."""
 DIVERGED_INDEX = -1
 """The value that incompatible code publishes."""
 CHANGE_S = 2.0
@@ -98,6 +105,7 @@ class WorkflowScript(msgspec.Struct, frozen=True, omit_defaults=True):
     signals_read: int = 0
     key: str = ""
     loses_worker: bool = False
+    reports_error: bool = False
 
     @property
     def restarts(self) -> int:
@@ -126,6 +134,23 @@ class ObservedAttempt:
     published: int = 0
     """The published value that the attempt knows to be committed."""
 
+    @cached_property
+    def started(self) -> Started | None:
+        """The entry that identifies its journal."""
+        return next((event for event in self.journal if isinstance(event, Started)), None)
+
+    @cached_property
+    def rewinds(self) -> int:
+        """How often that journal was retried after the function had raised an exception."""
+        events = [type(event) for event in self.journal if isinstance(event, Raised | Called | Retried)]
+        return list(pairwise(events)).count((Raised, Retried))
+
+    def is_same_pass(self, other: "ObservedAttempt") -> bool:
+        return (self.started, self.rewinds) == (other.started, other.rewinds)
+
+    def follows_rewind_of(self, other: "ObservedAttempt") -> bool:
+        return self.started == other.started and self.rewinds > other.rewinds
+
 
 class Observation(NamedTuple):
     """The end of a wait, with the workflow's time. `run` identifies the run of a call that produced its result."""
@@ -147,6 +172,7 @@ class ObservedExecution:
         signals: The values of the signals that it has read.
         served: The value of each update that it has read, by the index of the action.
         children: The ID of each child, by label.
+        results: The ID of each call whose result it has received, by label.
         staged: The tasks that its completed steps have submitted.
         compensations: The labels of the compensations that it has registered.
         sleeps_ms: How far its clock has advanced during each sleep.
@@ -160,6 +186,7 @@ class ObservedExecution:
     signals: list[int] = field(default_factory=list)
     served: dict[int, int] = field(default_factory=dict)
     children: dict[str, TaskId] = field(default_factory=dict)
+    results: dict[str, TaskId] = field(default_factory=dict)
     staged: list[TaskId] = field(default_factory=list)
     compensations: list[str] = field(default_factory=list)
     sleeps_ms: list[int] = field(default_factory=list)
@@ -184,6 +211,14 @@ class ObservedStep(NamedTuple):
     label: str
     attempt: ObservedAttempt | None
     is_compensation: bool
+    call: TaskId
+
+
+class JournalKey(NamedTuple):
+    """How many restarts, and how many retries from the start, precede a journal."""
+
+    restarts: int
+    starts: int
 
 
 def since_last(kind: type[JournalEvent], journal: list[JournalEvent]) -> list[JournalEvent]:
@@ -198,7 +233,7 @@ class WorkflowLog:
 
     Attributes:
         attempts: The attempts, by fencing token.
-        journals: The journals of each workflow, by the number of restarts before them, as the first replica had them.
+        journals: The journals of each workflow, in order, as the first replica had them.
             A journal can lack its last signals and outcomes if a peer applied them in one step with the restart.
         appended: The same events in the order of their appearance, each with its workflow and its journal.
         rewritten: The workflows in whose journal an event has changed or disappeared.
@@ -209,7 +244,7 @@ class WorkflowLog:
     attempts: dict[int, ObservedAttempt] = field(default_factory=dict)
     executions: list[ObservedExecution] = field(default_factory=list)
     steps: list[ObservedStep] = field(default_factory=list)
-    journals: dict[TaskId, dict[int, list[JournalEvent]]] = field(default_factory=dict)
+    journals: dict[TaskId, dict[JournalKey, list[JournalEvent]]] = field(default_factory=dict)
     appended: list[tuple[TaskId, list[JournalEvent], JournalEvent]] = field(default_factory=list)
     rewritten: list[TaskId] = field(default_factory=list)
     early_steps: list[str] = field(default_factory=list)
@@ -226,13 +261,17 @@ class WorkflowLog:
         for task, journals in self.journals.items():
             if (record := machine.workflows.get(task)) is None:
                 continue
-            journal = journals.setdefault(record.restarts, [])
+            key = JournalKey(record.restarts, max(journals, default=JournalKey(0, 0)).starts)
+            journal = journals.setdefault(key, [])
             if record.length == len(journal):
                 continue
-            new = _read_journal(host, task, len(journal))
+            current = _read_journal(host, task)
+            if _has_begun_again(journal, current):
+                journal = journals[key._replace(starts=key.starts + 1)] = []
+            new = current[len(journal) :]
             self.appended += [(task, journal, event) for event in new]
             journal += new
-            if len(journal) != record.length or not _is_same(journal, _read_journal(host, task)):
+            if len(journal) != record.length or not _is_same(journal, current):
                 self.rewritten.append(task)
 
     def list_journals(self) -> Iterator[tuple[TaskId, list[JournalEvent]]]:
@@ -240,7 +279,7 @@ class WorkflowLog:
 
     def journal_of(self, observed: ObservedAttempt) -> list[JournalEvent]:
         """Return the journal to which an attempt has written, including the events after that attempt."""
-        return self.journals[observed.attempt.task].get(observed.restarts, [])
+        return next((each for each in self.journals[observed.attempt.task].values() if observed.started in each), [])
 
     def count_reached(self, task: TaskId) -> int:
         """Return how many of its actions a workflow has begun."""
@@ -271,6 +310,10 @@ def read_published(task: Task | None) -> dict[str, Published]:
     return {name: Published(int(each.value), each.version) for name, each in task.runtime.published.items()}
 
 
+def _has_begun_again(earlier: list[JournalEvent], current: list[JournalEvent]) -> bool:
+    return any(isinstance(event, Started) and event not in current for event in earlier)
+
+
 def _is_same(earlier: list[JournalEvent], current: list[JournalEvent]) -> bool:
     """Compare two copies of a journal. The value of a signal that another run has received may have been erased."""
     passed_on = {
@@ -280,8 +323,8 @@ def _is_same(earlier: list[JournalEvent], current: list[JournalEvent]) -> bool:
     return len(earlier) == len(current) and all(old == new or at in passed_on for at, (old, new) in pairs)
 
 
-def _read_journal(host: SimHost, task: TaskId, start: int = 0) -> list[JournalEvent]:
-    return [entry.event for entry in host.live_peer.machine.workflows.read(task, start, WHOLE_JOURNAL_BYTES).entries]
+def _read_journal(host: SimHost, task: TaskId) -> list[JournalEvent]:
+    return [entry.event for entry in host.live_peer.machine.workflows.read(task, 0, WHOLE_JOURNAL_BYTES).entries]
 
 
 @dataclass(eq=False)

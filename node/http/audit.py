@@ -60,8 +60,8 @@ class AuditRecord:
                 self.target = peer or "any voter"
             case FeatureLevelRequest(to=level):
                 self.target = f"level {level}" if level else "next level"
-            case TaskRetryRequest(rerun=True):
-                self.details["rerun"] = True
+            case TaskRetryRequest(from_=str(choice)):
+                self.details["from"] = choice
             case BulkRequest() as bulk:
                 self._describe_bulk(bulk)
 

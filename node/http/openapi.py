@@ -174,7 +174,8 @@ def _describe_properties(schema: dict[str, Any]) -> None:
     """Move the `Attributes` section of a struct's docstring to the descriptions of its properties."""
     schema["description"], attributes = _parse_attributes(schema.get("description", ""))
     for name, text in attributes.items():
-        names = (name, "type", "$quorate") if name == "kind" else (name,)  # These are the JSON names of `kind`.
+        # `kind` has other names in JSON, and a Python keyword such as `from` has no trailing underscore there.
+        names = (name, "type", "$quorate") if name == "kind" else (name.removesuffix("_"),)
         schema["properties"][next(filter(schema["properties"].__contains__, names))]["description"] = text
 
 

@@ -187,8 +187,8 @@ class HttpService:
         if task.state is State.FAILED:
             advice = advise_retry(self.peer.replica, task, request.caller)
             info.failed_workflow = advice.failed_workflow or OMITTED
-            if info.workflow:
-                info.workflow.obstacle = advice.obstacle
+            if info.workflow and advice.effect:
+                info.workflow.retry_effect, info.workflow.retry_needs = advice.effect
         if not has_args:
             info.args = OMITTED
         return info

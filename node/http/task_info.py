@@ -149,9 +149,6 @@ def render_workflow(task: Task, machine: StateMachine) -> WorkflowInfo | None:
             published=render_published(task),
             next_run=runtime.next_run or None,
             dropped_signals=runtime.dropped_signals,
-            rerun_as=runtime.rerun_as or None,
-            rerun_of=runtime.rerun_of or None,
-            consumed_signals=runtime.consumed_signals,
         )
     return WorkflowInfo(
         None if task.state is State.READY else record.waiting_for,
@@ -165,9 +162,6 @@ def render_workflow(task: Task, machine: StateMachine) -> WorkflowInfo | None:
         next_run=runtime.next_run or None,
         dropped_signals=runtime.dropped_signals,
         is_waiting=machine.workflows.is_waiting(task),
-        rerun_as=runtime.rerun_as or None,
-        rerun_of=runtime.rerun_of or None,
-        consumed_signals=runtime.consumed_signals,
     )
 
 

@@ -25,19 +25,19 @@ from quorate.api.types import (
     Timestamp,
     integer_range,
 )
+from quorate.scheduling.model.retries import RetryFrom
 from quorate.scheduling.model.task import State
 
 MAX_TASKS: Final = 1_000_000
 MAX_IDS: Final = 10_000
+MAX_RETRY_GROUPS: Final = 100
 
 BulkAction = Literal["cancel", "retry", "ready", "priority", "purge"]
 REASON_DESCRIPTIONS: Final = {
-    "not_retryable": "cannot be resumed, and can only be run again from the start",
-    "already_rerun": "already run again",
+    "needs_choice": "a retry may not be safe, so it needs your choice",
+    "already_retried": "already retried by another request",
     "superseded_task": "debounced, and superseded by a newer task",
-    "call_abandoned": "a call of a workflow that cannot be resumed; run that workflow again",
-    "workflow_running": "a call of a workflow that has not ended, and may still handle the error",
-    "call_replaced": "a call of a workflow that has been run again",
+    "call_of_workflow": "a call whose error a workflow has received; retry that workflow",
     "children_running": "some calls are still being cancelled; repeat the action later",
     "dependency_lost": "a dependency is no longer retained",
     "unique_key_taken": "a task with the same unique key depends on it",
@@ -79,7 +79,7 @@ class TaskFilterRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True,
         awaiting: Selects only workflows that are now waiting for a signal or an update of this name.
         open_failures: Selects only the failed tasks that `GET /v1/statistics/failures` counts.
         failure_group: Selects only the open failures in the group of this name.
-        retried: Selects only tasks that a manual retry has resumed or run again, and the new runs.
+        retried: Selects only tasks that have had a manual retry.
         ids: Selects only tasks with these IDs.
     """
 
@@ -111,7 +111,9 @@ class TaskFilterRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True,
         return self == TaskFilterRequest()
 
 
-class BulkRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, kw_only=True):
+class BulkRequest(
+    msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, kw_only=True, rename={"from_": "from"}
+):
     """An action to apply to all matching tasks.
 
     Attributes:
@@ -125,7 +127,7 @@ class BulkRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_
         reason: Cancellation reason, for the `cancel` action.
         accept: For the `ready` action, the step or task whose other arguments the diverged workflows accept. Tasks that
             are held for another reason are then left alone, and those that have no call of that name are rejected.
-        rerun: For the `retry` action, whether the workflows that cannot be resumed run again from the start.
+        from_: For the `retry` action, where the workflows continue, as in a single retry. The JSON field is `from`.
     """
 
     action: BulkAction
@@ -137,7 +139,7 @@ class BulkRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_
     priority: Annotated[int, Meta(ge=-100, le=100)] | None = None
     reason: Annotated[str, Meta(max_length=200, description="at most 200 characters")] = ""
     accept: HandlerName | None = None
-    rerun: bool = False
+    from_: RetryFrom | None = None
 
 
 class BulkResultInfo(msgspec.Struct, omit_defaults=True, rename={"kind": "type"}):
@@ -150,11 +152,7 @@ class BulkResultInfo(msgspec.Struct, omit_defaults=True, rename={"kind": "type"}
         cursor: Cursor that resumes after this task.
         kind: Problem type if the action did not succeed. The JSON field is named `type`.
         detail: Explanation of the problem.
-        rerun: If a retry runs the workflow or one of its children again from the start, the ID of the task that now
-            runs.
         descendants: How many descendants a purge has deleted with the workflow, apart from those that match the filter.
-        consumed_signals: Number of signals and updates that the failed run had finished with, and that its rerun does
-            not receive.
     """
 
     id: str
@@ -163,9 +161,7 @@ class BulkResultInfo(msgspec.Struct, omit_defaults=True, rename={"kind": "type"}
     cursor: str
     kind: str = ""
     detail: str = ""
-    rerun: str = ""
     descendants: int = 0
-    consumed_signals: int = 0
 
     @property
     def reason(self) -> str:
@@ -183,10 +179,8 @@ class BulkSummaryInfo(msgspec.Struct):
         unknown: Number of tasks whose outcome is unknown.
         cursor: Cursor for the remaining tasks. Null if all were processed.
         stopped: Reason for stopping early, such as `limit`, `quota` or `no_quorum`. Otherwise empty.
-        rerun: How many of `done` run again from the start. A retry has resumed the others.
-        reasons: The number of rejected tasks for each reason, such as `not_retryable`.
+        reasons: The number of rejected tasks for each reason, such as `needs_choice`.
         descendants: How many descendants of workflows a purge has deleted in addition to `done`.
-        consumed_signals: Number of signals and updates that the reruns do not receive again.
     """
 
     matched: int
@@ -195,10 +189,8 @@ class BulkSummaryInfo(msgspec.Struct):
     unknown: int
     cursor: str | None
     stopped: str
-    rerun: int = 0
     reasons: dict[str, int] = {}
     descendants: int = 0
-    consumed_signals: int = 0
 
 
 class BulkTrailerInfo(msgspec.Struct):
@@ -226,6 +218,20 @@ class TaskSummaryInfo(msgspec.Struct):
     is_waiting: bool = False
 
 
+class RetryGroupInfo(msgspec.Struct):
+    """The tasks on which a retry has the same effect.
+
+    Attributes:
+        count: Number of tasks.
+        effect: What the retry would do, such as "continue at `ship`".
+        needs: The value of `from` without which the action leaves these workflows. Null if it retries them.
+    """
+
+    count: int
+    effect: str
+    needs: RetryFrom | None = None
+
+
 class BulkPreviewInfo(msgspec.Struct):
     """The result of a dry run.
 
@@ -235,12 +241,13 @@ class BulkPreviewInfo(msgspec.Struct):
         more: Whether more than `limit` tasks match.
         sample: The first few matching tasks.
         done: Number of matching tasks to which the action would be applied.
-        rerun: How many of `done` would run again from the start. A retry would resume the others.
         refused: Number of matching tasks that the action would leave.
-        reasons: The number of those tasks for each reason, such as `not_retryable`.
+        reasons: The number of those tasks for each reason, such as `needs_choice`.
         descendants: How many descendants of workflows a purge would delete in addition to `done`.
-        consumed_signals: Number of signals and updates that the reruns would not receive again.
-        cursor: Cursor with which the action leaves out the tasks that were submitted after this dry run began.
+        groups: What a retry would do with the tasks in `done`, and with those that need a choice. The largest group
+            comes first, and at most 100 are listed.
+        cursor: Cursor with which the action leaves out the tasks that were submitted or retried after this dry run
+            began.
     """
 
     action: str
@@ -248,11 +255,10 @@ class BulkPreviewInfo(msgspec.Struct):
     more: bool
     sample: list[TaskSummaryInfo]
     done: int = 0
-    rerun: int = 0
     refused: int = 0
     reasons: dict[str, int] = {}
     descendants: int = 0
-    consumed_signals: int = 0
+    groups: list[RetryGroupInfo] = []
     cursor: str = ""
 
 

@@ -46,6 +46,7 @@ from quorate.api.types import (
     seconds_range,
 )
 from quorate.scheduling.model.options import DeadlineAction, OnConflict, OnPartition
+from quorate.scheduling.model.retries import RetryFrom
 from quorate.scheduling.model.task import TERMINAL_STATES, Count, Retry, State, TaskId
 from quorate.scheduling.model.types import PATTERN_END
 from quorate.scheduling.placement.constraints import ATTRIBUTE_DESCRIPTION
@@ -303,15 +304,17 @@ class ReadyRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit
     accept: HandlerName | None = None
 
 
-class TaskRetryRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+class TaskRetryRequest(
+    msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, rename={"from_": "from"}
+):
     """How to retry a failed task.
 
     Attributes:
-        rerun: Whether a workflow that cannot be resumed runs again from the start, as a new task. If it already has,
-            the response is that task.
+        from_: Where a workflow continues: `failure` even if that is not certainly safe, or `start` to repeat all
+            its calls. The JSON field is named `from`.
     """
 
-    rerun: bool = False
+    from_: RetryFrom | None = None
 
 
 class TaskCancelRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -523,12 +526,8 @@ class WorkflowInfo(msgspec.Struct):
         dropped_signals: How many of the unread signals were sent with start and have gone to no other run. If this run
             has failed, a retry recovers them. If it was cancelled with force, they were discarded.
         is_waiting: Whether the workflow is `scheduled` or `blocked` because it waits for a timer, a signal or a child.
-        obstacle: Why a retry cannot resume the failed workflow and needs `rerun`: `compensated`, `continued`,
-            `answered`, `interrupted`, `signal_withdrawn`, `journal_lost` or `child`. Otherwise null.
-        rerun_as: ID of the workflow that runs this failed one again from the start.
-        rerun_of: ID of the failed workflow that this one runs again.
-        consumed_signals: Number of signals and updates that the failed workflow had finished with. A run from the start
-            does not receive them again.
+        retry_effect: What a retry of the failed workflow would do, such as "continue at `ship`".
+        retry_needs: The value of `from` that this retry needs, or null if it is safe without a choice.
     """
 
     waiting_for: str | None = None
@@ -542,10 +541,8 @@ class WorkflowInfo(msgspec.Struct):
     next_run: str | None = None
     dropped_signals: int = 0
     is_waiting: bool = False
-    obstacle: str | None = None
-    rerun_as: str | None = None
-    rerun_of: str | None = None
-    consumed_signals: int = 0
+    retry_effect: str | None = None
+    retry_needs: RetryFrom | None = None
 
 
 class TaskInfo(msgspec.Struct):
@@ -911,7 +908,7 @@ class TaskListQuery(FilteredPageQuery, kw_only=True):
         awaiting: Match only workflows that are now waiting for a signal or an update of this name.
         open_failures: Match only the failed tasks that `GET /v1/statistics/failures` counts.
         failure_group: Match only the open failures in the group of this name.
-        retried: Match only tasks that a manual retry has resumed or run again, and the new runs.
+        retried: Match only tasks that have had a manual retry.
         counts: Also count the matching tasks by state, examining only a limited number of them.
         total: Also count exactly how many tasks match all filters, on all pages together.
     """

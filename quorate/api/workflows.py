@@ -105,9 +105,12 @@ class JournalEntryInfo(msgspec.Struct, omit_defaults=True):
         stack: Where the workflow or its step was when the attempt timed out.
         skip: Whether the operator who released the workflow skipped its failed compensation.
         accept: The step or task whose other arguments the operator accepted.
-        repeated: The calls that a retry of the failed workflow makes again.
-        obstacle: Why the failed workflow cannot be resumed. See `WorkflowInfo.obstacle`.
-        unfinished_signals: The numbers of the entries whose signals it had read, but which a rerun receives again.
+        child: The child of the workflow that has sent a signal, itself or through a descendant.
+        repeated: The calls that a retry of the failed workflow makes again with the same IDs.
+        discarded: The calls that the retry forgets. If the code makes them again, they get new IDs.
+        unordered: The other calls after the retry's point. The code may make them in another order, or not at all.
+        replies: The `number` of each update that was answered after that point.
+        reseeded_saga: The number of the saga from whose start the retry has new random values, or 0.
         error_type: The type of the error with which the function ended, or "" after a cancellation.
         seed: The bytes that determine the IDs of the calls and the random values.
         limits: The journal's limits in entries and bytes when it started.
@@ -149,9 +152,12 @@ class JournalEntryInfo(msgspec.Struct, omit_defaults=True):
     stack: str = ""
     skip: bool = False
     accept: str = ""
+    child: str = ""
     repeated: tuple[str, ...] = ()
-    obstacle: str = ""
-    unfinished_signals: tuple[int, ...] = ()
+    discarded: tuple[str, ...] = ()
+    unordered: tuple[str, ...] = ()
+    replies: tuple[int, ...] = ()
+    reseeded_saga: int = 0
     error_type: str = ""
     seed: bytes | None = None
     limits: tuple[int, int] | None = None

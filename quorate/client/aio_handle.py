@@ -20,6 +20,7 @@ from quorate.conversion.durations import Duration, to_seconds
 from quorate.errors import TaskCancelledError, TaskFailedError
 from quorate.scheduling.model.addresses import is_submission_id
 from quorate.scheduling.model.published import PublishedValue
+from quorate.scheduling.model.retries import RetryFrom
 from quorate.scheduling.model.task import State
 
 R = TypeVar("R")
@@ -97,11 +98,11 @@ class AsyncHandle(HandleBase[R]):
         """Cancel the task. See `Handle.cancel`."""
         return await self._call(lambda core, task: core.cancel(task, reason, force))
 
-    async def retry(self, *, rerun: bool = False) -> "AsyncHandle[R]":
-        """Retry the failed task, and return the handle of the task that now runs. See `Handle.retry`."""
+    async def retry(self, *, from_: RetryFrom | None = None) -> "AsyncHandle[R]":
+        """Retry the failed task, and return this handle. See `Handle.retry`."""
         task = await self._await_id()
-        info = await self._call(lambda core, _: core.retry(task, rerun))
-        return self if info.id == task else AsyncHandle(self._core, info.id, "", self._converter)
+        await self._call(lambda core, _: core.retry(task, from_))
+        return self
 
     async def signal(
         self, signal: TypedSignal[V_contra] | str, value: V_contra | None = None, *, key: str = ""

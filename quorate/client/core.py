@@ -44,6 +44,7 @@ from quorate.errors import (
 from quorate.platforms import register_at_fork
 from quorate.scheduling.model.addresses import Address
 from quorate.scheduling.model.hooks import Hook, apply_submit_middleware
+from quorate.scheduling.model.retries import RetryFrom
 from quorate.scheduling.model.shards import tag_of
 from quorate.scheduling.model.task import State
 
@@ -321,8 +322,8 @@ class ClientCore:
             return False
         return True
 
-    async def retry(self, task: str, rerun: bool) -> TaskInfo:
-        return await self.transport.call(tasks_api.RETRY, task, body=tasks_api.TaskRetryRequest(rerun))
+    async def retry(self, task: str, from_: RetryFrom | None) -> TaskInfo:
+        return await self.transport.call(tasks_api.RETRY, task, body=tasks_api.TaskRetryRequest(from_))
 
     async def wait(self, task: str) -> TaskInfo:
         """Wait indefinitely for one task to finish."""

@@ -29,8 +29,10 @@ from quorate.netsim.world.workflows import (
     PUBLISHED_GROUP,
     PUBLISHED_SERVED,
     READ_STEP,
+    REPORT_STEP,
     SIGNAL,
     SYNC_WORKFLOW,
+    UNDO_STEP,
     UPDATE,
     WORKFLOWS,
     Observation,
@@ -85,7 +87,7 @@ def _begin_step(label: str, action: str, is_large: bool) -> StepResult:
     """Record the start of a step, and return its result. The first try fails in every fourth attempt."""
     channel, step = _CHANNEL.get(), context.current()
     observed = channel.running.get(step.task)
-    channel.log.steps.append(ObservedStep(label, observed, is_compensation=action == "undo"))
+    channel.log.steps.append(ObservedStep(label, observed, action == "undo", TaskId(step.call_id)))
     if observed and observed.execution and observed.published < observed.execution.published:
         channel.log.early_steps.append(label)
     fence, count = 0 if observed is None else observed.attempt.fence, len(channel.log.steps)
@@ -186,7 +188,7 @@ class _Performer:
             self.execution.published = self.index
 
     def _register_compensation(self, undo: workflows.Saga) -> None:
-        label = f"undo {self.label}"
+        label = UNDO_STEP + self.label
         if self.script.needs_operator and not self.execution.compensations:
             undo(fail_once, label)
         else:
@@ -234,11 +236,13 @@ class _Performer:
     def see_step(self, result: StepResult, suffix: str = "") -> None:
         # The token is committed no later than a step.
         self._see(self.label + suffix, (result.fence, result.number), self._token.value)
+        self.execution.results[self.label + suffix] = self._channel.log.steps[result.number - 1].call
         if result.staged:
             self.execution.staged.append(TaskId(result.staged))
 
     def see_child(self, result: dict[str, int], suffix: str = "") -> None:
         self._see(self.label + suffix, (result["fence"], 0))
+        self.execution.results[self.label + suffix] = self.execution.children[self.label + suffix]
 
     def see_signal(self, value: int) -> None:
         self.execution.signals.append(value)
@@ -256,6 +260,16 @@ class _Performer:
         self._see(self.label)
         self.execution.sleeps_ms.append(self.execution.seen[-1].now_ms - started_ms)
 
+    @contextlib.contextmanager
+    def reporting_errors(self) -> Iterator[None]:
+        """Make a call after the error, if the script says so. A retry then needs a choice."""
+        try:
+            yield
+        except Exception:
+            if self.script.reports_error:
+                work(REPORT_STEP + self.execution.task, "report", 0.0, False)
+            raise
+
     def finish(self) -> dict[str, int]:
         """Return a result that names its attempt, like that of a simulated task."""
         self.execution.has_returned = True
@@ -265,7 +279,7 @@ class _Performer:
 @workflows.workflow(SYNC_WORKFLOW)
 def run_script(script: WorkflowScript, token: Token, data: bytes = b"") -> dict[str, int]:
     performer = _Performer(script, token, data, is_async=False)
-    with workflows.saga() if script.is_saga else contextlib.nullcontext() as undo:
+    with performer.reporting_errors(), workflows.saga() if script.is_saga else contextlib.nullcontext() as undo:
         performer.run_changed_code()
         for action in performer.iterate(undo):
             _perform(performer, action)
@@ -339,10 +353,11 @@ def _race(performer: _Performer) -> None:
 @workflows.workflow(ASYNC_WORKFLOW)
 async def run_script_async(script: WorkflowScript, token: Token, data: bytes = b"") -> dict[str, int]:
     performer = _Performer(script, token, data, is_async=True)
-    async with workflows.saga() if script.is_saga else contextlib.nullcontext() as undo:
-        performer.run_changed_code()
-        for action in performer.iterate(undo):
-            await _perform_async(performer, action)
+    with performer.reporting_errors():
+        async with workflows.saga() if script.is_saga else contextlib.nullcontext() as undo:
+            performer.run_changed_code()
+            for action in performer.iterate(undo):
+                await _perform_async(performer, action)
     return performer.finish()
 
 

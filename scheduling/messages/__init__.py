@@ -69,8 +69,6 @@ def truncate(detail: Detail, max_chars: int) -> Detail:
 
 def format_rejection(code: str, arguments: Mapping[str, str]) -> str:
     """Return the wording of a rejection, without its reason."""
-    if (obstacle := rejections.OBSTACLES.get(arguments.get("obstacle", ""))) is not None:
-        arguments = {**arguments, "obstacle": obstacle}
     return _format(rejections.MESSAGES, code, arguments)
 
 

@@ -12,7 +12,7 @@ MESSAGES: Final[Mapping[str, str]] = {
     "already_ended.task": "task {task} has already ended with state {state}",
     "already_started": "task {task} was not cancelled because it has already started; its state is {state}",
     "already_held": "this owner already holds or waits for {name!r}; remove it from the request",
-    "already_rerun": "workflow {task} has already been run again as {rerun}",
+    "already_retried": "task {task} was already retried, and now has the state {state}",
     "already_settled": "conflict {conflict} is already resolved with outcome {outcome}",
     "already_voted": "{voter!r} has already voted {choice}",
     "arrival_superseded": (
@@ -23,18 +23,11 @@ MESSAGES: Final[Mapping[str, str]] = {
         "a large value of {size} bytes would exceed the cluster's limit of {limit} (`limits.blob_bytes`); purge "
         "finished tasks or raise the limit"
     ),
-    "call_abandoned": (
-        "cannot retry the call {task} alone, because its workflow {workflow} cannot continue from it and may have "
-        "compensated its other calls; retry that workflow with `rerun`"
+    "call_of_workflow": (
+        "cannot retry the call {task} alone, because its workflow {workflow} has received the error and may have acted "
+        "on it; retry that workflow if it has failed"
     ),
-    "call_replaced": "cannot retry the call {task}, because its workflow has been run again and makes the call anew",
-    "children_running": (
-        "cannot run workflow {task} again before the calls that it has left behind have stopped; retry later"
-    ),
-    "children_running.workflow": (
-        "cannot resume workflow {task} while a child workflow is being cancelled, because the child may compensate "
-        "its work; retry later, or with the option `rerun`"
-    ),
+    "children_running": "cannot retry workflow {task} until the calls that it has left have stopped; retry later",
     "dependency_lost": (
         "cannot retry task {task} because its dependency {dependency} is no longer retained; submit a new task"
     ),
@@ -124,6 +117,8 @@ MESSAGES: Final[Mapping[str, str]] = {
     "no_session.peer": "peer {peer} has no open session for its process with restart counter {incarnation}",
     "not_a_number": "cannot increment {key!r} because its value is not an integer",
     "not_a_workflow": "task {task} runs the handler {handler}, which is not a workflow",
+    "needs_choice": "workflow {task} needs your choice to retry it from the {choice}",
+    "needs_choice.expired": "the journal of the child workflow {task} has expired, so repeating it needs your choice",
     "not_ended": "task {task} has not ended; only a failed task can be retried",
     "not_failed": "task {task} has state {state}; only a failed task can be retried",
     "not_found.barrier": "barrier {name!r} has no waiting parties",
@@ -145,9 +140,6 @@ MESSAGES: Final[Mapping[str, str]] = {
         "passes"
     ),
     "not_paused": "{target} is not paused",
-    "not_retryable": (
-        "cannot resume workflow {task} because {obstacle}; retry with the option `rerun` to run it again from the start"
-    ),
     "not_sharded": ("this cluster has no shards"),
     "occupied": "double barrier {name!r} is in use: {count} parties have not left yet",
     "out_of_range": "incrementing {key!r} would give {value}, which JSON cannot represent exactly",
@@ -253,20 +245,6 @@ MESSAGES: Final[Mapping[str, str]] = {
     ),
     "version_mismatch.config": "config {name!r} has version {actual}, expected {expected}",
     "window": "operation {number} is {limit} or more ahead of the peer's oldest pending operation; retry later",
-    "workflow_running": (
-        "cannot retry the call {task} alone, because its workflow {workflow} has not ended and may still handle the "
-        "error; wait for that workflow, and retry it if it fails"
-    ),
     "wrong_shard.group": "another Raft group serves shard {shard!r}; see `quorate docs operations/sharding`",
     "wrong_shard.new": ("the new default shard {shard!r} has not yet reached all other shards; retry shortly"),
 }
-OBSTACLES: Final[Mapping[str, str]] = {
-    "compensated": "its compensations have run",
-    "continued": "it made further calls after the error",
-    "answered": "it answered an update after the error",
-    "interrupted": "it was ended during its cleanup",
-    "signal_withdrawn": "it had noticed a signal that was withdrawn when it ended",
-    "journal_lost": "its journal is no longer retained",
-    "child": "a child workflow that it must repeat cannot be resumed or is no longer retained",
-}
-"""Why a failed workflow cannot be resumed. The keys are the values of `Obstacle`, and `child`."""

@@ -7,16 +7,17 @@ counts too, because it stays failed if that dependency is retried alone. A bulk 
 """
 
 from quorate.scheduling.model.lifecycle import DEPENDENCY_ERROR
+from quorate.scheduling.model.retries import RetryPoint
 from quorate.scheduling.model.task import State, Task
 from quorate.scheduling.model.types import MAX_FAILED_CALLS, FailedCall
 
 
 def is_open_failure(task: Task) -> bool:
-    """Return whether a task has failed, unless it was run again, superseded or awaited by a workflow."""
+    """Return whether a task has failed, unless it was superseded, or awaited by a workflow."""
     if task.state is not State.FAILED:
         return False
     runtime = task.runtime
-    return runtime is None or not (runtime.failed_while_awaited or runtime.rerun_as or runtime.successor_seq)
+    return runtime is None or not (runtime.failed_while_awaited or runtime.successor_seq)
 
 
 def has_failed_for_caller(task: Task) -> bool:
@@ -25,9 +26,12 @@ def has_failed_for_caller(task: Task) -> bool:
 
 
 def was_retried(task: Task) -> bool:
-    """Return whether a manual retry has resumed a task, has run it again, or has created it as the new run."""
-    runtime = task.runtime
-    return runtime is not None and bool(runtime.was_resumed or runtime.rerun_as or runtime.rerun_of)
+    return task.runtime is not None and task.runtime.was_retried
+
+
+def retry_point_of(task: Task) -> RetryPoint:
+    """Return what the retry of an ended task would do. Unless it is a workflow, it has no calls to consider."""
+    return (task.runtime and task.runtime.retry_point) or RetryPoint()
 
 
 def failed_calls_of(task: Task) -> tuple[FailedCall, ...]:

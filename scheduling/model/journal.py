@@ -1,15 +1,16 @@
 """The journal of a workflow: the calls that it made and the events that it received, in commit order.
 
-Invariant: entries are only appended. A restart begins a new journal, and the end of a workflow may erase the values of
-the signals that it passes on.
+Invariant: entries are only appended. A restart, or a retry from the start, begins a new journal. The end of a workflow
+may erase the values of the signals that it passes on.
 """
 
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping, Sequence
 from typing import Annotated, Literal
 
 import msgspec
 
 from quorate.scheduling.model.published import Publication
+from quorate.scheduling.model.retries import RetryPoint
 from quorate.scheduling.model.types import Count, FailedCalls, Ms, TaskError, TaskId
 
 MAX_UNFINISHED_CHILDREN = 1_000
@@ -35,8 +36,6 @@ ObservedKind = Literal[
 ]
 UpdateState = Literal["pending", "replied", "rejected", "unread", "unanswered"]
 Hold = Literal["", "diverged", "value_lost", "journal_full", "needs_intervention", "deadlocked"]
-Obstacle = Literal["", "compensated", "continued", "answered", "interrupted", "signal_withdrawn", "journal_lost"]
-"""Why an ended workflow cannot be resumed, or "" if it can. See `messages.rejections.OBSTACLES`."""
 STEP_START_SLACK_MS = 1_000
 """A step that starts this soon after a write needs no further one, because the attempt's timeout has a margin."""
 
@@ -82,6 +81,11 @@ class Called(_Event, frozen=True, tag="called"):
     has_typed_result: bool = False
     """Whether the handler had a return annotation without which the JSON form of its result loses its type."""
 
+    @property
+    def can_take_effect(self) -> bool:
+        """Whether the call can change something outside the workflow, other than by undoing an earlier call."""
+        return self.kind not in ("timer", "signal", "find") and not self.compensates
+
 
 class Ended(_Event, frozen=True, tag="ended"):
     """A child task or a try of an inline step ended. With neither a result nor an error, it was cancelled."""
@@ -98,6 +102,8 @@ class Ended(_Event, frozen=True, tag="ended"):
     """For a failed child, the calls that made it fail, and then the child itself."""
     rejection: Literal["", "invalid", "limit"] = ""
     """Why the child was not created, or "" if it was."""
+    has_completed_calls: bool = False
+    """Whether a child workflow without a result has made calls that may have taken effect and were not undone."""
 
 
 class CallCancelled(_Event, frozen=True, tag="call_cancelled"):
@@ -130,7 +136,7 @@ class Signalled(_Event, frozen=True, tag="signalled"):
     The workflow can read it from its start, although the entry may be appended only when it is needed.
     """
     child: Text = ""
-    """The receiver's child that has sent the signal, itself or through a descendant. A rerun calls it again."""
+    """The receiver's child that has sent the signal, itself or through a descendant."""
 
 
 class SignalsWithdrawn(_Event, frozen=True, tag="signals_withdrawn"):
@@ -212,21 +218,27 @@ class Released(_Event, frozen=True, tag="released"):
 
 
 class Raised(_Event, frozen=True, tag="raised"):
-    """The function ended with an exception or a cancellation."""
+    """The function ended with an exception or a cancellation. See `scheduling.workflows.rewind`."""
 
     repeated: tuple[TaskId, ...] = ()
-    """The calls that a retry makes again."""
-    obstacle: Obstacle = ""
+    """The calls that a retry makes again with the same IDs."""
+    discarded: tuple[TaskId, ...] = ()
+    """The calls that a retry forgets. If the code requests them again, they get new IDs."""
+    unordered: tuple[TaskId, ...] = ()
+    """The other calls after the retry's point. The code may now request them later, or not at all."""
+    replies: tuple[Count, ...] = ()
+    """The positions of the updates that were answered after that point. These replies stand, whatever the code does."""
+    reseeded_saga: Count = 0
+    """The number of the saga from whose start a retry has new random values, or 0."""
+    point: RetryPoint = RetryPoint()
     error_type: Text = ""
     """The type of the error, or "" after a cancellation. An attempt that fails with another was interrupted."""
     failed_calls: FailedCalls = ()
     """The calls that led to the error, including those that child workflows have made."""
-    unfinished_signals: tuple[Count, ...] = ()
-    """The positions of the signals that the function has read but not finished with. A rerun receives them again."""
 
 
 class Retried(_Event, frozen=True, tag="retried"):
-    """The ended workflow was retried. This voids the cancellation and the calls of the preceding `Raised` entry."""
+    """The ended workflow was retried. This voids its cancellation, and rewinds it as its `Raised` entry says."""
 
 
 Record = Called | Ended | CallCancelled | Patched | Tick | SignalSkipped | Observed | Replied | Raised | TimedOut
@@ -317,6 +329,14 @@ class AcceptCancel(_Event, frozen=True, tag="accept_cancel"):
 
 
 WorkflowOutcome = Suspend | Restart | AcceptCancel
+
+
+def find_failure(entries: Sequence[JournalEntry]) -> JournalEntry | None:
+    """Return the `Raised` entry with which a journal ends, unless new code or a retry has continued after it."""
+    for entry in reversed(entries):
+        if isinstance(entry.event, Raised | Called | Retried):
+            return entry if isinstance(entry.event, Raised) else None
+    return None
 
 
 def name_receivers(records: tuple[Record, ...], originals: Mapping[TaskId, TaskId]) -> tuple[Record, ...]:

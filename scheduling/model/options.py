@@ -12,8 +12,8 @@ from typing import Annotated, Any, Literal, get_args
 import msgspec
 from msgspec.structs import astuple
 
-from quorate.scheduling.model.journal import Obstacle
 from quorate.scheduling.model.published import VersionedValue
+from quorate.scheduling.model.retries import Obstacle, RetryPoint
 from quorate.scheduling.model.types import Count, FailedCalls, HlcTimestamp, Instant, Ms, Priority, TaskError, TaskId
 
 Amount = Annotated[int, msgspec.Meta(ge=0, le=1 << 56)]
@@ -251,8 +251,8 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False, forbid_unknown_f
     skipped_for: FailedCalls = ()
     """If the task is skipped, the calls that made a task of its namespace fail, and then that direct or indirect
     dependency itself. A retry keeps them, because the record of the dependency may be missing the next time."""
-    was_resumed: bool = False
-    """Whether a manual retry has let the task continue under its own ID."""
+    was_retried: bool = False
+    """Whether the task has had a manual retry."""
     is_needed_for_retry: bool = False
     """Whether the retry of a failed workflow or dependent needs the outcome of this task."""
     journal_length: Count = 0
@@ -272,30 +272,17 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False, forbid_unknown_f
 
     Lower ranks go first in the ready queue. It is 0 until the start, and again after a restart or a retry.
     """
-    rerun_as: str = ""
-    """The task that runs this failed workflow again from the start. The failure then counts as handled."""
-    rerun_of: str = ""
-    """The failed workflow that this task runs again from the start."""
     obstacle: Obstacle = ""
-    """Why the ended workflow cannot be resumed. It is kept here because a preview does not read journals."""
-    repeated_workflows: tuple[TaskId, ...] = ()
-    """The child workflows that the ended workflow calls again if it is resumed."""
-    is_child_workflow: bool = False
-    """Whether the task is a workflow that another has called. Its ID identifies the call, so a rerun keeps it."""
-    reruns: Count = 0
-    """How often the child workflow was run again from the start."""
+    retry_point: RetryPoint | None = None
+    """What a retry of the ended workflow would do, apart from what it would do in `repeated_workflows`."""
+    repeated_workflows: dict[TaskId, str] | None = None
+    """The handler of each child workflow that a retry from the failure continues."""
     key_turn: Count = 0
     """The task's position among those that wait for its unique key or its schedule, or 0 if it does not wait."""
     successor_seq: Count = 0
     """The `seq` of a later task that was submitted with the unique key of this debounced one, and supersedes it."""
     is_ignored: bool = False
     """Whether the task is a child whose workflow has returned or restarted without reading its outcome."""
-    is_compensation: bool = False
-    """Whether the task is a child that undoes an earlier call of a saga."""
-    caller_reruns: Count = 0
-    """The `reruns` of the workflow when it called the task."""
-    consumed_signals: Count = 0
-    """How many signals and updates the failed workflow had finished with. A rerun does not receive them."""
     own_options: OwnOptions = ()
     """The options in which the submission differed from its handler's declaration. A manual retry keeps them."""
 

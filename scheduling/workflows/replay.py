@@ -16,9 +16,7 @@ Invariants:
 import heapq
 import itertools
 from collections import Counter, defaultdict, deque
-from collections.abc import Callable, Collection, Iterable
-from dataclasses import dataclass, field
-from typing import Any
+from collections.abc import Collection, Iterable, Mapping
 
 from msgspec.msgpack import encode
 from msgspec.structs import replace
@@ -45,79 +43,20 @@ from quorate.scheduling.model.journal import (
     Started,
     Tick,
     TimedOut,
+    find_failure,
 )
 from quorate.scheduling.model.types import MAX_FAILED_CALLS, MAX_MS, FailedCall, FailedCalls, TaskId
 from quorate.scheduling.workflows.arguments import NO_ARGUMENTS, CallArguments, FingerprintIndex
+from quorate.scheduling.workflows.calls import Call, Trigger
 from quorate.scheduling.workflows.observations import Observations
-from quorate.scheduling.workflows.origins import Origin
 from quorate.scheduling.workflows.published import Publications
-from quorate.scheduling.workflows.signal_work import SignalWork
+from quorate.scheduling.workflows.rewind import FailedRun, SagaBlock, plan_rewind
 
 BACKLOG_NUMBER_LIMIT = 1 << 64
 
 
 class DivergenceError(Exception):
     """The code did not make a call that its journal has, or cannot convert a recorded value."""
-
-
-@dataclass(eq=False, slots=True, kw_only=True)
-class Trigger:
-    """Something that happens at most once. `position` orders the triggers that have fired."""
-
-    position: int = 0
-    callbacks: list[Callable[[], object]] = field(default_factory=list)
-
-    @property
-    def has_fired(self) -> bool:
-        return self.position > 0
-
-    def on_fire(self, callback: Callable[[], object]) -> None:
-        """Register a callback, or call it now if the trigger has fired."""
-        if self.position:
-            callback()
-        else:
-            self.callbacks.append(callback)
-
-    def fire(self, position: int) -> None:
-        self.position = position
-        callbacks, self.callbacks = self.callbacks, []
-        for callback in callbacks:
-            callback()
-
-
-@dataclass(eq=False, repr=False, slots=True)
-class Call(Trigger):
-    """A call that the code has requested. It fires when it ends."""
-
-    record: Called
-    payload: Any = None
-    """What the caller needs to submit or run the call."""
-    arguments: CallArguments = NO_ARGUMENTS
-    """The arguments of a new call, until it is recorded. They explain a divergence."""
-    cause: str = ""
-    """For a compensation, the exception that ended its saga. It explains a divergence too."""
-    outcome: Ended | None = None
-    tries: list[Ended] = field(default_factory=list)
-    """The failed or snoozed tries of a step."""
-    is_cancelled: bool = False
-    timeout: TimedOut | None = None
-    """The timeout of the step's current try, or of an attempt in which the step was due to run."""
-    number: int = 0
-    """How many calls the code had requested, including this one."""
-    observed_at: int | None = None
-    """How many calls the code had requested when it first saw the outcome or cancelled the call."""
-    is_read: bool = False
-    """Whether the code has asked for the result or the error, or has left a saga that undoes the call."""
-    dependencies: tuple[TaskId, ...] = ()
-    """The tasks whose failure would make this one fail."""
-    races: int = 0
-    """How many of the callbacks only note the call's place in a race, for which the code may no longer wait."""
-    origin: Origin | None = None
-    """The branch that has requested the call, in an async function."""
-
-    @property
-    def id(self) -> TaskId:
-        return self.record.call
 
 
 class Replay:
@@ -129,7 +68,10 @@ class Replay:
         """The number of entries that have been delivered."""
         self.position = 0
         """The same, but including the entry whose timestamp is firing timers."""
-        self.now_ms, self.seed = 0, b""
+        self.now_ms = 0
+        self.seed = b""
+        self.random_seed = b""
+        """`seed`, until the code enters a saga that a retry has given new random values."""
         self.runtime = 0
         """`Started.runtime`. A later release keeps its earlier behavior for the journals of earlier versions."""
         self.calls: dict[TaskId, Call] = {}
@@ -148,7 +90,6 @@ class Replay:
         self.signals: defaultdict[str, deque[tuple[int, bytes]]] = defaultdict(deque)
         """The position and value of each unread signal, by name."""
         self.signals_read: Counter[str] = Counter()
-        self.signal_work = SignalWork()
         self.arrivals: defaultdict[str, Trigger] = defaultdict(Trigger)
         """Fires with the next signal of each name."""
         self.update_names: set[str] = set()
@@ -166,11 +107,10 @@ class Replay:
         """The positions of the signals that a retried workflow no longer has."""
         self._backlog_counts: Counter[str] = Counter()
         """How many of the `signals` of each name arrived before the journal began. They come first."""
-        self._answered: set[int] = set()
-        """The positions of the updates that the code has answered."""
+        self._answered: dict[int, int] = {}
+        """When the code has answered each update, counted like `Call.number`, by the update's position."""
         self._postponed: deque[int] = deque()
-        """The undelivered positions of an early cancellation, and of the signals between it and `Started`."""
-        self._requests_at_reply = 0
+        """The positions of the entries to deliver when the code next waits, although the cursor has passed them."""
         self._task = task
         self._waits: dict[TaskId, Called] = {}
         self._retried_ms = 0
@@ -193,6 +133,8 @@ class Replay:
         self._calls_end = 0
         """The position after the last `Called` or `Replied` entry."""
         self._succeeded: set[TaskId] = set()
+        self._effective: set[TaskId] = set()
+        """The calls in `_succeeded`, and the child workflows that have failed after a successful call."""
         self._children_without_result: dict[TaskId, Call] = {}
         """The `calls` of the kind `task` that are not in `_succeeded`. The end of a workflow visits only these."""
         self._rejections: dict[TaskId, Ended] = {}
@@ -201,6 +143,18 @@ class Replay:
         self._patches: dict[str, bool] = {}
         self._timers: list[tuple[int, int, Call]] = []
         self._timer_numbers = itertools.count()
+        self._sagas_entered = 0
+        self._compensated: list[SagaBlock] = []
+        self._reseeded_sagas: Counter[int] = Counter()
+        """How many retries have given each saga new random values, by `SagaBlock.number`."""
+        self._discarded: set[TaskId] = set()
+        """The calls that retries have discarded. No new call may have one of these IDs."""
+        self._unordered: set[TaskId] = set()
+        """See `Raised.unordered`."""
+        self._early_outcomes: dict[TaskId, int] = {}
+        """The position of the outcome of each unordered call that the code has not requested yet."""
+        self._final_replies: set[int] = set()
+        """See `Raised.replies`."""
 
     # --- The journal ---
 
@@ -215,7 +169,9 @@ class Replay:
                 case Ended():
                     self._load_outcome(event)
                 case Started():
-                    self.seed, self._limits, self.runtime = event.seed, event.limits, event.runtime
+                    self.seed = self.random_seed = event.seed
+                    self._limits = event.limits
+                    self.runtime = event.runtime
                 case CallCancelled():
                     self._cancelled.add(event.call)
                 case Patched():
@@ -223,7 +179,7 @@ class Replay:
                 case Replied():
                     self.replies[event.position], self._calls_end = event, len(self.entries)
                 case Retried():
-                    self._void_failure(entry.at_ms)
+                    self._rewind(entry.at_ms)
                 case Signalled() if event.backlog_number:
                     self.signals[event.name].insert(
                         self._backlog_counts[event.name], (len(self.entries) - 1, event.value)
@@ -242,6 +198,8 @@ class Replay:
 
     def _load_outcome(self, event: Ended) -> None:
         self.unfinished_children.discard(event.call)
+        if event.result is not None or event.has_completed_calls:
+            self._effective.add(event.call)
         if event.result is not None:
             self._succeeded.add(event.call)
             self._children_without_result.pop(event.call, None)
@@ -250,32 +208,57 @@ class Replay:
         elif self._rejections:
             self._rejections.pop(event.call, None)
 
-    def _void_failure(self, retried_ms: int) -> None:
-        """Forget the calls that a retry repeats, and pause its timers from the failure until the retry."""
-        repeated, failed_ms = set(self.unfinished_children), retried_ms
-        for entry in self.entries:
-            if isinstance(entry.event, Raised):
-                repeated, failed_ms = repeated.union(entry.event.repeated) - self._succeeded, entry.at_ms
-            elif isinstance(entry.event, Called) and entry.event.kind == "timer":
-                self._timer_starts_ms[entry.event.call] = entry.at_ms
-            elif isinstance(entry.event, SignalsWithdrawn):
-                self.withdrawn.update(entry.event.positions)
+    def _rewind(self, retried_ms: int) -> None:
+        """Undo the latest failure, as its `Raised` entry describes."""
+        failure = find_failure(self.entries[:-1]) or JournalEntry(retried_ms, Raised())
+        raised = failure.event
+        assert isinstance(raised, Raised)
+        self._discarded.update(raised.discarded)
+        self._unordered.update(raised.unordered)
+        self._final_replies.update(raised.replies)
+        if raised.reseeded_saga:
+            self._reseeded_sagas[raised.reseeded_saga] += 1
         self._retried_ms = retried_ms
+        for position, entry in enumerate(self.entries):
+            match event := entry.event:
+                case Called(kind="timer"):
+                    self._timer_starts_ms[event.call] = entry.at_ms
+                case SignalsWithdrawn():
+                    self.withdrawn.update(event.positions)
+                case Signalled() if event.child in self._discarded:  # The call that replaces it sends the signal again.
+                    self.observations.skipped_signals.add(position)
         for name, unread in self.signals.items():  # Nothing has been delivered yet, so these are from the backlog.
             self.signals[name] = deque([each for each in unread if each[0] not in self.withdrawn])
             self._backlog_counts[name] = len(self.signals[name])
-        self._void_calls(repeated, failed_ms)
+
+        repeated = self.unfinished_children.union(raised.repeated) - self._succeeded - self._discarded
+        self._void_calls(repeated, failure.at_ms)
+        voided = repeated.union(raised.discarded)
         failures = [entry.event.call for entry in self.entries if isinstance(entry.event, Ended) and entry.event.error]
-        self.publications.corrections += repeated.isdisjoint(failures)
+        if voided.isdisjoint(failures):  # The body itself has failed, so only corrected code can get further.
+            self.publications.corrections += 1
+        self._void_entries(voided, set(raised.unordered))
+
+    def _void_entries(self, voided: Collection[TaskId], unordered: Collection[TaskId]) -> None:
+        """Turn the entries that no longer apply into ticks, so that no position changes."""
         for position, entry in enumerate(self.entries):
-            event = entry.event
-            is_repeated = isinstance(event, Called | Ended) and event.call in repeated
-            is_wait = isinstance(event, Called) and event.kind == "signal"  # It may have been part of the cleanup.
-            if isinstance(event, CancelRequested | Raised) or is_repeated or is_wait:
+            match event := entry.event:
+                case Called():  # A wait for a signal may have been part of the cleanup.
+                    is_void = event.call in voided or event.call in unordered or event.kind == "signal"
+                case Ended():
+                    is_void = event.call in voided
+                case Replied():
+                    is_void = event.position in self._final_replies
+                case _:
+                    is_void = isinstance(event, CancelRequested | Raised)
+            if is_void:
                 self.entries[position] = JournalEntry(entry.at_ms, Tick())
 
     def _void_calls(self, repeated: Collection[TaskId], failed_ms: int) -> None:
+        """Forget the discarded calls, give the repeated ones their next round, and pause the timers until the retry."""
         for recorded in self._unmatched.values():
+            for call in recorded.keys() & self._discarded:
+                del recorded[call]
             for call in recorded.keys() & repeated:
                 if (record := recorded[call]).kind == "timer":
                     since_ms = failed_ms if record.due_ms > failed_ms else self._timer_starts_ms[call]
@@ -283,7 +266,7 @@ class Replay:
                     recorded[call] = replace(record, due_ms=min(record.due_ms + paused_ms, MAX_MS))
                 else:
                     recorded[call] = replace(record, round=self._last_rounds[call] + 1)
-        self.unfinished_children.difference_update(repeated)
+        self.unfinished_children.difference_update(repeated, self._discarded)
         self._cancelled.difference_update(repeated)
         self._rejections = {call: ended for call, ended in self._rejections.items() if call not in repeated}
 
@@ -360,7 +343,7 @@ class Replay:
 
     @property
     def has_just_fired_timer(self) -> bool:
-        """Whether the latest event was a timer, or an entry that `start` has postponed."""
+        """Whether the latest event was a timer, or a postponed entry."""
         return self._timers_fired > 0
 
     @property
@@ -381,6 +364,8 @@ class Replay:
         match event := entry.event:
             case Ended() if (call := self.calls.get(event.call)) is not None and not call.has_fired:
                 self._end(call, event)
+            case Ended(retry_ms=None) if event.call not in self.calls:
+                self._early_outcomes[event.call] = position
             case Signalled() if not event.backlog_number and position not in self.withdrawn:
                 self.signals[event.name].append((position, event.value))
                 if event.name in self.arrivals:
@@ -510,7 +495,7 @@ class Replay:
         """Return the first ID of the sequence that `key` names which no call has."""
         while True:
             call_id = ulid.derive(self._task, f"{key}/{self._occurrences[key]}", self.seed)
-            if call_id not in self.calls and call_id not in reserved:
+            if call_id not in self.calls and call_id not in reserved and call_id not in self._discarded:
                 return call_id
             self._occurrences[key] += 1
 
@@ -522,9 +507,10 @@ class Replay:
         """Request a timer. If the code has changed, a timer that was already started keeps its recorded time."""
         line, unmatched = line[-TEXT_MAX:], self._unmatched["timer", "timer"]
         call_id = self._derive_id(f"timer/{due_ms}")
-        if unmatched:
-            recorded = unmatched.pop(call_id if call_id in unmatched else next(iter(unmatched)))
-            return self._add(Call(replace(recorded, line=line)))
+        # The timer of a saga that runs again must not take the record of a parallel branch, whose time has passed.
+        oldest = next((each for each in unmatched if each not in self._unordered), None)
+        if (match := call_id if call_id in unmatched else oldest) is not None:
+            return self._add(Call(replace(unmatched.pop(match), line=line)))
         paused_ms = max(0, self._retried_ms - self.now_ms)
         return self._add(Call(Called(call_id, "timer", "timer", "", line, max(0, min(due_ms + paused_ms, MAX_MS)))))
 
@@ -543,6 +529,8 @@ class Replay:
             self.steps[call.id] = call
         elif record.kind == "task" and call.id not in self._succeeded:
             self._children_without_result[call.id] = call
+        if call.id in self._early_outcomes:
+            self._postponed.append(self._early_outcomes.pop(call.id))
         if self.is_recorded(call):
             return call
         if record.kind in ("task", "detached"):
@@ -566,7 +554,6 @@ class Replay:
         if call.has_fired or call.is_cancelled:
             return
         call.is_cancelled = True
-        self.signal_work.note_undo(call.id)
         self.observe(call)
         if call.record.kind == "step" and call.tries:
             self.steps[call.id] = call
@@ -638,28 +625,53 @@ class Replay:
         waiting = [call for _, _, call in self._timers if call.record.kind == "step" and not call.is_cancelled]
         return sorted(waiting, key=lambda call: call.number)
 
-    def describe_failure(self, causes: Collection[str]) -> Raised:
+    def enter_saga(self) -> SagaBlock:
+        """Begin a saga. This changes `random_seed` if a retry has asked for that."""
+        self._sagas_entered += 1
+        if retries := self._reseeded_sagas[self._sagas_entered]:
+            self.random_seed += b"/%d.%d" % (self._sagas_entered, retries)
+        return SagaBlock(self._sagas_entered, self._requests)
+
+    def begin_compensation(self, block: SagaBlock) -> None:
+        block.compensated_at = self._requests
+        self._compensated.append(block)
+
+    def describe_failure(
+        self, causes: Collection[TaskId], handled_at: Iterable[int], random_marks: Mapping[str, bytes]
+    ) -> Raised:
         """Describe how to retry the code, which has raised an exception that resulted from the calls in `causes`.
 
-        The calls that it has requested since it last blocked have not started, and are dropped.
+        `handled_at` has the values of `requests` at which the code was seen handling that exception.
+        The calls that the code has requested since it last blocked have not started, and are dropped.
         """
         dropped = {record.call for record in self.outbox if isinstance(record, Called)}
         kept = [record for record in self.outbox if getattr(record, "call", None) not in dropped]
         self.outbox.clear()  # Callers may hold the queue, so it is not replaced.
         self.outbox.extend(kept)
-        made = [call for call in self.calls.values() if self.is_recorded(call) or call.record.kind == "detached"]
-        last = max([self._requests_at_reply, *[call.number for call in made]])
-        failed = [self.calls[TaskId(cause)] for cause in causes if cause in self.calls]
-        moments = [call.observed_at for call in failed]
-        first = min([moment or 0 for moment in moments], default=0)
-        running = [call.id for call in self.calls.values() if call.record.kind != "detached" and not call.has_fired]
-        raised = Raised(unfinished_signals=self.signal_work.list_unfinished({*running, *[call.id for call in failed]}))
-        if any(call.record.compensates and call.number > first for call in made):
-            return replace(raised, obstacle="compensated")
-        if any(moment is not None and moment < last for moment in (*moments, self._requests_at_cancellation)):
-            return replace(raised, obstacle="answered" if last == self._requests_at_reply else "continued")
-        repeated = [call.id for call in self.calls.values() if self._is_repeatable(call, last, causes)]
-        return replace(raised, repeated=tuple(repeated))
+
+        detached = {call.id for call in self.calls.values() if call.record.kind == "detached"}
+        calls = [call for call in self.calls.values() if call.id in self._last_rounds or call.id in detached]
+        # An error that the code has caught is final only once the code has gone on with another call or a reply.
+        ordinary_calls = [call.number for call in calls if self._is_started(call) and not call.record.compensates]
+        last = max([*ordinary_calls, *self._answered.values()], default=0)
+        observed = [call.observed_at for call in calls if call.id in causes]
+        moments = [last, *handled_at, *observed, self._requests_at_cancellation]
+        return plan_rewind(
+            FailedRun(
+                calls=calls,
+                succeeded=self._succeeded,
+                may_have_effect=self._effective | self.unfinished_children | detached,
+                replies={at: (moment, self._signal_at(at).name) for at, moment in self._answered.items()},
+                compensated=self._compensated,
+                causes=causes,
+                error_at=min([moment for moment in moments if moment is not None]),
+                random_marks=random_marks,
+            )
+        )
+
+    def _is_started(self, call: Call) -> bool:
+        """Return whether a call takes place although the code fails. A detached task is submitted even then."""
+        return self.is_recorded(call) or call.record.kind == "detached"
 
     def list_ignored_children(self) -> list[TaskId]:
         """List the children that have failed or may still fail, and whose error the code has not taken care of."""
@@ -687,15 +699,6 @@ class Replay:
             if call.outcome is not None and call.outcome.error is not None:
                 found += call.outcome.failed_calls or [FailedCall(call.record.name, call.outcome.error.type)]
         return tuple(dict.fromkeys(found))[:MAX_FAILED_CALLS]
-
-    def _is_repeatable(self, call: Call, last: int, causes: Collection[str]) -> bool:
-        if call.record.kind == "detached" or call.id in self._succeeded or call.id not in self._last_rounds:
-            return False
-        if call.record.compensates:  # The operator has skipped it.
-            return False
-        if call.record.kind == "timer" and call.has_fired:
-            return call.id in causes
-        return call.observed_at is None or call.observed_at >= last
 
     # --- Signals and patches ---
 
@@ -755,12 +758,11 @@ class Replay:
         recorded = self.replies.get(answer.position)
         if recorded is None:
             self.outbox.append(answer)
-        elif (recorded.rejection is None) != (answer.rejection is None):
+        elif (recorded.rejection is None) != (answer.rejection is None) and answer.position not in self._final_replies:
             instead = "replied to it" if answer.rejection is None else "rejected it"
             raise DivergenceError(f"the journal has {self._describe_reply(recorded)}, but the code {instead}")
-        self._answered.add(answer.position)
         # Like a call, an answer makes the errors final that the code has seen before it.
-        self._requests_at_reply = self._requests = self._requests + 1
+        self._answered[answer.position] = self._requests = self._requests + 1
 
     def _signal_at(self, position: int) -> Signalled:
         signal = self.entries[position].event

@@ -70,13 +70,12 @@ def test_operator_repeats_and_skips_a_failed_compensation(page: Page, cluster: S
     page.get_by_role("button", name="Repeat compensation").click()
     expect(page.locator("#calls tr", has_text="repeated")).to_contain_text("is closed")
     confirm(page, "Skip compensation")
-    expect(page.locator(".workflow-status")).to_contain_text("cannot be resumed, because its compensations have run")
-    expect(page.get_by_role("button", name="Retry")).to_have_count(0)
+    expect(page.locator(".workflow-status")).to_contain_text("A retry would continue")
     failed_url = page.url
-    confirm(page, "Run again")
-    # The new run receives the refusal again.
+    page.get_by_role("button", name="Retry", exact=True).click()
+    # The workflow receives the refusal again, and its new compensation fails too.
     expect(page.locator(".workflow-status")).to_contain_text("the account of order 1 is closed")
-    assert page.url != failed_url
+    assert page.url == failed_url
 
 
 def test_operator_follows_a_failed_child_and_retries_its_workflow(

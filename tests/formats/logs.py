@@ -110,7 +110,7 @@ def _script_rare_commands() -> LogHarness:
     _script_blobs(log)
     _script_workflows(log)
     _script_backlog(log)
-    _script_renewal(log)
+    _script_choices(log)
     _script_staging(log)
     return log
 
@@ -149,15 +149,18 @@ def _script_archives(log: WorkflowHarness) -> None:
     log.done(log.restore_commands(log.row(6))[0])
 
 
-def _script_renewal(log: WorkflowHarness) -> None:
-    """Renew the failed child of a failed workflow, which makes the renewal of the child's own calls due."""
+def _script_choices(log: WorkflowHarness) -> None:
+    """Retry a workflow from its failure, with a child that needs this choice, and then from the start."""
     log.start(21)
     log.call(21, new(22, handler="flow"))
     log.claim(22)
-    log.raise_error(22)
+    log.raise_error(22, after_error=("notify",))
     log.raise_error(21)
-    log.done(commands.RenewRow(id_of(22), encode(log.row(22)), log.machine.index))
-    log.done(commands.FinishRenewal(id_of(21), log.machine.row_renewals[id_of(21)].number))
+    log.done(commands.RetryTask(id_of(21), choice="failure", ended_by=log.machine.end_seq))
+    log.claim(21)
+    log.signal(21)
+    log.raise_error(21)
+    log.done(commands.RetryTask(id_of(21), choice="start"))
 
 
 def _script_staging(log: WorkflowHarness) -> None:

@@ -66,7 +66,7 @@ CHANGES: list[tuple[str, Callable[..., Any], str, str]] = [
         "due_ms <= self.now_ms",
         "due_ms <= self.now_ms and isinstance(entry.event, Tick)",
     ),
-    ("signals after a retry", Replay._void_failure, "self.withdrawn.update(entry.event.positions)", "pass"),
+    ("signals after a retry", Replay._rewind, "self.withdrawn.update(event.positions)", "pass"),
     ("signals after a retry", Replay._void_calls, "record.due_ms + paused_ms", "record.due_ms"),
 ]
 

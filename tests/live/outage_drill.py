@@ -1,4 +1,4 @@
-"""Fail many workflows on real peers with default limits, repair them with one action, and audit an outside ledger.
+"""Fail many workflows on real peers with default limits, repair them in bulk, and audit an outside ledger.
 
 Run it at full size with `python -m tests.live.outage_drill`. With `--browser`, it adds a second outage and repairs that
 from the dashboard.
@@ -12,10 +12,11 @@ import time
 import urllib.request
 from collections import Counter
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from itertools import islice
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 import quorate
 from quorate.node.system.host import process_memory_bytes
@@ -30,6 +31,33 @@ NAMESPACES = ("north", "south")
 ORDERS_PER_CUSTOMER = 5
 BATCH = 1_000
 PATIENCE_S = 1_800
+APPROVERS = 16
+
+
+class OrderKind(NamedTuple):
+    """A workflow, and the accounts other than `charged` and `shipped` on which it must have one net effect."""
+
+    workflow: str
+    accounts: tuple[str, ...] = ()
+    approval: Literal["signal", "update"] | None = None
+
+
+KINDS = (
+    OrderKind(shop.plain.name),
+    OrderKind(shop.large.name),
+    OrderKind(shop.saga.name),
+    OrderKind(shop.charge_before_saga.name, ("reserved",)),
+    OrderKind(shop.approval_before_saga.name, ("reserved",), "signal"),
+    OrderKind(shop.approval_before_saga.name, ("reserved",), "update"),
+    OrderKind(shop.approval_in_saga.name, (), "signal"),
+    OrderKind(shop.approval_in_saga.name, (), "update"),
+    OrderKind(shop.call_after_error.name),
+    OrderKind(shop.branches.name, ("invoiced",)),
+    OrderKind(shop.failing_saga_in_branch.name, ("reserved", "invoiced")),
+    OrderKind(shop.cancelled_saga_in_branch.name, ("reserved",)),
+    OrderKind(shop.saga_in_child.name, ("reserved",)),
+)
+"""Their number is odd, so that each kind occurs in both namespaces."""
 
 
 class OutageDrill:
@@ -41,23 +69,37 @@ class OutageDrill:
         self._report = report
         self._started_at = time.monotonic()
         self._orders = 0
+        self._expected = Counter[tuple[int, str]]()
 
     def report(self, stage: str) -> None:
         sizes = [process_memory_bytes(self.cluster.processes[peer].pid) >> 20 for peer in self.cluster.ids]
         self._report(f"{time.monotonic() - self._started_at:5.0f} s  {stage}; the peers use {sizes} MiB")
 
     def run_orders(self, count: int) -> None:
-        """Run workflows until they have ended: a third sagas, a tenth with large journals, and a tenth in entities."""
-        first, self._orders = self._orders, self._orders + count
+        """Run workflows until they have ended. A tenth of the orders go to entities, and the rest to the `KINDS`."""
+        first = self._orders
+        self._orders += count
+        for order in range(first, self._orders):
+            self._expected.update([(order, "charged"), (order, "shipped")])
         in_entities = range(first, first + count // 10)
         for order in in_entities:
             customer = order // ORDERS_PER_CUSTOMER
             submitter = self.client.options(namespace=NAMESPACES[customer % 2], unique_key=f"customer-{customer}")
             submitter.signal_with_start(shop.customer, shop.new_order, order, customer % 3 == 0)
         for start in range(in_entities.stop, self._orders, BATCH):
-            orders = range(start, min(start + BATCH, self._orders))
-            self.client.submit_many([_build_request(order) for order in orders])
+            self._submit(range(start, min(start + BATCH, self._orders)))
         self.wait_until_idle()
+
+    def _submit(self, orders: range) -> None:
+        is_outage = (self.cluster.directory / shop.OUTAGE).exists()
+        for order in orders:
+            kind = _kind_of(order)
+            self._expected.update([(order, account) for account in kind.accounts])
+            if is_outage and kind.workflow == shop.call_after_error.name:
+                self._expected[order, "delayed"] = 1
+        handles = self.client.submit_many([_build_request(order) for order in orders])
+        with ThreadPoolExecutor(APPROVERS) as approvers:
+            list(approvers.map(_approve, orders, handles))
 
     def cause_outage(self, count: int) -> None:
         outage = self.cluster.directory / shop.OUTAGE
@@ -83,43 +125,54 @@ class OutageDrill:
 
     def repair_with_interruption(self, count: int) -> None:
         """Begin the bulk action, drop its connection after a quarter of the tasks, and repeat it from the start."""
-        preview = self.client.bulk.preview("retry", rerun=True, error="ConnectionError")
-        assert preview.matched == preview.done == count, preview
-        body = json.dumps({"action": "retry", "rerun": True, "filter": {"error": "ConnectionError"}}).encode()
+        preview = self.client.bulk.preview("retry", error="ConnectionError")
+        assert preview.matched == sum([group.count for group in preview.groups]) == count, preview
+        for group in preview.groups:
+            self._report(f"{group.count:9} would {group.effect}{' (needs a choice)' if group.needs else ''}")
+        body = json.dumps({"action": "retry", "filter": {"error": "ConnectionError"}}).encode()
         url = f"{self.cluster.url(self.cluster.ids[0])}/v1/tasks/bulk"
         with urllib.request.urlopen(urllib.request.Request(url, body, {"Content-Type": "application/json"})) as lines:
             assert len(list(islice(lines, count // 4))) == count // 4
-        report = self.client.bulk.retry(rerun=True, error="ConnectionError")
+        report = self.client.bulk.retry(error="ConnectionError")
         assert (report.unknown, report.stopped) == (0, ""), report
         # The interrupted action can still get ahead of its repetition.
-        assert set(report.reasons) <= {"not_ended", "not_failed", "already_rerun"}, report
-        self.report(f"the preview promised {preview.rerun} reruns, and the repeated action retried {report.done} tasks")
+        assert set(report.reasons) <= {"needs_choice", "already_retried"}, report
+        self.wait_until_idle()
+        assert self.client.diagnostics.open_failures().total == report.reasons["needs_choice"] == preview.refused
+        self.report(f"the repeated action retried {report.done} tasks, and left {report.reasons}")
+
+    def repair_with_choice(self) -> None:
+        """Continue the workflows that have made a call after their error, which the default retry has left."""
+        left = Counter(task.handler for task in self.client.tasks(open_failures=True))
+        # A parallel branch can make its next call while the saga of the other one compensates.
+        assert set(left) <= {shop.call_after_error.name, shop.failing_saga_in_branch.name}, left
+        assert left[shop.call_after_error.name] == sum([account == "delayed" for _, account in self._expected]), left
+        report = self.client.bulk.retry(from_="failure", error="ConnectionError")
+        assert report.matched == report.done == left.total(), report
+        self.report(f"a retry from the failure has continued {dict(left)}")
 
     def repair_from_dashboard(self, page: "Page", count: int) -> None:
         page.set_default_timeout(PATIENCE_S * 1_000)
         page.goto(f"{self.cluster.url(self.cluster.ids[0])}/ui")
         page.get_by_role("link", name=f"Failed {count:,}").click()
         page.get_by_role("button", name="Retry all matching").click()
-        page.get_by_role("heading", name=f"Retry {count:,} tasks?").wait_for()
-        page.get_by_role("button", name="again").click()
+        page.get_by_text("although report_delay ran after the error").wait_for()
+        page.get_by_role("button", name="Preview a retry from the failure").click()
+        page.get_by_role("button", name=f"Retry {count:,} tasks").click()
         self.report(f"the dashboard says {page.locator('#notice').inner_text()!r}")
         self.wait_until_idle()
         page.goto(f"{self.cluster.url(self.cluster.ids[0])}/ui")
         page.get_by_text("No open failures").wait_for()
 
     def audit(self) -> None:
-        """Check that every order was charged and shipped exactly once, and that no failure is left."""
+        """Check that every order has had each of its effects exactly once, and that no failure is left."""
         self.wait_until_idle()
-        lines = (self.cluster.directory / shop.LEDGER).read_text().splitlines()
-        balances = Counter[tuple[int, str]]()
-        for line in set(lines):
-            _key, order, account, amount = line.split()
-            balances[int(order), account] += int(amount)
-        expected = [(order, account) for order in range(self._orders) for account in ("charged", "shipped")]
-        wrong = {entry: balances[entry] for entry in expected if balances[entry] != 1}
+        failures = self.client.diagnostics.open_failures()
+        assert failures.total == 0, failures
+        balances = shop.read_balances(self.cluster.directory)
+        wrong = {entry: balances[entry] for entry in (balances - self._expected) + (self._expected - balances)}
         assert not wrong, f"{len(wrong)} balances are wrong: {dict(islice(wrong.items(), 20))}"
-        assert self.client.diagnostics.open_failures().total == 0
-        self.report(f"{self._orders} orders balance, with {len(lines) - len(set(lines))} repeated keys in the ledger")
+        self.report(f"{self._orders} orders have had each of their {balances.total()} net effects once")
 
     def wait_until_idle(self) -> None:
         def is_idle() -> bool:
@@ -129,10 +182,22 @@ class OutageDrill:
         eventually(is_idle, PATIENCE_S, "all tasks to end")
 
 
+def _kind_of(order: int) -> OrderKind:
+    return KINDS[order % len(KINDS)]
+
+
 def _build_request(order: int) -> dict[str, object]:
-    # Together with the entities, this gives the shares that `run_orders` states.
-    workflow = (shop.large, *[shop.saga] * 3, *[shop.plain] * 5)[order % 9]
-    return {"handler": workflow.name, "args": [order], "namespace": NAMESPACES[order % 2]}
+    kind = _kind_of(order)
+    args = [order] if kind.approval is None else [order, kind.approval == "update"]
+    return {"handler": kind.workflow, "args": args, "namespace": NAMESPACES[order % 2]}
+
+
+def _approve(order: int, handle: quorate.Handle[Any]) -> None:
+    approval = _kind_of(order).approval
+    if approval == "signal":
+        handle.signal(shop.approval, order)
+    elif approval == "update":
+        assert handle.update(shop.approval_request, order, timeout=PATIENCE_S) == order
 
 
 def _environment(cluster: LiveCluster) -> dict[str, str]:
@@ -153,6 +218,7 @@ def run_drill(drill: OutageDrill, workflows: int, successes: int) -> None:
     drill.run_other_tasks(successes)
     drill.kill_leader()
     drill.repair_with_interruption(workflows)
+    drill.repair_with_choice()
     drill.audit()
 
 

@@ -4,7 +4,14 @@ from msgspec.structs import replace
 
 from quorate.netsim.runner.profiles import HETEROGENEOUS_PEERS, PROFILES
 from quorate.netsim.runner.swarm import generate_scenario
-from quorate.netsim.scenario.operations import DeployParams, LockParams, OutboxParams, ScheduleParams, WorkflowParams
+from quorate.netsim.scenario.operations import (
+    DeployParams,
+    LockParams,
+    OutboxParams,
+    ScheduleParams,
+    WorkflowParams,
+    WorkflowRetry,
+)
 from quorate.netsim.scenario.scenario import (
     Conditions,
     Fault,
@@ -59,9 +66,26 @@ REVIVED = one_workflow(
     "a workflow is retried after its total timeout, and then cancelled",
     WorkflowParams(actions=("long_sleep",), stop="revive", stop_s=0.2),
 )
-RERUN = one_workflow(
-    "several requests ask to run a compensated saga again",
-    WorkflowParams(actions=("step", "fail"), is_saga=True, stop="rerun", stop_s=0.2),
+REPORTED_ERROR = one_workflow(
+    "a workflow that has reported its error is retried without a choice, and then with one",
+    WorkflowParams(
+        actions=("fail",), reports_error=True, retries=(WorkflowRetry(), WorkflowRetry(0.5, choice="failure"))
+    ),
+)
+RETRIED_SAGA = one_workflow(
+    "a saga with too few compensations is retried with each choice",
+    WorkflowParams(
+        actions=("step", "parallel", "fail"),
+        is_saga=True,
+        retries=(WorkflowRetry(), WorkflowRetry(0.3, choice="failure"), WorkflowRetry(failures=2, choice="start")),
+    ),
+)
+RETRIED_IN_BULK = one_workflow(
+    "a bulk action and a request for a failed call race to retry a workflow",
+    WorkflowParams(
+        actions=("step", "sleep", "step", "fail", "fail"),
+        retries=(WorkflowRetry(kind="call"), WorkflowRetry(0.2, kind="bulk")),
+    ),
 )
 CANCELLED_SAGA = one_workflow(
     "a saga is cancelled while its children run",

@@ -165,7 +165,7 @@ def test_retry_repeats_the_call_that_an_error_came_from(cluster: Cluster, how: s
     is_broken.clear()
     cluster.retry(plain.id)
     assert plain.result() == "fixed"
-    with pytest.raises(quorate.ConflictError, match="further calls after the error"):
+    with pytest.raises(quorate.ConflictError, match="`clean_up` ran after the error"):
         cluster.retry(cleaned.id)
 
 

@@ -73,7 +73,7 @@ def test_skipped_compensation_is_omitted(cluster: Cluster, style: Style) -> None
     cluster.ready(handle.id, skip=True)
     assert "car is broken" in str(handle.exception())
     assert Outside.calls()[3:] == ["undo car", "undo hotel", "undo flight"]
-    with pytest.raises(quorate.ConflictError, match="compensations"):
+    with pytest.raises(quorate.ConflictError, match="may not have been undone"):
         cluster.retry(handle.id)
     with pytest.raises(quorate.ConflictError):
         handle.signal(approval, True)

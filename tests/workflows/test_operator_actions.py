@@ -53,7 +53,7 @@ def test_bulk_cancellation_leaves_a_workflow_that_does_not_match(cluster: Cluste
 
 
 @pytest.mark.usefixtures("batch_size")
-def test_bulk_retry_does_not_repeat_a_compensated_call(cluster: Cluster, style: Style) -> None:
+def test_bulk_retry_repeats_a_compensated_call_only_through_its_workflow(cluster: Cluster, style: Style) -> None:
     def flow() -> None:
         with quorate.saga() as undo:
             undo(work, "refund")
@@ -71,8 +71,9 @@ def test_bulk_retry_does_not_repeat_a_compensated_call(cluster: Cluster, style: 
     Outside.broken = set()
     report = cluster.bulk.retry(state="failed")
     cluster.run(60)
-    assert (report.done, report.refused, Outside.calls()) == (1, 1, ["charge", "refund", "plain", "plain"])
-    assert cluster.bulk.retry(parent=handle.id).reasons == {"call_abandoned": 1}
+    assert (report.done, report.refused, handle.state) == (2, 0, "succeeded")
+    assert sorted(Outside.calls()) == ["charge", "charge", "plain", "plain", "refund"]
+    assert cluster.bulk.retry(parent=handle.id).reasons == {"call_of_workflow": 1}
 
 
 @pytest.mark.parametrize("is_purged", [False, True])
@@ -112,11 +113,11 @@ def test_retry_starts_a_purged_child_workflow_anew_only_on_request(cluster: Clus
     handle = style.deploy(lambda: child.submit().result(), flow_async).submit()
     assert handle.exception() is not None
     assert cluster.bulk.purge(handler="t.child").done == 1
-    with pytest.raises(quorate.ConflictError, match="no longer retained"):
+    with pytest.raises(quorate.ConflictError, match="journal has expired"):
         retry(cluster, handle)
     assert Outside.calls() == ["charge", "ship"]
     Outside.broken = set()
-    handle.retry(rerun=True).result()
+    handle.retry(from_="failure").result()
     assert Outside.calls() == ["charge", "ship"] * 2
 
 

@@ -2,6 +2,7 @@
 
 from datetime import timedelta
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -131,8 +132,8 @@ def test_purge_reports_the_unfinished_matches(
 
 
 @pytest.mark.quorate(peers=1)
-@pytest.mark.parametrize(("filters", "done"), [({"search": "order-1"}, 1), ({"handler": "purge.saga"}, 3)])
-def test_purge_of_a_workflow_includes_its_reruns(cluster: Cluster, filters: dict[str, Any], done: int) -> None:
+@pytest.mark.parametrize("from_", ["failure", "start"])
+def test_purge_of_a_workflow_includes_the_calls_that_retries_have_discarded(cluster: Cluster, from_: Any) -> None:
     @quorate.workflow("purge.saga")
     def saga() -> None:
         with quorate.saga() as undo:
@@ -143,10 +144,10 @@ def test_purge_of_a_workflow_includes_its_reruns(cluster: Cluster, filters: dict
     handle = saga.options(key="order-1").submit()
     for _ in range(2):
         handle.exception()
-        handle = handle.retry(rerun=True)
+        handle.retry(from_=from_)
     handle.exception()
-    preview, report = cluster.bulk.preview("purge", **filters), cluster.bulk.purge(**filters)
-    assert (preview.done, preview.descendants) == (report.done, report.descendants) == (done, 6 - done)
+    preview, report = cluster.bulk.preview("purge", search="order-1"), cluster.bulk.purge(search="order-1")
+    assert (preview.done, preview.descendants) == (report.done, report.descendants) == (1, 3)
     assert list_handlers(cluster) == []
 
 
@@ -198,17 +199,23 @@ class Gateway:
             if waits:
                 handle.result()
 
-        cluster.register(charge, order)
+        @quorate.workflow("purge.hasty_order")
+        def hasty_order() -> None:
+            handle = charge.options(delay=60).submit()
+            handle.result(timeout=40)
+
+        cluster.register(charge, order, hasty_order)
         self.order = order
+        self.hasty_order = hasty_order
 
 
 def charge_after_the_failure(cluster: Cluster, gateway: Gateway) -> quorate.Handle[None]:
-    workflow = gateway.order.submit(waits=True)
-    assert workflow.exception() is not None
+    """Let a call succeed between the failure of its workflow and the cancellation, which normally follows at once."""
     gateway.is_up = True
-    [call] = cluster.tasks(handler="purge.charge")
-    cluster.retry(call.id)
-    cluster.run(600)
+    with mock.patch("quorate.consensus.fsm.tasks.workflows.cancel"):
+        workflow = gateway.hasty_order.submit()
+        assert workflow.exception() is not None
+        cluster.run(600)
     return workflow
 
 

@@ -52,7 +52,7 @@ def test_nested_workflows_resume_from_their_journals(cluster: Cluster, page_byte
     assert handle.exception() is not None
     journal, before = list(cluster.journal(handle.id)), handle.info().workflow
     end_outage_weeks_later(cluster)
-    assert (list(cluster.journal(handle.id)), cluster.info(handle.id).workflow) == (journal, before)
+    assert (list(cluster.journal(handle.id)), cluster.task(handle.id).info().workflow) == (journal, before)
     cluster.retry(handle.id)
     assert cluster.task(handle.id).result() == 9 * page_bytes
     assert len(cluster.effects("read")) == 9

@@ -41,18 +41,23 @@ def test_retry_continues_a_fan_out_under_a_semaphore(cluster: Cluster, style: St
 
 
 @pytest.mark.parametrize("style", ["async"], indirect=True)
-def test_retry_is_allowed_after_a_compensation_that_preceded_the_error(cluster: Cluster, style: Style) -> None:
+@pytest.mark.parametrize("has_gone_on", [False, True])
+def test_retry_repeats_a_caught_saga_unless_a_call_or_timer_has_followed(
+    cluster: Cluster, style: Style, has_gone_on: bool
+) -> None:
     async def flow() -> Any:
         slow: Any = work.submit("slow", 100)
         with contextlib.suppress(ValueError):
             async with quorate.saga() as undo:
                 undo(work, "undo")
                 raise ValueError
+        if has_gone_on:
+            await asyncio.sleep(1)
         return await slow
 
     Outside.broken = {"slow"}
     assert retry(cluster, style.deploy(None, flow).submit()).result() == "SLOW"
-    assert Outside.calls() == ["undo", "slow", "slow"]
+    assert Outside.calls() == (["undo", "slow", "slow"] if has_gone_on else ["undo", "slow", "undo", "slow"])
 
 
 def test_retry_restarts_the_timeout_that_failed_the_workflow(cluster: Cluster, style: Style) -> None:

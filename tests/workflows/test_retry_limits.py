@@ -62,7 +62,7 @@ def test_retried_runs_overlap_only_if_their_schedule_allows_it(
 ) -> None:
     service = fail_three_runs(cluster, overlap, is_saga=is_saga)
     cluster.schedules.trigger("yearly")
-    assert cluster.bulk.retry(open_failures=True, rerun=True).done == 3
+    assert cluster.bulk.retry(open_failures=True).done == 3
     cluster.run(100)
     assert (service.peak, service.completed) == (peak, 4)
 
@@ -119,7 +119,7 @@ def deploy_report(cluster: Cluster, caller: str, **limits: Any) -> Any:
 def test_retry_has_the_timeout_that_a_deploy_has_raised(cluster: Cluster, caller: str, limit: str) -> None:
     assert deploy_report(cluster, caller, **{limit: 5}).submit().exception() is not None
     deploy_report(cluster, caller, **{limit: 60})
-    assert cluster.bulk.retry(open_failures=True, rerun=True).done == 1
+    assert cluster.bulk.retry(open_failures=True).done == 1
     cluster.run(100)
     assert not cluster.diagnostics.open_failures().groups
 
@@ -249,8 +249,8 @@ def test_retry_keeps_the_options_that_the_caller_has_chosen(cluster: Cluster) ->
     assert (task.queue, task.attempt, task.requires) == ("own", 4, {"licence": 1})
 
 
-def test_rerun_has_the_queue_of_a_deploy(cluster: Cluster) -> None:
+def test_retry_from_the_start_has_the_queue_of_a_deploy(cluster: Cluster) -> None:
     handle = deploy_report(cluster, "saga", queue="old", timeout=5).submit()
     assert handle.exception() is not None
     deploy_report(cluster, "saga", queue="new")
-    assert handle.retry(rerun=True).info().queue == "new"
+    assert handle.retry(from_="start").info().queue == "new"

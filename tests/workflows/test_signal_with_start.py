@@ -221,7 +221,7 @@ def test_retried_workflow_does_not_read_what_it_has_passed_on(cluster: Cluster, 
     assert cluster.task(find_next_run(first).id).result() == 1
     broken.clear()
     if has_noticed:
-        with pytest.raises(quorate.ConflictError, match="noticed a signal"):
+        with pytest.raises(quorate.ConflictError, match="the code had noticed"):
             cluster.retry(first.id)
         return
     cluster.retry(first.id)

@@ -270,7 +270,8 @@ def test_cancelled_failure_handler_leaves_the_dropped_signals_recoverable(cluste
 
 
 @pytest.mark.parametrize("has_new_run", [False, True])
-def test_rerun_recovers_the_dropped_signals(cluster: Cluster, has_new_run: bool) -> None:
+@pytest.mark.parametrize("from_", [None, "start"])
+def test_retry_of_a_saga_recovers_the_dropped_signals(cluster: Cluster, has_new_run: bool, from_: Any) -> None:
     outage, booked = [True], []
 
     @quorate.step
@@ -298,7 +299,7 @@ def test_rerun_recovers_the_dropped_signals(cluster: Cluster, has_new_run: bool)
     holder = list_runs(cluster)[-1]
     if has_new_run:
         saga.options(unique_key="ada").submit()
-    cluster.retry(holder.id, rerun=True)
+    cluster.retry(holder.id, from_=from_)
     cluster.run(60)
     assert (booked, count_dropped(cluster)) == (list(range(20)), 0)
 

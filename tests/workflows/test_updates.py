@@ -266,7 +266,7 @@ def test_retry_does_not_contradict_what_callers_were_told(cluster: Cluster, reje
     with pytest.raises(quorate.UpdateUnreadError, match="without reading"):
         handle.update(ask, 2)
     if rejects:
-        with pytest.raises(quorate.ConflictError, match="answered an update after the error"):
+        with pytest.raises(quorate.ConflictError, match="`ask` ran after the error"):
             cluster.retry(handle.id)
         return
     cluster.retry(handle.id)

@@ -52,15 +52,3 @@ class RestoredPart(msgspec.Struct, frozen=True, array_like=True, gc=False, forbi
     task: TaskId
     number: Count
     data: bytes
-
-
-class RowRenewal(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
-    """States that the calls of a workflow need new rows in the history. See `store/row_renewals.py`."""
-
-    task: TaskId
-    number: Count
-    """Tells the renewal from a later one for the same task."""
-    since_age: Instant | None = None
-    """The `ended_age` of the oldest row that the unfinished workflow may need, or None once the renewal is due."""
-    successor_seq: Count = 0
-    """If not 0, the task itself needs a new row, which says that the task with this `seq` has superseded it."""

@@ -4,7 +4,7 @@ from typing import Literal, NamedTuple
 
 import msgspec
 
-from quorate.scheduling.model.journal import Ended, Hold, Obstacle
+from quorate.scheduling.model.journal import Ended, Hold
 from quorate.scheduling.model.published import Moment
 from quorate.scheduling.model.task import NewTask
 from quorate.scheduling.model.types import Count, FencingToken, TaskError, TaskId
@@ -29,7 +29,7 @@ class WorkflowRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_f
     """The children whose `Ended` entry is outstanding."""
     signals: Count = 0
     signals_read: dict[str, Count] = {}
-    """See `WorkflowStatus.signals_read`."""
+    """The highest counts that `WorkflowStatus.signals_read` has had. A retry may deliver these signals again."""
     signals_passed_on: Count = 0
     """How many of the journal's signals went to another run."""
     inherited_until: Count = 0
@@ -49,8 +49,8 @@ class WorkflowRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_f
     """The error with which the workflow fails after its cleanup, if its total timeout requested the cancellation."""
     is_cancellation_new: bool = False
     """Whether the cancellation was requested after the latest attempt had started."""
-    obstacle: Obstacle | None = None
-    """`Raised.obstacle` if the function has raised an exception, and otherwise None."""
+    raised_type: str | None = None
+    """`Raised.error_type` if the function has raised an exception, and otherwise None."""
     is_closed: bool = False
     """Whether the workflow has ended, or has failed and runs its failure handler."""
     failed_dependencies: tuple[TaskId, ...] = ()
@@ -66,8 +66,6 @@ class WorkflowRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_f
     """Until the next attempt starts, the fencing token of the attempt whose function is cached, or 0."""
     resumed_fence: FencingToken = 0
     """The value of `cached_fence` when the latest attempt started. No other attempt's function may be continued."""
-    raised_type: str = ""
-    """`Raised.error_type`, if `obstacle` is set."""
     cached_on: tuple[str, Count] | None = None
     """The ID and incarnation of the peer that ran the attempt `cached_fence`. It means nothing while that is 0."""
     published_moments: dict[str, Moment] | None = None
@@ -78,8 +76,8 @@ class WorkflowRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_f
     """`Suspend.awaited_children`, while the workflow is blocked."""
     has_started: bool = False
     """Whether an attempt has started since the submission or the latest retry."""
-    may_rerun: bool = False
-    """Whether the latest retry allows the child workflows that cannot be resumed to run again from the start."""
+    has_choice: bool = False
+    """Whether the operator has chosen where the latest retry continues. That covers the child workflows too."""
     inherited_fate: InheritedFate = "drop"
     backlog: Count = 0
     """Identifies the unread signals that are not in the journal yet, or is 0. See `store/backlogs.py`."""

@@ -24,9 +24,11 @@ from quorate.scheduling.model.journal import (
     JournalEvent,
     Observed,
     Raised,
-    Retried,
     Signalled,
+    find_failure,
 )
+from quorate.scheduling.model.options import TaskRuntime
+from quorate.scheduling.model.retries import RetryPoint, select_names
 from quorate.scheduling.model.task import State, Task, TaskId
 
 CHUNK_BYTES = 2_048
@@ -60,9 +62,8 @@ def mark_workflow(store: Store, task: Task) -> None:
     runtime.workflow_role = "top_level"
     if task.lineage is None or (parent := find_open(store, task.lineage.parent)) is None:
         return
-    runtime.is_child_workflow = task.id in parent.children
     # A list covers one namespace, and must show a workflow whose parent it cannot show.
-    if runtime.is_child_workflow and task.lineage.parent_namespace == task.namespace:
+    if task.id in parent.children and task.lineage.parent_namespace == task.namespace:
         runtime.workflow_role = "child"
 
 
@@ -184,12 +185,11 @@ def close(store: Store, task: Task, *, has_succeeded: bool) -> None:
         return
     store.workflows.touch(task.id)
     uncache(store, record)
-    if record.obstacle is None and record.cancellation is not None:
-        record.obstacle = "interrupted"
     runtime = runtime_of(task)
+    if record.raised_type is None and record.cancellation is not None:
+        runtime.obstacle = "interrupted"
     if not has_succeeded:
-        runtime.obstacle = record.obstacle or ""
-        runtime.repeated_workflows = () if record.obstacle else _list_repeated_workflows(store, record)
+        _prepare_retry(store, record, runtime)
     if record.children or record.earlier_children:
         _leave_children(store, task, record, has_succeeded=has_succeeded)
     runtime.unread_signals = record.unread_signals
@@ -200,16 +200,19 @@ def close(store: Store, task: Task, *, has_succeeded: bool) -> None:
         record.is_closed = True
 
 
-def _list_repeated_workflows(store: Store, record: WorkflowRecord) -> tuple[TaskId, ...]:
-    """List the child workflows that a workflow which is ending would call again if it were resumed."""
+def _prepare_retry(store: Store, record: WorkflowRecord, runtime: TaskRuntime) -> None:
+    """Note in a workflow that is ending what a retry would do, so that a preview does not read its journal."""
     entries = read(store, record, 0, record.size_bytes)
-    repeated: tuple[TaskId, ...] = ()
-    for entry in entries:
-        if isinstance(entry.event, Raised | Retried):
-            repeated = entry.event.repeated if isinstance(entry.event, Raised) else ()
-    calls = {*repeated, *record.children}
-    children = list_submitted_children(entries)
-    return tuple([call for call, handler in children.items() if call in calls and store.is_workflow(handler)])
+    failure = find_failure(entries)
+    if failure is not None and isinstance(failure.event, Raised):
+        raised = failure.event
+    else:  # The function was ended from outside, so it has not reported which of its calls were undone.
+        calls = [entry.event for entry in entries if isinstance(entry.event, Called)]
+        raised = Raised(point=RetryPoint(completed=select_names([call.name for call in calls if call.can_take_effect])))
+    repeated = {*raised.repeated, *record.children}.difference(raised.discarded)
+    children = list_submitted_children(entries).items()
+    runtime.retry_point = raised.point
+    runtime.repeated_workflows = {call: name for call, name in children if call in repeated and store.is_workflow(name)}
 
 
 def list_submitted_children(entries: Sequence[JournalEntry]) -> dict[TaskId, str]:

@@ -18,7 +18,7 @@ from typing import Any
 
 import msgspec
 
-from quorate.consensus.fsm.records.archives import ArchiveCopy, RecentRecord, RestoredPart, RowRenewal
+from quorate.consensus.fsm.records.archives import ArchiveCopy, RecentRecord, RestoredPart
 from quorate.consensus.fsm.records.backlogs import BacklogIndex, BacklogSignal
 from quorate.consensus.fsm.records.blobs import BlobIndex, BlobRecord, HistoryBlobs
 from quorate.consensus.fsm.records.conflicts import ConflictIndex, ConflictRecord, EpisodeKey, ReconciliationRecord
@@ -219,10 +219,6 @@ class Store(Tables):
         """(expiry time, `end_seq`) of each recent record."""
         self.copy_expiry: SortedIndex[tuple[int, TaskId]] = SortedIndex()
         """(expiry time, task ID) of each copy of an archive."""
-        self.renewal_timers: SortedIndex[tuple[int, TaskId]] = SortedIndex()
-        """(`since_age`, task ID) of each renewal of rows that is not due yet."""
-        self.due_renewals: SortedIndex[tuple[int, TaskId]] = SortedIndex()
-        """(number, task ID) of the others."""
         self.abandoning: SortedIndex[TaskId] = SortedIndex()
         """The keys of the `abandoned` records that have children to cancel."""
         self.staging_index = StagingIndex()
@@ -293,7 +289,6 @@ class Store(Tables):
         self.recent_records = StateTable[int, RecentRecord](RecentRecord, "end_seq", index=self._index_recent)
         self.archive_copies = StateTable[TaskId, ArchiveCopy](ArchiveCopy, "task", index=self._index_copy)
         self.restored_parts = StateTable[ChunkKey, RestoredPart](RestoredPart, "task", "number")
-        self.row_renewals = StateTable[TaskId, RowRenewal](RowRenewal, "task", index=self._index_renewal)
         self.stagings = StateTable[TaskId, StagingRecord](
             StagingRecord, "parent", index=self.staging_index.adjust_attempt
         )
@@ -698,13 +693,6 @@ class Store(Tables):
             self.recent_names.adjust(row.name, row.end_seq, change)
         if change > 0:
             self._expect_removal(recent.until_elapsed)
-
-    def _index_renewal(self, renewal: RowRenewal, change: int) -> None:
-        if renewal.since_age is None:
-            self.due_renewals.adjust((renewal.number, renewal.task), change)
-        else:
-            self.renewal_timers.adjust((renewal.since_age, renewal.task), change)
-            self.timers.expect(0)
 
     def _index_copy(self, copy: ArchiveCopy, change: int) -> None:
         self.tombstone_bytes += change * copy.size_bytes

@@ -29,8 +29,6 @@ from quorate.scheduling.model.journal import (
     CancelRequested,
     JournalEntry,
     Observed,
-    Raised,
-    Retried,
     Signalled,
     SignalsWithdrawn,
 )
@@ -74,43 +72,20 @@ def read_signals(store: Store, record: WorkflowRecord) -> JournalSignals:
     return found
 
 
-def list_unfinished_signals(store: Store, task: TaskId) -> list[Signalled]:
-    """List the signals that the rerun of an ended workflow receives, oldest first.
-
-    These are the unread ones that were not passed on, and those that the function had not finished with. Updates are
-    omitted, because their callers have been told an outcome.
-    """
-    record = store.workflows.records.get(task)
-    if record is None:
-        return []
+def begin_again(store: Store, record: WorkflowRecord) -> WorkflowRecord:
+    """Replace the journal of a workflow that is retried from the start with one that has only its signals."""
     found = read_signals(store, record)
-    signals = _select_unfinished(found) | found.unread
     calls = {entry.event.call for entry in found.entries if isinstance(entry.event, Called)}
-    if all(position in signals or signal.child in calls for position, signal in found.read.items()):
-        # The rerun repeats every call, so its own children send their signals again.
-        signals = {position: signal for position, signal in signals.items() if signal.child not in calls}
-    return [
-        replace(signal, backlog_number=0) for _, signal in sorted(signals.items(), key=_by_arrival) if not signal.update
-    ]
-
-
-def _select_unfinished(found: JournalSignals) -> dict[int, Signalled]:
-    """Select the signals that the function has read, but has not finished with."""
-    # A function that was ended before it could report was working on the latest signal of each name.
-    latest = tuple({signal.name: position for position, signal in found.read.items()}.values())
-    unfinished = latest
-    for entry in found.entries:
-        if isinstance(entry.event, Raised):
-            unfinished = entry.event.unfinished_signals
-        elif isinstance(entry.event, Retried):
-            unfinished = latest
-    return {position: found.read[position] for position in unfinished if position in found.read}
-
-
-def _count_consumed(found: JournalSignals) -> int:
-    """Count the signals and updates that a rerun would not receive again, other than those from its own children."""
-    unfinished = _select_unfinished(found)
-    return sum([bool(each.update) or not (at in unfinished or each.child) for at, each in found.read.items()])
+    journals.drop(store, record.task)
+    fresh = WorkflowRecord(record.task, record.depth, restarts=record.restarts)
+    store.workflows.put(fresh)
+    for position, signal in sorted((found.read | found.unread).items(), key=_by_arrival):
+        if signal.child in calls:
+            continue  # The call that replaces this child sends the signal again.
+        journals.append(store, fresh, replace(signal, backlog_number=0))
+        if position in found.read:
+            fresh.signals_read[signal.name] = fresh.signals_read.get(signal.name, 0) + 1
+    return fresh
 
 
 def find_receiver(store: Store, task: Task | NewTask, ending: TaskId) -> TaskId | None:
@@ -196,8 +171,8 @@ def hand_over(store: Store, task: Task, record: WorkflowRecord, state: State) ->
     else:
         runtime_of(task).dropped_signals = len(dropped)
 
-    if state is State.FAILED:
-        runtime_of(task).consumed_signals = _count_consumed(found)
+    if not _list_noticed(found).isdisjoint(map(str, [*passed, *refused])):
+        runtime_of(task).obstacle = "signal_withdrawn"
 
     for signal in found.read.values():
         updates.settle(store, signal.update, "unanswered", str(state))
@@ -261,23 +236,6 @@ def withdraw_dropped(store: Store, task: Task, record: WorkflowRecord) -> Handov
     return Handover(journals.open_journal(store, store.tasks.records[receiver]), signals)
 
 
-def begin_rerun(store: Store, original: Task, run: TaskId) -> Handover | None:
-    """Give the unfinished signals of a workflow to its rerun. Dropped ones go where `withdraw_dropped` sends them."""
-    signals, handover = list_unfinished_signals(store, original.id), None
-    receiver = find_receiver(store, original, original.id) if runtime_of(original).dropped_signals else None
-    if receiver is not None:
-        with_start = [signal for signal in signals if signal.start]
-        handover = Handover(journals.open_journal(store, store.tasks.records[receiver]), with_start)
-        signals = [signal for signal in signals if not signal.start]
-    if signals:
-        store.workflows.put(record := WorkflowRecord(run))
-        for signal in signals:
-            backlogs.add(store, record, store.scheduling_ms, signal)
-        record.inherited_until = store.now.tickets
-        backlogs.load_page(store, record)
-    return handover
-
-
 def _list_noticed(found: JournalSignals) -> set[str]:
     """List the positions of the signals that the code has seen, if only in a race. A replay needs them."""
     observations = [entry.event for entry in found.entries if isinstance(entry.event, Observed)]
@@ -287,10 +245,8 @@ def _list_noticed(found: JournalSignals) -> set[str]:
 def _withdraw(store: Store, record: WorkflowRecord, found: JournalSignals, withdrawal: SignalsWithdrawn) -> None:
     if not withdrawal.positions:
         return
-    seen = _list_noticed(found)
-    if not record.obstacle and not seen.isdisjoint(map(str, withdrawal.positions)):
-        record.obstacle = "signal_withdrawn"
     if withdrawal.next_run:
+        seen = _list_noticed(found)
         copies = withdrawal.positions[backlogs.FIRST_PAGE_SIGNALS :]
         _erase_values(store, record, {position for position in copies if str(position) not in seen})
         record.signals_passed_on += len(withdrawal.positions)

@@ -53,10 +53,10 @@ def fail_attempt(
         may_retry = is_in_failure_handler(task) or (task.retry is not None and task.failures < task.retry.max)
         planned = _built_in_plan(task, "handler_error", retry_ms if may_retry else None)
     if (workflow := journals.find_open(store, task.id)) is not None and workflow.version:
-        is_interrupted = workflow.obstacle is None or error.type != workflow.raised_type
+        is_interrupted = error.type != workflow.raised_type
         if is_interrupted and workflows.survive(store, task, workflow, error):
             return
-        if workflow.obstacle is not None and planned.action == "retry":
+        if workflow.raised_type is not None and planned.action == "retry":
             planned = replace(planned, action=_final_action(task), delay_ms=0)  # A replay would raise the same error.
     if error.type == "UnknownHandler" and task.has_recorded_arguments and not is_in_failure_handler(task):
         workflows.stall(store, task, DIVERGED, error.message)  # A deploy has removed the handler since the claim.
@@ -171,7 +171,7 @@ def reset_for_retry(task: Task) -> None:
     if runtime is not None:
         runtime.failing, runtime.snoozes, runtime.dropped_signals, runtime.next_run = False, 0, 0, ""
         runtime.handled = runtime.handling_error = runtime.throttle = runtime.stalled_age = None
-        runtime.is_cancelling, runtime.unread_signals, runtime.consumed_signals = False, 0, 0
+        runtime.is_cancelling, runtime.unread_signals = False, 0
         runtime.journal_length, runtime.progress = 0, None
         runtime.island_stamp = runtime.expires_at_ms = runtime.expires_at_age = 0
         runtime.failed_calls, runtime.key_turn = (), 0
@@ -219,7 +219,7 @@ def _start_failure_handler(store: Store, task: Task, error: TaskError) -> None:
     journals.close(store, task, has_succeeded=False)
     declared = store.declaration_of(task.current_handler)
     if runtime.has_journal and declared is not None and declared.compensates:
-        runtime.obstacle, runtime.repeated_workflows = "compensated", ()
+        runtime.obstacle = "compensated"
     task.state, task.reason = State.READY, ""
     transitions.end_attempt(store, task, "failing", error.type)
 

@@ -19,6 +19,7 @@ from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import effects, submit, transitions, workflows
 from quorate.consensus.fsm.tasks.deadlines import remove_past_limits
 from quorate.consensus.fsm.tasks.failures import is_in_failure_handler
+from quorate.consensus.fsm.tasks.retries import check_choice
 from quorate.consensus.fsm.tasks.transitions import check_fence
 from quorate.consensus.protocol.commands import (
     AppendJournal,
@@ -42,6 +43,7 @@ from quorate.scheduling.model.journal import (
     Tick,
     name_receivers,
 )
+from quorate.scheduling.model.retries import RetryPoint
 from quorate.scheduling.model.task import NewTask, State, Task, TaskId, unique_key_of
 from quorate.scheduling.model.types import MAX_MS
 
@@ -98,7 +100,9 @@ def _append_with_side_effects(
     if stage.tasks:
         is_only_child = len(children) == len(stage.tasks) == 1 and not record.children
         staged.tasks = _plan_tasks(store, stage, repeated, is_only_child)
-        staged.tasks.may_rerun, staged.tasks.on_created = record.may_rerun, partial(_link_child, task, calls)
+        # Any choice lets a child workflow continue from its failure, or start again if it cannot continue.
+        staged.tasks.choice = "failure" if record.has_choice else None
+        staged.tasks.on_created = partial(_link_child, task, calls)
         command = replace(command, records=name_receivers(command.records, staged.tasks.aliases))
     if command.signal is not None:
         _send_signal(store, task, command.signal)  # This is both the last check and the first change.
@@ -138,7 +142,6 @@ def _link_child(workflow: Task, calls: dict[TaskId, Called], new: NewTask, child
         return
     runtime = runtime_of(child)
     runtime.start_rank, runtime.inherits_priority = runtime_of(workflow).start_rank, new.inherits_priority
-    runtime.is_compensation, runtime.caller_reruns = call.compensates, runtime_of(workflow).reruns
     if new.inherits_priority:
         child.priority = effective_priority(workflow)
 
@@ -170,7 +173,7 @@ def _settle_calls(store: Store, record: WorkflowRecord, command: AppendJournal, 
     """Deliver the results of the repeated calls that have succeeded meanwhile, and cancel the cancelled calls."""
     for old in repeated.values():
         if old.state is State.SUCCEEDED:
-            transitions.end_call(store, record.task, transitions.outcome_of(old))
+            transitions.end_call(store, record.task, transitions.outcome_of(store, old))
     for event in command.records:
         if isinstance(event, CallCancelled) and event.call in record.children and event.call in store.tasks.records:
             workflows.cancel(store, store.tasks.records[event.call], CALL_CANCELLED)
@@ -206,8 +209,8 @@ def _find_repeated(
             raise Rejection("duplicate_id.task", field="id", task=call)
         if task.state is not State.SUCCEEDED:
             archive.check_restored(store, task)
-            if (obstacle := workflows.find_obstacle(store, task)) and not record.may_rerun:
-                raise Rejection("not_retryable", task=call, obstacle=obstacle)
+            if not record.has_choice:
+                check_choice(store, task, RetryPoint(), None)
         found[call] = task
     return found
 
@@ -232,10 +235,7 @@ def _find_ignored(store: Store, command: AppendJournal) -> list[Task]:
         child = store.tasks.records.get(call) or _find_ended(store, command, call)
         if child is None or child.lineage is None or child.lineage.parent != command.task:
             continue
-        if has_failed_for_caller(child):
-            archive.check_restored(store, child)
-            found.append(child)
-        elif call in store.tasks.records:
+        if has_failed_for_caller(child) or call in store.tasks.records:
             found.append(child)
     return found
 
@@ -247,18 +247,18 @@ def _mark_ignored(store: Store, child: Task) -> None:
     runtime = runtime_of(child)
     runtime.is_ignored, runtime.failed_while_awaited = True, False
     if not is_unfinished:
-        transitions.renew_failure(store, child)
+        transitions.replace_row(store, child)
 
 
 def _check_forgotten(store: Store, record: WorkflowRecord, forgotten: list[NewTask]) -> None:
     """Reject the repetition of a child workflow that has left the history, which would run its steps again."""
     calls = [new.id for new in forgotten if store.is_workflow(new.handler)]
-    if not calls or record.may_rerun:
+    if not calls or record.has_choice:
         return
     children = journals.list_submitted_children(journals.read(store, record, 0, record.size_bytes))
     for call in calls:
         if call in children:
-            raise Rejection("not_retryable", task=call, obstacle="journal_lost")
+            raise Rejection("needs_choice.expired", task=call)
 
 
 def _plan_tasks(
@@ -280,11 +280,11 @@ def _append_records(store: Store, task: Task, command: AppendJournal) -> Workflo
             store, record, replace(event, peer=task.peer[:TEXT_MAX]) if type(event) is Ended else event
         )
         if isinstance(event, Raised):
-            record.obstacle, record.raised_type = event.obstacle, event.error_type
+            record.raised_type = event.error_type
             store.tasks.touch(task.id)
             runtime_of(task).failed_calls = event.failed_calls
         elif isinstance(event, Called):
-            record.obstacle = None
+            record.raised_type = None
     record.next_number = min(command.number + 1, 1 << 48)
     # Every replay can write these again, so they must not excuse the next timeout.
     advanced = any(not isinstance(event, Tick | Raised) for event in command.records)

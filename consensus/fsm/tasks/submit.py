@@ -25,7 +25,7 @@ from quorate.consensus.fsm.records.keys import KeyUse, name_submission, name_sup
 from quorate.consensus.fsm.resources import namespaces
 from quorate.consensus.fsm.resources.configs import validate_config_reference
 from quorate.consensus.fsm.resources.priority import propagate_urgency, update_boost
-from quorate.consensus.fsm.store import archive, row_renewals
+from quorate.consensus.fsm.store import archive
 from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.journals import mark_workflow
 from quorate.consensus.fsm.store.ownership import check_owned
@@ -54,6 +54,7 @@ from quorate.consensus.protocol.commands import (
 from quorate.scheduling.messages import coded
 from quorate.scheduling.model.declaration import apply_declaration
 from quorate.scheduling.model.options import TaskRuntime
+from quorate.scheduling.model.retries import RetryFrom
 from quorate.scheduling.model.task import (
     TERMINAL_STATES,
     Lineage,
@@ -97,11 +98,9 @@ class SubmissionPlan(msgspec.Struct):
     is_only_child: bool = False
     """Whether a workflow without unfinished children submits one."""
     types_digest: bytes = b""
-    """For the next run or the rerun of a workflow, the digest of the types for which its arguments were written."""
-    may_rerun: bool = False
-    """Whether the workflows in `repeated` that cannot be resumed run again from the start."""
-    rerun_of: Task | None = None
-    """The failed workflow that the new task runs again."""
+    """For the next run of a workflow, the digest of the types for which its arguments were written."""
+    choice: RetryFrom | None = None
+    """The operator's choice for the workflows that are retried."""
     is_charged: bool = False
     """Whether the tasks were already charged to the rate limits of their namespaces, when they were staged."""
     on_created: Callable[[NewTask, Task], None] | None = None
@@ -334,7 +333,7 @@ def apply_submission(store: Store, plan: SubmissionPlan, lineage: Lineage | None
         record_duplicate(store, duplicate, plan.aliases[duplicate.id])
     repeated = {call: old for call, old in (plan.repeated or {}).items() if call in plan.new}
     for ended in repeated.values():
-        revive_task(store, ended, may_rerun=plan.may_rerun)
+        revive_task(store, ended, plan.choice)
     failing: list[tuple[Task, Tombstone]] = []
     waiting: list[Task] = []
     first = store.now.seq + 1
@@ -366,29 +365,21 @@ def _create_record(store: Store, plan: SubmissionPlan, new: NewTask, old: Task |
     task.types_digest = plan.types_digest or task.types_digest
     if old or new.own_options or new.options is not None:
         note_own_options(store, task, new)
-    _link_to_earlier_tasks(store, task, plan.rerun_of)
+    _link_to_unique_key(store, task)
     if plan.on_created is not None:
         plan.on_created(new, task)
     return task
 
 
-def _link_to_earlier_tasks(store: Store, task: Task, rerun_of: Task | None) -> None:
-    """Link a new task to the workflow that it runs again, and place it behind the tasks that have its unique key."""
-    if rerun_of is not None:
-        runtime = runtime_of(task)
-        runtime.rerun_of, runtime.is_needed_for_retry = rerun_of.id, runtime_of(rerun_of).is_needed_for_retry
-        runtime.expires_at_ms = runtime.expires_at_age = 0  # The handler's declaration has added the expiry again.
-        if store.forbids_overlap(task):
-            runtime.key_turn = rerun_of.seq
+def _link_to_unique_key(store: Store, task: Task) -> None:
+    """Place a new task behind the tasks that have its unique key."""
     if (key := unique_key_of(task)) is None or (latest := _holder_of(store, key)) is None:
         return
     holder = store.tasks.records[latest]
     if holder.options is not None and holder.options.debounce_ms:
         store.tasks.touch(latest)
         runtime_of(holder).successor_seq = task.seq
-    if rerun_of is not None:
-        runtime_of(task).key_turn = rerun_of.seq
-    elif key in store.key_queues:
+    if key in store.key_queues:
         runtime_of(task).key_turn = task.seq
 
 
@@ -467,7 +458,6 @@ def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ..
         postpone(store, task)
     if new.supersedes is not None:  # The record outlasts this task, which may expire or be purged before the failure.
         archive.put(store, name_superseded(new.supersedes), task.namespace, new.supersedes, b"", is_failure=True)
-        row_renewals.supersede(store, new.supersedes, task)
     return task
 
 
@@ -528,16 +518,15 @@ def _begin(store: Store, task: Task, held: bool, kind: str) -> Tombstone | None:
     return failed_dependency
 
 
-def resume_task(store: Store, plan: SubmissionPlan, task: Task) -> None:
+def retry_task(store: Store, plan: SubmissionPlan, task: Task) -> None:
     """Make an ended task unfinished again under its ID. `plan` has validated it and has its dependencies."""
     namespaces.consume_tokens(store, plan.new.values())
     for finished in plan.found.values():
         restore_tombstone(store, finished)
-    revive_task(store, task, may_rerun=plan.may_rerun)
-    runtime_of(task).was_resumed = True
+    revive_task(store, task, plan.choice)
+    runtime_of(task).was_retried = True
     task.queue, task.retry = queue_for_retry(store, task), policy_for_retry(store, task)
     task.timeout_ms, task.options = timeout_for_retry(store, task), options_for_retry(store, task)
-    task.args, task.after = _redirect_results(plan, plan.new[task.id]), plan.after.get(task.id, ())
     if unique_key_of(task) in store.unique_keys or store.forbids_overlap(task):
         runtime_of(task).key_turn = task.seq
     if (failed_dependency := _begin(store, task, False, "retried")) is not None:
@@ -582,12 +571,12 @@ def is_plausible(store: Store, task: Task) -> bool:
     return is_past and store.seqs.get(task.seq) is None
 
 
-def revive_task(store: Store, task: Task, *, may_rerun: bool = False) -> None:
+def revive_task(store: Store, task: Task, choice: RetryFrom | None = None) -> None:
     """Clear an ended task's outcome so that it can run again, and delete the stored records of that outcome."""
     if task.id in store.tombstones.records:
         retract_notifications(store, store.tombstones.drop(task.id))
     archive.revive(store, task)
-    workflows.reopen(store, task, may_rerun=may_rerun)
+    workflows.reopen(store, task, choice)
     # Delete the old outcome from the task history, so that a peer that misses the retry cannot report it.
     delete_rows(store, footprint_of(task))
     task.failures = task.peer_failures = task.pending_dependencies = 0

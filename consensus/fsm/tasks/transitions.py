@@ -18,7 +18,7 @@ from quorate.consensus.fsm.records.workflows import AbandonedChildren, WorkflowR
 from quorate.consensus.fsm.resources.breakers import end_probe, start_probe
 from quorate.consensus.fsm.resources.priority import find_overtaken, record_run_time, update_boost
 from quorate.consensus.fsm.resources.rollouts import assign_variants
-from quorate.consensus.fsm.store import archive, journals, retention, row_renewals, unread_signals
+from quorate.consensus.fsm.store import archive, journals, retention, unread_signals
 from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import (
     BLOCKED,
@@ -42,8 +42,7 @@ from quorate.consensus.protocol.commands.entry import AttemptCommand
 from quorate.consensus.protocol.events import TaskEvent
 from quorate.conversion.blobs import BlobId, find_blobs
 from quorate.scheduling.messages import Detail, truncate
-from quorate.scheduling.model.failures import list_causes
-from quorate.scheduling.model.footprint import Footprint
+from quorate.scheduling.model.failures import list_causes, retry_point_of
 from quorate.scheduling.model.journal import TEXT_MAX, Ended, JournalEvent
 from quorate.scheduling.model.lifecycle import RETRIED_HOLDS, RETRYING
 from quorate.scheduling.model.task import (
@@ -305,14 +304,24 @@ def deliver_signals(store: Store, handover: unread_signals.Handover | None) -> N
             deliver(store, handover.receiver, signal)
 
 
-def outcome_of(task: Task) -> Ended:
+def outcome_of(store: Store, task: Task) -> Ended:
     """Describe an ended task for the journal of its workflow."""
     namespace = "" if task.lineage is None or task.lineage.parent_namespace == task.namespace else task.namespace
     error = task.error if task.state is FAILED else None
     failed_calls = () if error is None else list_causes(task)
     if namespace:
         failed_calls = failed_calls[-1:]  # The caller may have no access to the calls of a workflow there.
-    return Ended(task.id, task.result, error, None, task.peer[:TEXT_MAX], namespace[:TEXT_MAX], failed_calls)
+    record = store.workflows.records.get(task.id)
+    has_restarted = record is not None and record.restarts > 0  # Its journal no longer shows the earlier calls.
+    return Ended(
+        task.id,
+        task.result,
+        error,
+        peer=task.peer[:TEXT_MAX],
+        namespace=namespace[:TEXT_MAX],
+        failed_calls=failed_calls,
+        has_completed_calls=task.state is not SUCCEEDED and (has_restarted or bool(retry_point_of(task).completed)),
+    )
 
 
 def end_call(store: Store, parent: TaskId, outcome: Ended) -> None:
@@ -341,14 +350,13 @@ def end_call(store: Store, parent: TaskId, outcome: Ended) -> None:
         call = None if abandoned is None else _forget_abandoned(store, abandoned, child)
 
 
-def withhold_outcome(store: Store, task: TaskId, call: tuple[TaskId, Ended] | None) -> bool:
-    """Store an outcome with whatever a task has left running, or clear it. Return False if nothing is left."""
+def withhold_outcome(store: Store, task: TaskId, call: tuple[TaskId, Ended]) -> bool:
+    """Store an outcome with whatever a task has left running. Return False if nothing is left."""
     for table in (store.stopping, store.abandoned):
         if task in table.records:
             table.touch(task)
             table.records[task].call = call
-            if call is not None:
-                return True
+            return True
     return False
 
 
@@ -404,7 +412,7 @@ def _end(store: Store, task: Task, state: State, detail: Detail) -> None:
         journals.close(store, task, has_succeeded=state is SUCCEEDED)
         store.throttle_index.suspect(task.id)
         if task.lineage is not None:
-            end_call(store, task.lineage.parent, outcome_of(task))
+            end_call(store, task.lineage.parent, outcome_of(store, task))
     if store.checkpoints.records:
         discard_unneeded(store, task.id, state)
     if store.recovering:
@@ -417,8 +425,6 @@ def _end(store: Store, task: Task, state: State, detail: Detail) -> None:
     task.is_failure = retention.is_failure_row(task)
     archived_blobs = archive.save(store, task, dependencies)
     _add_row(store, task, archived_blobs, PENDING if task.id in store.dependents else COMPLETE)
-    if task.runtime is not None:
-        row_renewals.on_ended(store, task)
     for dependency in task.after:
         store.stale_priorities[dependency] = None
         drop_if_unused(store, dependency)
@@ -427,13 +433,12 @@ def _end(store: Store, task: Task, state: State, detail: Detail) -> None:
 def _note_caller(store: Store, task: Task, parent: TaskId) -> None:
     """Record in an ending task whether a workflow waits for it, or has ended and will ask for it when it is retried."""
     record, abandoned = journals.find_open(store, parent), store.abandoned.records.get(parent)
-    if record is not None and task.id in record.children:
-        if task.state is FAILED:
-            runtime_of(task).failed_while_awaited = not runtime_of(task).is_ignored
-    elif task.state is SUCCEEDED:
-        was_retried_alone = task.runtime is not None and task.runtime.failed_while_awaited
-        if was_retried_alone or (abandoned is not None and task.id in abandoned.children):
-            runtime_of(task).is_needed_for_retry = True
+    is_awaited = record is not None and task.id in record.children
+    is_abandoned = abandoned is not None and task.id in abandoned.children
+    if task.state is FAILED and (is_awaited or is_abandoned):
+        runtime_of(task).failed_while_awaited = not runtime_of(task).is_ignored
+    elif task.state is SUCCEEDED and is_abandoned:
+        runtime_of(task).is_needed_for_retry = True
 
 
 def _keep_dependencies(store: Store, task: Task) -> list[FinishedDependency]:
@@ -453,27 +458,15 @@ def _keep_dependencies(store: Store, task: Task) -> list[FinishedDependency]:
     return outcomes
 
 
-def replace_row(store: Store, task: Task, footprint: Footprint | None = None) -> None:
-    """Store a changed copy of an ended task. Rows of the history never change, so the task gets a new one.
-
-    `footprint` is that of the old row, if the change affects it.
-    """
+def replace_row(store: Store, task: Task) -> None:
+    """Store a changed copy of an ended task. Rows of the history never change, so the task gets a new one."""
     tombstone, old = store.tombstones.records.get(task.id), store.history_blobs.records.get(task.end_seq)
-    retention.delete_rows(store, footprint or retention.footprint_of(task))
+    retention.delete_rows(store, retention.footprint_of(task))
     blobs = [] if old is None else old.blobs
     if tombstone is None:
         _add_row(store, task, blobs, COMPLETE)
     else:
         _add_row(store, task, blobs, tombstone.notify_state, tombstone.notified_seq)
-
-
-def renew_failure(store: Store, task: Task) -> None:
-    """Give a task with the retention of failures a new row. Its restored archive and its calls last just as long."""
-    if task.archive is not None and (copy := archive.find_copy(store, task)) is not None:
-        retention.delete_rows(store, task.archive)
-        archive.save(store, task, copy.dependencies)  # The row already retains the blobs.
-    replace_row(store, task)
-    row_renewals.renew_calls(store, task)
 
 
 def _add_row(

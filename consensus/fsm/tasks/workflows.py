@@ -8,6 +8,7 @@ Invariants:
 - A workflow fails if its function raises an exception. A timeout, a crash or a faulty deploy only interrupts it.
 """
 
+from collections import Counter
 from hashlib import blake2b
 
 from msgspec.structs import replace
@@ -15,7 +16,7 @@ from msgspec.structs import replace
 from quorate.consensus.fsm.records.updates import UPDATE_BYTES
 from quorate.consensus.fsm.records.workflows import AbandonedChildren, WorkflowRecord
 from quorate.consensus.fsm.recovery import next_published_version
-from quorate.consensus.fsm.store import archive, journals, row_renewals, unread_signals, updates
+from quorate.consensus.fsm.store import archive, journals, unread_signals, updates
 from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import encode
@@ -30,7 +31,6 @@ from quorate.scheduling.model.journal import (
     CancelRequested,
     FinalWrite,
     Hold,
-    Obstacle,
     Record,
     Released,
     Replied,
@@ -46,6 +46,7 @@ from quorate.scheduling.model.journal import (
 )
 from quorate.scheduling.model.lifecycle import DIVERGED, RETRIED_HOLDS, is_held
 from quorate.scheduling.model.published import BEFORE_START, MAX_PUBLISHED_NAMES, Publication, VersionedValue
+from quorate.scheduling.model.retries import Obstacle, RetryFrom
 from quorate.scheduling.model.rollout import FIRST_VERSION, oldest_version
 from quorate.scheduling.model.task import NewTask, State, Task, TaskError, TaskId
 from quorate.scheduling.model.types import MAX_MS
@@ -79,7 +80,8 @@ def start(store: Store, task: Task) -> WorkflowRecord:
         record.failed_dependencies = tuple([each for each in task.after if each not in ended or not ended[each].result])
         # The sequence number tells a task from an earlier one with the same ID.
         source = f"{task.id}/{task.seq}/{record.restarts}".encode()
-        source += f"/{runtime.reruns}".encode() if runtime.reruns else b""
+        if runtime.was_retried:  # The calls of a retry from the start need new IDs.
+            source += f"/{task.fence}".encode()
         seed = blake2b(store.now.id_key + source, digest_size=16, person=b"workflow").digest()
         limits = (store.bounds.journal_entries, store.bounds.journal_bytes)
         journals.append(store, record, Started(seed, limits, store.now.level))
@@ -106,7 +108,9 @@ def record_status(store: Store, task: Task, record: WorkflowRecord, status: Work
     """Store what an attempt reports. A workflow that has `advanced` is no longer blamed for earlier interruptions."""
     if status.seen >= record.seen:
         record.seen, record.progress = min(status.seen, record.length), status.progress or record.progress
-        record.signals_read = dict(sorted(status.signals_read.items())[: record.signals])
+        # A rewound workflow that fails before it has read an answered update again must not withdraw that update.
+        highest = Counter(record.signals_read) | Counter(status.signals_read)
+        record.signals_read = dict(sorted(highest.items())[: record.signals])
         record.awaited = _find_awaited(store, record, status)
         record.undeclared_signals = status.undeclared_signals or record.undeclared_signals
     if status.published and record.version:
@@ -252,12 +256,10 @@ def restart(store: Store, task: Task, outcome: Restart) -> None:
     record_status(store, task, record, outcome.status, advanced=True)
     record.signals_read = outcome.status.signals_read
     unread_signals.begin_new_journal(store, record)
-    if not row_renewals.original_of(task):
-        row_renewals.cancel(store, task.id)
     record.restarts += 1
     if record.published_moments:
         record.published_moments = dict.fromkeys(record.published_moments, BEFORE_START)
-    record.earlier_children, record.children, record.obstacle = record.all_children, [], None
+    record.earlier_children, record.children, record.raised_type = record.all_children, [], None
     record.seen, record.signals_read, record.awaited = 0, {}, ()
     transitions.stop(store, task)
     store.live_bytes += len(outcome.args) - len(task.args)
@@ -433,43 +435,36 @@ def find_obstacle(store: Store, task: Task) -> Obstacle:
     return task.runtime.obstacle or ("" if is_retained else "journal_lost")
 
 
-def reopen(store: Store, task: Task, *, may_rerun: bool = False) -> None:
-    """Let a task that is being retried continue from its journal, if it has one.
-
-    With `may_rerun`, a workflow that cannot be resumed begins a new journal instead, and so may its children.
-    """
-    transitions.withhold_outcome(store, task.id, None)  # Its parent receives the outcome of the retry instead.
-    starts_over = may_rerun and find_obstacle(store, task)
-    if task.runtime is not None:
-        task.runtime.held_throttle, task.runtime.start_rank = None, 0
-        task.runtime.obstacle, task.runtime.repeated_workflows = "", ()
-    if starts_over:
-        _start_over(store, task)
+def reopen(store: Store, task: Task, choice: RetryFrom | None) -> None:
+    """Let a task that is being retried continue from its journal, if it has one, or give it a new journal."""
+    runtime = task.runtime
+    if runtime is None:
         return
+    starts_again = runtime.has_journal and (choice == "start" or find_obstacle(store, task))
+    runtime.held_throttle = runtime.retry_point = runtime.repeated_workflows = None
+    runtime.start_rank = 0
+    runtime.obstacle = ""
     record = store.workflows.records.get(task.id)
-    if record is None:
-        return
-    with store.workflows.edit(record):
-        record.is_closed = record.timed_out = record.has_started = False
-        record.may_rerun = may_rerun
-    row_renewals.schedule(store, task.id, task.ended_age)
-    if task.runtime is not None and task.runtime.dropped_signals:
-        transitions.deliver_signals(store, unread_signals.withdraw_dropped(store, task, record))
-    # A run that has not started can have withdrawn signals too, and only this entry hides them from the code.
-    if record.version or record.signals or record.cancellation is not None:
-        journals.append(store, record, Retried())
-    record.obstacle = record.cancellation = record.cancellation_error = None
+    if record is not None:
+        with store.workflows.edit(record):
+            record.is_closed = record.timed_out = record.has_started = False
+            record.has_choice = choice is not None
+        if runtime.dropped_signals:
+            transitions.deliver_signals(store, unread_signals.withdraw_dropped(store, task, record))
+    if starts_again:
+        _start_again(store, task, record)
+    elif record is not None:
+        # A run that has not started can have withdrawn signals too, and only this entry hides them from the code.
+        if record.version or record.signals or record.cancellation is not None:
+            journals.append(store, record, Retried())
+        record.raised_type = record.cancellation = record.cancellation_error = None
 
 
-def _start_over(store: Store, task: Task) -> None:
-    """Give an ended child workflow a new journal, whose calls get new IDs."""
-    old = store.workflows.records.get(task.id) or WorkflowRecord(task.id)
-    signals = unread_signals.list_unfinished_signals(store, task.id)
+def _start_again(store: Store, task: Task, old: WorkflowRecord | None) -> None:
     runtime = runtime_of(task)
-    runtime.has_journal, runtime.version, runtime.reruns = False, "", runtime.reruns + 1
-    record = journals.open_journal(store, task)
-    record.depth, record.restarts = max(record.depth, old.depth), old.restarts
+    runtime.has_journal = False
+    runtime.version = ""
+    runtime.was_retried = True
+    record = journals.open_journal(store, task) if old is None else unread_signals.begin_again(store, old)
     if runtime.published:
         record.published_moments = dict.fromkeys(runtime.published, BEFORE_START)
-    for signal in signals:
-        journals.append(store, record, signal)

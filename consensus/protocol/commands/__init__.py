@@ -93,14 +93,12 @@ from quorate.consensus.protocol.commands.tasks import (
     Finish,
     FinishedDependency,
     FinishOp,
-    FinishRenewal,
     MakeReady,
     OutcomeOp,
     PlannedRecovery,
     PurgedTask,
     PurgeRecords,
     PurgeTasks,
-    RenewRow,
     ReportStop,
     Requeue,
     RestoreArchive,
@@ -131,5 +129,5 @@ Command = (
     | CreateJoinToken | RevokeJoinToken | Join
     | Reconcile | ResolveConflict
     | SetRollout | FinishRollout | DeleteRollout
-    | ActivateShard | TransferNamespace | RecordOwners | RestoreArchive | PurgeRecords | RenewRow | FinishRenewal
+    | ActivateShard | TransferNamespace | RecordOwners | RestoreArchive | PurgeRecords
 )  # fmt: skip

@@ -8,10 +8,10 @@ from quorate.consensus.protocol.commands.entry import AttemptCommand, LogStruct,
 from quorate.scheduling.model.effects import Effect
 from quorate.scheduling.model.footprint import Footprint
 from quorate.scheduling.model.journal import FinalWrite, Text, WorkflowOutcome
+from quorate.scheduling.model.retries import RetryFrom, RetryPoint
 from quorate.scheduling.model.task import Count, Ms, NewTask, State, TaskError, TaskId
 from quorate.scheduling.policy.recovery import FailureType, RecoveryAction
 
-RERUN = "rerun"
 MAX_PURGE = 1_000
 """The maximum number of tasks per purge command, which keeps the work of applying one log entry small."""
 
@@ -215,46 +215,22 @@ class RestoreArchive(LogStruct, frozen=True, tag="restore_archive"):
     data: bytes
 
 
-class RenewRow(LogStruct, frozen=True, tag="renew_row"):
-    """Give an ended task and its restored archive new rows in the history. See `RetryTask` for the fields."""
-
-    task: TaskId
-    record: bytes
-    lookup_index: Count
-
-
-class FinishRenewal(LogStruct, frozen=True, tag="finish_renewal"):
-    """Report that all rows of a due `RowRenewal` have been written."""
-
-    task: TaskId
-    number: Count
-
-
 class RetryTask(LogStruct, frozen=True, tag="retry"):
     """Manually retry a failed task with a fresh retry budget.
 
     The state machine keeps finished tasks only briefly. For an older task, `record` supplies the task from the history
-    database, encoded as msgpack. See `Submit` for `lookup_index` and `found`. The proposer also looks up the fields
-    after `rerun`, and restores the task's archive first.
-
-    Result: the ID of the task that now runs, followed by `RERUN` if a workflow runs again from the start.
+    database, encoded as msgpack. See `Submit` for `lookup_index` and `found`. The proposer also looks up
+    `children` and `newest_seq`, and restores the task's archive first.
     """
 
     task: TaskId
     record: bytes = b""
     lookup_index: Count = 0
     found: tuple[FinishedDependency, ...] = ()
-    rerun: bool = False
-    """Whether a workflow that cannot be resumed may run again from the start. This includes its child workflows."""
-    has_child_obstacle: bool = False
-    """Whether a child workflow that the task must repeat cannot be resumed or has left the history."""
+    choice: RetryFrom | None = None
+    ended_by: Count | None = None
+    """The latest `end_seq` at the start of a bulk action. It does not retry again what has failed again since."""
+    children: RetryPoint = RetryPoint()
+    """The risks in the child workflows that the retry continues, at any depth."""
     newest_seq: Count = 0
     """For a debounced task, the highest `seq` of an ended task with its unique key."""
-    reruns: dict[TaskId, TaskId] = {}
-    """The latest rerun of each dependency that has one."""
-    is_replaced: bool = False
-    """Whether the task is a call of a workflow whose rerun makes that call anew."""
-    abandoned_by: TaskId | None = None
-    """The workflow that has received the task's error, directly or through child workflows, and cannot be resumed."""
-    awaited_by: TaskId | None = None
-    """The workflow that has received the task's error in the same way, and is unfinished."""

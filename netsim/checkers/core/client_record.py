@@ -320,8 +320,8 @@ class ClientRecord:
         self.unique_responses: list[UniqueResponse] = []
         self.signals: dict[TaskId, tuple[int, int]] = {}
         """For each workflow, how many signals were acknowledged, and how many may have been committed."""
-        self.reruns: list[tuple[TaskId, TaskId]] = []
-        """The failed workflow and the new run of each acknowledged rerun."""
+        self.retried_tasks: list[TaskId] = []
+        """The workflows and calls whose manual retry was acknowledged."""
         self.start_signals: dict[tuple[str, int], TaskId] = {}
         """The workflow that first received each acknowledged signal with start, by unique key and value."""
         self.update_outcomes: dict[tuple[str, int], set[tuple[str, bytes]]] = {}

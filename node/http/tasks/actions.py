@@ -18,12 +18,11 @@ from quorate.api.tasks import (
 from quorate.consensus.fsm.tasks.checkpoint_retention import list_candidates
 from quorate.consensus.protocol.commands import Cancel, Command, MakeReady, RestoreCheckpoint
 from quorate.consensus.replica.archives import read_checkpoints
-from quorate.consensus.replica.lookup import count_consumed_signals
-from quorate.node.admission.errors import ProblemError, invalid_field
+from quorate.consensus.replica.lookup import preview_retry
+from quorate.node.admission.errors import ProblemError, invalid_field, problem_from_outcome
 from quorate.node.admission.tasks import to_epoch_ms
 from quorate.node.http.addresses import resolve_address
 from quorate.node.http.request import HttpRequest, make_idempotent, scoped_idempotency_key
-from quorate.node.http.retry_advice import advise_retry
 from quorate.node.http.route import route
 from quorate.node.http.serialization import format_hlc, render_value
 from quorate.node.http.service import HttpService
@@ -113,27 +112,16 @@ async def cancel(service: HttpService, request: HttpRequest, body: TaskCancelReq
 @route(api.RETRY)
 async def retry(service: HttpService, request: HttpRequest, body: TaskRetryRequest) -> TaskInfo:
     await authorize_task(service, request)
-    task, key = request.task_id, scoped_idempotency_key(request)
-    failed = service.peer.find(task)
-    workflow = failed and advise_retry(service.peer.replica, failed, request.caller).failed_workflow
-    is_rerun = body.rerun and failed is not None and failed.state is State.FAILED
-    consumed = count_consumed_signals(service.peer.replica, failed) if failed and is_rerun else 0
+    start = partial(service.peer.retry, request.task_id, key=scoped_idempotency_key(request), choice=body.from_)
     try:
-        start = partial(service.peer.retry, task, key=key, rerun=body.rerun)
-        (run, *_), _index = await service.gateway.await_done(start, request.timeout_s())
+        await service.gateway.await_done(start, request.timeout_s())
     except ProblemError as problem:
-        if not (body.rerun and problem.kind == "already_rerun"):
+        if problem.kind != "needs_choice":
             raise
-        original = service.require_task(request)
-        if original.runtime is None or service.peer.find(TaskId(run := original.runtime.rerun_as)) is None:
-            raise
-    info = service.render_task(request, service.require_task(request, TaskId(run)))
-    if workflow:
-        info.warnings = (f"this call alone does not continue its failed workflow; retry the workflow {workflow}",)
-    elif consumed:
-        omitted = f"the new run does not receive the {consumed:,} of its messages that the original had finished with"
-        info.warnings = (f"{omitted}; send them again if it needs them",)
-    return info
+        # The state machine stores no text, so only a preview can say what the choice would do.
+        rejection = preview_retry(service.peer.replica, service.require_task(request), body.from_)
+        raise (problem if rejection is None else problem_from_outcome(rejection)) from None
+    return service.render_task(request)
 
 
 @route(api.CHECKPOINTS)

@@ -4,6 +4,7 @@ Invariants:
 - A bulk action consists of the same repeatable commands as single-task actions, and each task has its own outcome.
 - Tasks are processed in batches, each after its own linearizable read, so a large request does not block others.
 - Only tasks that existed at the start are included, so the operation terminates.
+- A retry leaves a task that was retried and has failed again since the start, so two actions at once have one effect.
 - A workflow is cancelled before its children, and the failed calls of a workflow are retried only through it.
 - A preview selects the same tasks as the action, and applies the same checks to them.
 - A retry waits for capacity and for a quorum. If it waits in vain, it stops with a cursor before the first task left.
@@ -29,18 +30,18 @@ from quorate.api.bulk import (
     BulkResultInfo,
     BulkSummaryInfo,
     BulkTrailerInfo,
+    RetryGroupInfo,
     TaskSummaryInfo,
 )
 from quorate.api.endpoint import NDJSON
-from quorate.consensus.fsm import SeqRange, TaskFilter
+from quorate.consensus.fsm import SeqRange, StateMachine, TaskFilter
 from quorate.consensus.protocol.commands import (
     Cancel,
     MakeReady,
     Refused,
     SetPriority,
 )
-from quorate.consensus.protocol.commands.tasks import RERUN
-from quorate.consensus.replica.lookup import count_consumed_signals, find_latest_run, preview_retry
+from quorate.consensus.replica.lookup import find_retry_effect, preview_retry
 from quorate.node.admission.errors import ProblemError, invalid_field, no_quorum, problem_from_outcome
 from quorate.node.http.addresses import resolve_filter
 from quorate.node.http.audit import BulkAudit
@@ -52,19 +53,20 @@ from quorate.node.http.task_info import matches_filter
 from quorate.node.http.tasks.actions import check_accepted_name
 from quorate.node.http.tasks.purge import Purge
 from quorate.node.http.tasks.search import build_filter, find_ended_tasks, find_live_tasks
+from quorate.scheduling.model.failures import was_retried
 from quorate.scheduling.model.lifecycle import DIVERGED, WAITING, is_held
+from quorate.scheduling.model.retries import RetryEffect
 from quorate.scheduling.model.task import TERMINAL_STATES, State, Task, TaskId, UniqueKey, unique_key_of
 
 ActionResult = ProblemError | None
 """The result for one task. None means success."""
-_CURSOR: Final = re.compile(r"([a-z]+)\.([0-9]{1,18})\.([0-9]{1,18})")
+_CURSOR: Final = re.compile(r"([a-z]+)\.([0-9]{1,18})\.([0-9]{1,18})\.([0-9]{1,18})")
 BATCH_SIZE: Final = 200
 WORK_PER_TASK: Final = 4
 """Each task needs a proposal of its own, which costs more than a task in a submission."""
 SAMPLE_SIZE: Final = 10
 REPEAT_PAUSE_S: Final = 0.25
 """The pause before a retry that was rejected for now, or whose outcome is unknown, is proposed again."""
-_ALREADY_RETRIED: Final = ("not_ended", "not_failed", "already_rerun")
 
 
 class BulkScope(msgspec.Struct, frozen=True):
@@ -87,21 +89,21 @@ ACTIONS: Final[Mapping[str, BulkScope]] = {
 }
 
 
-def _parse_cursor(body: BulkRequest, last_seq: int) -> SeqRange:
-    """Decode where a bulk action resumes. Without a cursor, the range covers the tasks that exist now.
+def _parse_cursor(body: BulkRequest, machine: StateMachine) -> tuple[SeqRange, int]:
+    """Decode where a bulk action resumes, and its `ended_by`. Without a cursor, it covers the tasks that exist now.
 
     Raises:
         ProblemError: The cursor is invalid or from another action.
     """
     order = ACTIONS[body.action].order
     if body.cursor is None:
-        return SeqRange(0, last_seq + 1, order)
+        return SeqRange(0, machine.last_seq + 1, order), machine.end_seq
     found = _CURSOR.fullmatch(body.cursor)
     if found is None or found[1] != body.action:
         raise invalid_field(
             "cursor", f"invalid cursor for bulk {body.action}; use a cursor returned by the same action, or omit it"
         )
-    return SeqRange(int(found[2]), int(found[3]), order)
+    return SeqRange(int(found[2]), int(found[3]), order), int(found[4])
 
 
 @route(api.APPLY)
@@ -117,9 +119,11 @@ async def post_bulk(service: HttpService, request: HttpRequest, body: BulkReques
         index = await prepare_read(service, request)
         await service.wait_for_staged_tasks(request)
         task_filter = await resolve_filter(service, request.caller, task_filter, "filter.")
-        window = _parse_cursor(body, service.peer.machine.last_seq)
+        window, ended_by = _parse_cursor(body, service.peer.machine)
         purge = Purge(service, request.caller, task_filter, request.timeout_s())
-        bulk = _BulkAction(service, body, task_filter, window, request.timeout_s(), BulkAudit(request.audit), purge)
+        bulk = _BulkAction(
+            service, body, task_filter, window, ended_by, request.timeout_s(), BulkAudit(request.audit), purge
+        )
         if body.dry_run:
             preview = await bulk.preview()
             request.audit.details["count"] = preview.matched
@@ -140,8 +144,8 @@ def _validate_request(body: BulkRequest, action: BulkScope) -> None:
         raise invalid_field("reason", "the field `reason` is allowed only for the action `cancel`")
     if body.accept and body.action != "ready":
         raise invalid_field("accept", "the field `accept` is allowed only for the action `ready`")
-    if body.rerun and body.action != "retry":
-        raise invalid_field("rerun", "the field `rerun` is allowed only for the action `retry`")
+    if body.from_ and body.action != "retry":
+        raise invalid_field("from", "the field `from` is allowed only for the action `retry`")
     state = State.BLOCKED if body.filter.state == WAITING else body.filter.state
     if state is not None and state not in action.states:
         states = ", ".join(sorted(action.states))
@@ -161,23 +165,21 @@ class _BulkAction:
     filter: TaskFilter
     window: SeqRange
     """The sequence numbers of the tasks that have not been processed yet."""
+    ended_by: int
+    """See `RetryTask.ended_by`."""
     timeout_s: float
     audit: BulkAudit
     purge: Purge
     obstacle: str = ""
     """The problem that stops the action, such as one that kept a workflow from being cancelled before its children."""
-    retried_early: set[TaskId] = field(default_factory=set)
-    """The tasks that a retry has processed before their turn."""
-    reruns: dict[TaskId, str] = field(default_factory=dict)
-    """For each workflow of the current batch that runs again from the start, the task that now runs."""
-    consumed_signals: dict[TaskId, int] = field(default_factory=dict)
-    """For each task of the current batch, how many signals and updates a rerun does not receive."""
+    effects: Counter[RetryEffect] = field(default_factory=Counter)
+    """On how many tasks the preview of a retry has found each effect."""
     descendants: dict[TaskId, int] = field(default_factory=dict)
     """For each task of the current batch, how many of its descendants a purge has deleted with it."""
 
     @property
     def _cursor(self) -> str:
-        return f"{self.body.action}.{self.window.above}.{self.window.below}"
+        return f"{self.body.action}.{self.window.above}.{self.window.below}.{self.ended_by}"
 
     async def preview(self) -> BulkPreviewInfo:
         info, reasons = BulkPreviewInfo(self.body.action, 0, False, [], cursor=self._cursor), Counter[str]()
@@ -188,20 +190,21 @@ class _BulkAction:
             info.matched += len(found)
             info.sample += [self._summarize(task) for task in found[: SAMPLE_SIZE - len(info.sample)]]
             reasons.update(filter(None, [await self._predict(task) for task in found]))
-            info.consumed_signals += sum([self.consumed_signals.pop(task.id, 0) for task in found])
             info.descendants += sum([self.descendants.pop(task.id, 0) for task in found])
             self.window = self.window.after(found[-1].seq)
             await self.service.admission.background.yield_to_others()
-        info.rerun = reasons.pop(RERUN, 0)
+        info.groups = [RetryGroupInfo(count, *each) for each, count in self.effects.most_common(api.MAX_RETRY_GROUPS)]
         info.done, info.refused, info.reasons = info.matched - reasons.total(), reasons.total(), dict(reasons)
         return info
 
     async def _predict(self, task: Task) -> str:
-        """Return the reason for which the action would be rejected for a task, `RERUN`, or else ""."""
+        """Return the reason for which the action would be rejected for a task, or else ""."""
         body = self.body
         if body.action == "retry":
-            verdict = self._preview_retry(task)
-            return verdict.reason if isinstance(verdict, Refused) else RERUN if verdict else ""
+            rejection = self._preview_retry(task)
+            if rejection is None or rejection.reason == "needs_choice":
+                self.effects[find_retry_effect(self.service.peer.replica, task, body.from_)] += 1
+            return "" if rejection is None else rejection.reason
         if body.action == "purge":
             if isinstance(result := await self.purge.predict(task), ProblemError):
                 return result.kind
@@ -213,12 +216,8 @@ class _BulkAction:
                 return problem.kind
         return ""
 
-    def _preview_retry(self, task: Task) -> Refused | bool:
-        replica = self.service.peer.replica
-        verdict = preview_retry(replica, task, rerun=self.body.rerun)
-        if verdict is True:
-            self.consumed_signals[task.id] = count_consumed_signals(replica, task)
-        return verdict
+    def _preview_retry(self, task: Task) -> Refused | None:
+        return preview_retry(self.service.peer.replica, task, self.body.from_, self.ended_by)
 
     def _summarize(self, task: Task) -> TaskSummaryInfo:
         is_waiting = self.service.peer.machine.workflows.is_waiting(task)
@@ -228,7 +227,7 @@ class _BulkAction:
         stream = await request.start_response(response)
         self.audit.start(request.principal)
         counts, stopped = Counter(done=0, refused=0, unknown=0), ""
-        reruns, consumed_signals, descendants, reasons = 0, 0, 0, Counter[str]()
+        descendants, reasons = 0, Counter[str]()
         while not stopped:
             try:
                 lines = await self._run_batch(min(BATCH_SIZE, self.body.limit - counts.total()))
@@ -240,8 +239,6 @@ class _BulkAction:
             self.audit.finish_batch(lines)
             await stream.write(b"".join(encode(line) + b"\n" for line in lines))
             counts.update(line.outcome for line in lines)
-            reruns += sum([bool(line.rerun) for line in lines])
-            consumed_signals += sum([line.consumed_signals for line in lines])
             descendants += sum([line.descendants for line in lines])
             reasons.update(line.reason for line in lines if line.outcome == "refused")
             stopped = self._stop_reason(lines, counts.total())
@@ -250,8 +247,7 @@ class _BulkAction:
         self.audit.finish(stopped)
         outcomes = counts["done"], counts["refused"], counts["unknown"]
         info = BulkSummaryInfo(counts.total(), *outcomes, self._cursor if stopped else None, stopped)
-        info.rerun, info.descendants, info.reasons = reruns, descendants, dict(reasons)
-        info.consumed_signals = consumed_signals
+        info.descendants, info.reasons = descendants, dict(reasons)
         await stream.write(encode(BulkTrailerInfo(info)) + b"\n")
         await stream.write_eof()
         return response
@@ -289,9 +285,9 @@ class _BulkAction:
         if task.runtime is None:
             return False
         if self.body.action == "retry":
-            if task.id in self.retried_early or (task.runtime.rerun_as and self.filter.ids is None):
-                return True
-            # The workflow may have compensated a failed call, or made another one.
+            if self.body.from_ and task.end_seq > self.ended_by and not was_retried(task):
+                return True  # It has failed since the preview, on which the operator has based the choice.
+            # A call is retried through its workflow. One that is selected alone is rejected with that advice.
             return task.runtime.failed_while_awaited and not self._is_selected_alone(task)
         return self.body.action == "cancel" and task.runtime.is_cancelling
 
@@ -307,7 +303,10 @@ class _BulkAction:
         if task_filter.ids is not None:
             found = filter(None, map(service.peer.find, task_filter.ids))
             matching = [task for task in found if window.above < task.seq < window.below]
-            matching = [task for task in matching if is_purge or task.state in states]
+            is_retry = self.body.action == "retry"  # A repeated retry reports the tasks that it has already retried.
+            matching = [
+                each for each in matching if is_purge or each.state in states or (is_retry and was_retried(each))
+            ]
             matching = [task for task in matching if matches_filter(service.peer.machine, task_filter, task)]
             return sorted(matching, key=lambda task: task.seq, reverse=window.order == "newest")[:limit]
         if is_purge:
@@ -324,7 +323,7 @@ class _BulkAction:
         if not (tasks := await self._fetch_page(limit)):
             return []
         if self.body.action == "retry":
-            return await self._retry_batch(tasks, limit)
+            return await self._retry_batch(tasks)
         early = self._find_early_cancellations(tasks, limit) if self.body.action == "cancel" else []
         tasks = early or tasks
         async with self.service.admission.admit_work(len(tasks) * WORK_PER_TASK, self.timeout_s / 2):
@@ -341,26 +340,20 @@ class _BulkAction:
         return lines
 
     def _describe_result(self, task: Task, problem: ActionResult) -> BulkResultInfo:
-        consumed_signals = self.consumed_signals.pop(task.id, 0)
         if problem is not None:
             info = problem.to_info()
             return BulkResultInfo(task.id, info.status, info.outcome, self._cursor, info.kind, info.detail)
-        result = BulkResultInfo(task.id, 200, "done", self._cursor, consumed_signals=consumed_signals)
-        result.rerun, result.descendants = self.reruns.pop(task.id, ""), self.descendants.pop(task.id, 0)
-        return result
+        return BulkResultInfo(task.id, 200, "done", self._cursor, descendants=self.descendants.pop(task.id, 0))
 
-    async def _retry_batch(self, tasks: Sequence[Task], limit: int) -> list[BulkResultInfo]:
-        early = self._find_early_retries(tasks)[:limit]
-        self.audit.start_batch(len(early or tasks))
-        results = await self._retry_patiently(early or tasks)
+    async def _retry_batch(self, tasks: Sequence[Task]) -> list[BulkResultInfo]:
+        self.audit.start_batch(len(tasks))
+        results = await self._retry_patiently(tasks)
         lines = []
-        for task in early or tasks:
+        for task in tasks:
             problem = results[task.id]
             if problem is not None and _is_transient(problem):
                 self.obstacle = self.obstacle or problem.kind
-            if not self.obstacle and early:
-                self.retried_early.add(task.id)
-            elif not self.obstacle:
+            if not self.obstacle:
                 self.window = self.window.after(task.seq)
             # The cursor stays before the first task that must be tried again, so the later problems are not final.
             if problem is None or not self.obstacle:
@@ -368,18 +361,6 @@ class _BulkAction:
         in_doubt = [problem for problem in results.values() if problem is not None and problem.status == 504]
         self.audit.withdraw(len(results) - len(lines) - len(in_doubt))
         return lines
-
-    def _find_early_retries(self, batch: Sequence[Task]) -> list[Task]:
-        """Return the matching reruns on which tasks of a batch depend. They are newer, but must be retried first."""
-        peer, ids, found = self.service.peer, self.filter.ids, dict[TaskId, Task]()
-        for dependency in filter(None, map(peer.find, {name: None for task in batch for name in task.after})):
-            run = find_latest_run(peer.replica, dependency)
-            is_rerun = run.runtime is not None and run.runtime.rerun_of
-            is_ahead = run.state is State.FAILED and self.window.above < run.seq < self.window.below
-            is_selected = (ids is None or run.id in ids) and not self._is_skipped(run)
-            if is_rerun and is_ahead and is_selected and matches_filter(self.service.peer.machine, self.filter, run):
-                found[run.id] = run
-        return list(found.values())
 
     async def _retry_patiently(self, tasks: Sequence[Task]) -> dict[TaskId, ActionResult]:
         """Retry tasks, and repeat the proposals that may succeed later for as long as some do."""
@@ -417,22 +398,16 @@ class _BulkAction:
         """Retry one task. `earlier` is the problem of this request's previous proposal for it, if any."""
         peer = self.service.peer
         # A rejection that is already certain needs no proposal, and no journal is restored for it.
-        verdict = self._preview_retry(peer.find(task.id) or task)
-        if earlier is None and isinstance(verdict, Refused):
-            return problem_from_outcome(verdict)
+        if earlier is None and (rejection := self._preview_retry(peer.find(task.id) or task)):
+            return problem_from_outcome(rejection)
         try:
-            start = partial(peer.retry, task.id, rerun=self.body.rerun)
-            (run, *kind), _index = await self.service.gateway.await_done(start, self.timeout_s)
+            start = partial(peer.retry, task.id, choice=self.body.from_, ended_by=self.ended_by)
+            await self.service.gateway.await_done(start, self.timeout_s)
         except ProblemError as problem:
             if earlier is None or earlier.status != 504:
                 return problem
-            if problem.kind not in _ALREADY_RETRIED:
+            if problem.kind != "already_retried":  # Otherwise, the proposal whose outcome was unknown has taken effect.
                 return earlier if _is_transient(problem) else problem
-            current = peer.find(task.id) or task  # The proposal whose outcome was unknown has taken effect.
-            run = "" if current.runtime is None else current.runtime.rerun_as
-            kind = [RERUN] if run else []
-        if RERUN in kind:
-            self.reruns[task.id] = run
         return None
 
     def _find_early_cancellations(self, batch: Sequence[Task], limit: int) -> list[Task]:

@@ -31,7 +31,6 @@ from quorate.node.http.retry_advice import RetryAdvice
 from quorate.node.http.serialization import copy_fields, format_hlc, format_optional_time, format_time
 from quorate.node.http.task_info import current_reason, has_ended, read_timeline, render_pause, render_recovery
 from quorate.node.security.authorization import Caller
-from quorate.scheduling.messages.rejections import OBSTACLES
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.lifecycle import RETRIED_HOLDS, VALUE_LOST, describe_hold
 from quorate.scheduling.model.options import TaskRuntime
@@ -271,19 +270,18 @@ class _Explainer:
                 yield f"{handler} failed as well{_error_suffix(runtime.handling_error)}"
             elif runtime.handled is not None:
                 yield f"{handler} succeeded"
-        if runtime.rerun_as:
-            yield f"it was run again from the start as {runtime.rerun_as}"
-        elif self.advice.is_superseded:
+        if self.advice.is_superseded:
             yield "it cannot be retried, because it is debounced and a newer task has had its unique key"
         elif self.advice.failed_workflow:
             yield f"retry its workflow with POST /v1/tasks/{self.advice.failed_workflow}/retry"
-        elif self.advice.obstacle:
-            yield f"it cannot be resumed, because {OBSTACLES[self.advice.obstacle]}"
-            yield f'run it again from the start with POST /v1/tasks/{task.id}/retry and {{"rerun": true}}'
-            if consumed := runtime.consumed_signals:
-                yield f"the new run will not receive the {consumed:,} of its messages that it had finished with"
-        else:
+        elif runtime.failed_while_awaited:
+            yield "its workflow has received the error, so it cannot be retried alone"
+        elif (effect := self.advice.effect) is None or not runtime.has_journal:
             yield f"retry it with POST /v1/tasks/{task.id}/retry"
+        else:
+            choice = "" if effect.needs is None else f' and {{"from": "{effect.needs}"}}'
+            yield f"a retry would {effect.description}"
+            yield f"retry it with POST /v1/tasks/{task.id}/retry{choice}"
 
     def _time_limits(self) -> Iterator[str]:
         task, runtime = self.task, self.runtime

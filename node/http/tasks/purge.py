@@ -1,9 +1,8 @@
-"""The bulk action `purge`, which deletes finished tasks, and with a workflow its descendants and its reruns.
+"""The bulk action `purge`, which deletes finished tasks, and with a workflow its descendants.
 
 Invariants:
 - Nothing below a workflow is deleted with it unless all of its descendants have finished and the caller may purge them.
 - A task is deleted after its descendants, so the repetition of an interrupted purge finds all that are left.
-- A rerun has the arguments of the original, and counts as its descendant.
 - A purge never makes the retry of a remaining workflow repeat a call that has succeeded.
 - A purge of succeeded or cancelled tasks deletes no open failure.
 - A descendant is counted once, and only if the filter does not select it itself.
@@ -98,7 +97,7 @@ class Purge:
             if not matches_filter(self._service.peer.machine, self._filter, descendant):
                 unselected.append(descendant.seq)
         count = sum([seq not in self._counted for seq in unselected])
-        if task.lineage is not None or (task.runtime is not None and (task.runtime.rerun_as or task.runtime.rerun_of)):
+        if task.lineage is not None:
             self._counted.update(unselected)
         return count
 
@@ -207,24 +206,11 @@ class Purge:
         raise problem_from_outcome(Refused(STALE_LOOKUP, detail))
 
     def _has_same_outcome(self, task: Task) -> bool:
-        """Return whether a task has not been retried since it was read, although its row may have been renewed."""
+        """Return whether a task has not been retried since it was read, although it may have a new row."""
         current = self._service.peer.find(task.id)
         return current is not None and current.ended_stamp == task.ended_stamp
 
     async def _walk(self, task: Task) -> AsyncIterator[Task]:
-        """Yield what is purged with a task. The latest rerun comes first, because only the earlier runs lead to it."""
-        runs = [task]
-        while (runtime := runs[-1].runtime) and runtime.rerun_as:
-            if (rerun := self._service.peer.find(TaskId(runtime.rerun_as))) is None:
-                break
-            runs.append(rerun)
-        for run in reversed(runs):
-            async for descendant in self._walk_run(run):
-                yield descendant
-            if run is not task:
-                yield run
-
-    async def _walk_run(self, task: Task) -> AsyncIterator[Task]:
         """Yield the descendants of a workflow, each after its own descendants. Other tasks are purged alone."""
         if not _is_workflow(task):
             return

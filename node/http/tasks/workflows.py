@@ -109,13 +109,13 @@ def _add_replies(
 def render_entry(number: int, entry: JournalEntry) -> JournalEntryInfo:
     event = entry.event
     fields = msgspec.structs.asdict(event)
-    fields.pop("failed_calls", None)  # The task shows them.
+    for name in ("failed_calls", "point", "has_completed_calls"):  # The task shows what follows from them.
+        fields.pop(name, None)
     if isinstance(event, Called):
         fields["due"] = format_optional_time(fields.pop("due_ms"))
     elif isinstance(event, Signalled):
         fields["value"] = render_value(event.value)
         fields["start_bytes"] = len(fields.pop("start"))
-        del fields["child"]
     elif isinstance(event, TimedOut):
         fields["call"] = event.call or ""
     elif isinstance(event, Replied):

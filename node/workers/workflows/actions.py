@@ -8,7 +8,7 @@ from quorate.consensus.protocol.commands.workflows import AppendJournal, Outgoin
 from quorate.consensus.protocol.handler_rpc import ReadJournal, RpcResponse
 from quorate.scheduling.model.journal import Ended, JournalPage, Record
 from quorate.scheduling.model.task import AttemptOutcome, NewTask, TaskError
-from quorate.scheduling.workflows.replay import Call
+from quorate.scheduling.workflows.calls import Call
 
 # --- Events ---
 

@@ -7,11 +7,11 @@ Invariants:
 
 import asyncio
 import contextlib
-import contextvars
 import copy
 import functools
 import math
 import re
+import sys
 import threading
 import weakref
 import zlib
@@ -43,7 +43,7 @@ from quorate.node.workers.workflows.closures import find_variables
 from quorate.node.workers.workflows.deadlocks import describe_rejected_wait
 from quorate.node.workers.workflows.execution import Execution
 from quorate.node.workers.workflows.external import ExternalPayload, restore_rejection
-from quorate.node.workers.workflows.loop import SAGAS, WorkflowLoop, reject_step
+from quorate.node.workers.workflows.loop import SAGAS, OpenSaga, WorkflowLoop, reject_step
 from quorate.node.workers.workflows.nondeterminism import describe_changing_call
 from quorate.node.workers.workflows.races import Race, listening
 from quorate.node.workers.workflows.source_lines import find_source_line
@@ -59,6 +59,7 @@ from quorate.scheduling.model.journal import (
     SIGNAL_NAME_PATTERN,
     CallKind,
     Observed,
+    Raised,
     Released,
     Replied,
     Suspend,
@@ -67,13 +68,14 @@ from quorate.scheduling.model.outcomes import Cancelled, RestartRequested
 from quorate.scheduling.model.task import NO_ROOM, AttemptOutcome
 from quorate.scheduling.model.types import TaskError, TaskId
 from quorate.scheduling.workflows.arguments import CallArguments
+from quorate.scheduling.workflows.calls import Call, Trigger
 from quorate.scheduling.workflows.published import ObsoleteNamesError
-from quorate.scheduling.workflows.replay import Call, DivergenceError, Trigger, describe_call
-from quorate.scheduling.workflows.signal_work import SignalRead
+from quorate.scheduling.workflows.replay import DivergenceError, describe_call
 
 POLLS_MAX = 100_000
 """How often a body may poll one thing without waiting in between."""
-_LATEST_SIGNAL = contextvars.ContextVar[SignalRead | None]("quorate_latest_signal", default=None)
+_HANDLED_AT = "_quorate_handled_at"
+"""The attribute in which an exception has the value of `Replay.requests` at which the code first handled it."""
 
 
 class _HandleInBody(HasOutput[Any]):
@@ -260,6 +262,9 @@ class Body:
         if kind not in self._streams:
             self._streams[kind] = RandomStream(self.replay, kind)
         return self._streams[kind].generator
+
+    def _read_random_marks(self) -> dict[str, bytes]:
+        return {kind: stream.read_mark() for kind, stream in self._streams.items()}
 
     def check_reads(self) -> None:
         """Raise `DivergenceError` if the code has shifted its random values, or missed a new attribute of an error."""
@@ -491,7 +496,11 @@ class Body:
     def _start_timer(self, due_ms: int) -> Call:
         self.check_active()
         self.check_awaited()
-        return self.replay.start_timer(due_ms, find_source_line())
+        self._note_handled_error()
+        timer = self.replay.start_timer(due_ms, find_source_line())
+        for saga in SAGAS.get():
+            saga.block.add(timer)
+        return timer
 
     def sleep(self, duration: Duration) -> None:
         self.require_sync("`sleep`", "`await asyncio.sleep(seconds)`")
@@ -520,6 +529,7 @@ class Body:
         if step is not None and request.get("after"):
             raise TypeError(f"step {step.name} cannot receive a handle; pass the result instead")
         line, converter = find_source_line(), find_converter(request)
+        handles_error = self._note_handled_error()
         normalized = normalize_request(request)
         args = normalized.get("args") or {}
         arguments = self._identify_arguments(args, converter)
@@ -533,6 +543,7 @@ class Body:
         def start() -> ChildHandle | ExternalHandle:
             call = self._request(kind, request["handler"], arguments, line, compensates=compensates)
             call.payload, call.dependencies, call.is_read = payload, dependencies, compensates
+            call.handles_error = handles_error
             if kind == "detached":
                 return ExternalHandle(self, call.id, ExternalPayload(_find_address(request) or call.id))
             return ChildHandle(self, call, converter)
@@ -556,15 +567,34 @@ class Body:
             call = self.replay.request(kind, name, arguments, line, compensates=compensates)
         except msgspec.DecodeError as error:  # The fingerprint of a recorded call has another format.
             self.execution.unwind(describe_runtime_error(error))
-        self.replay.signal_work.note_call(call.id, _LATEST_SIGNAL.get())
         call.origin = None if self.branch is None else self.branch.origin
+        for saga in SAGAS.get():
+            saga.block.add(call)
         if kind == "detached":
             return call
-        for calls in () if compensates else SAGAS.get():
-            calls.append(call)
+        for saga in () if compensates else SAGAS.get():
+            saga.started.append(call)
         if self.branch is not None:
             self.branch.add(call)
         return call
+
+    def _note_handled_error(self) -> bool:
+        """Return whether the code is handling an exception. If that later fails the workflow, a retry must know."""
+        error = sys.exception()
+        if error is not None:
+            # The note is in the exception, because a reference to it would keep its frames for the whole workflow.
+            vars(error).setdefault(_HANDLED_AT, self.replay.requests)
+        return error is not None
+
+    def describe_failure(self, exception: BaseException | None) -> Raised:
+        """Describe for the journal how the function has ended, and what a retry does with each call."""
+        chain = [] if exception is None else list(_walk_errors(exception, set()))
+        causes = [cause for error in chain for cause in _find_causes(error, self.replay.last_expired)]
+        handled_at = [vars(error)[_HANDLED_AT] for error in chain if _HANDLED_AT in vars(error)]
+        raised = self.replay.describe_failure(set(causes), handled_at, self._read_random_marks())
+        # Parallel calls may have failed too, although only the first error has reached the function.
+        failed = [*causes, *raised.repeated] if causes else []
+        return msgspec.structs.replace(raised, failed_calls=self.replay.list_failed_calls(failed))
 
     def submit_async(self, request: Mapping[str, Any]) -> Any:
         return AsyncChildHandle(self.prepare(request)())
@@ -680,9 +710,11 @@ class Body:
         self.check_active()
         self.check_awaited()
         line = find_source_line()
+        handles_error = self._note_handled_error()
 
         def start() -> ChildHandle:
             call = self._request(kind, name, arguments, line)
+            call.handles_error = handles_error
             call.payload = payload
             return ChildHandle(self, call, None)
 
@@ -695,7 +727,6 @@ class Body:
     def _has_unread(self, signal: SignalDefinition) -> bool:
         """Return whether the journal has an unread value of a signal, without converting it."""
         self.check_active()
-        self.replay.signal_work.note_look(signal.name)
         if signal._is_update:
             self.replay.update_names.add(signal.name)
         if signal not in self.handler.declared_signals:
@@ -727,9 +758,7 @@ class Body:
         return self._read_signal(signal, found[0])
 
     def _read_signal(self, signal: SignalDefinition, value: Any) -> Any:
-        position = self.replay.take_signal(signal.name)
-        _LATEST_SIGNAL.set(self.replay.signal_work.note_read(signal.name, position, self.branch))
-        return signal._receive(self, position, value)
+        return signal._receive(self, self.replay.take_signal(signal.name), value)
 
     def reply(self, position: int, converter: Converter, value: Any) -> None:
         """Reply to the update at a position of the journal."""
@@ -746,6 +775,7 @@ class Body:
 
     def answer(self, answer: Replied) -> None:
         self.check_active()
+        self._note_handled_error()
         try:
             self.replay.reply(answer)
         except DivergenceError as error:
@@ -814,31 +844,41 @@ class Body:
 
     # --- Sagas ---
 
-    def enter_saga(self) -> list[Any]:
-        """Return a list that collects the calls and tasks which the current asyncio task and its children start."""
+    def enter_saga(self) -> OpenSaga:
+        """Begin to collect the calls and tasks which the current asyncio task and its children start."""
         self.check_active()
-        SAGAS.set((*SAGAS.get(), []))
-        return SAGAS.get()[-1]
+        block = self.replay.enter_saga()
+        for stream in self._streams.values():
+            stream.follow_seed()
+        block.random_marks = self._read_random_marks()
+        saga = OpenSaga([], block)
+        SAGAS.set((*SAGAS.get(), saga))
+        return saga
 
     def exit_saga(
-        self, started: list[Any], starts: Sequence[Callable[[], ChildHandle]], raised: BaseException | None
+        self, saga: OpenSaga, starts: Sequence[Callable[[], ChildHandle]], raised: BaseException | None
     ) -> Iterator[Trigger]:
         """After an exception, end what was started and compensate in reverse. The caller must wait for each trigger."""
-        SAGAS.set(tuple([each for each in SAGAS.get() if each is not started]))
+        SAGAS.set(tuple([each for each in SAGAS.get() if each is not saga]))
         if raised is None or not self.is_active or find_restart(raised):
             return
         self.check_error(raised)
+        vars(raised).setdefault(_HANDLED_AT, self.replay.requests)
+        started = saga.started
         if self.loop is not None:
             yield self.loop.branches.end(started, (each for each in started if isinstance(each, Call)))
         for call in (calls := [each for each in started if isinstance(each, Call)]):
             self.replay.cancel(call)
-            self.replay.observe(call)  # A retry must not repeat it after its compensation.
+            self.replay.observe(call)  # If the code goes on after the saga, a retry must not repeat this call.
             call.is_read = True
-            self.replay.signal_work.note_undo(call.id)
         yield from calls
+        if starts:
+            self.replay.begin_compensation(saga.block)
         interventions = self.execution.report.interventions
         for start in reversed(starts):
             call = start()._call
+            saga.block.add(call)
+            saga.block.compensations.insert(0, call)
             if not self.replay.is_recorded(call):
                 described = pass_on_error(raised)
                 call.cause = f"{described.type}: {described.message}" if described.message else described.type
@@ -853,7 +893,10 @@ class Body:
                 event = self.replay.entries[release.position - 1].event
                 if is_named and isinstance(event, Released) and event.skip:
                     break
-                yield (call := self.replay.repeat(call))
+                call = self.replay.repeat(call)
+                for each in (*SAGAS.get(), saga):
+                    each.block.add(call)
+                yield call
         self._check_cancellation()  # It would otherwise interrupt the cleanup that follows.
 
 
@@ -883,16 +926,21 @@ def find_restart(error: BaseException) -> RestartRequested | None:
     return first if isinstance(first, RestartRequested) and not others else None
 
 
-def find_causes(error: BaseException, expired: list[TaskId], seen: set[int] | None = None) -> Iterator[TaskId]:
-    """Yield the IDs of the calls whose errors led to an exception. A timeout results from the `expired` timer."""
-    seen = set() if seen is None else seen
-    origin = error if isinstance(error, TaskCancelledError) else find_origin(error)
-    if origin is not None:
-        yield TaskId(origin.task)
-        return
+def _walk_errors(error: BaseException, seen: set[int]) -> Iterator[BaseException]:
+    """Yield an exception and those that have led to it, as far as the errors of calls."""
     seen.add(id(error))
-    yield from expired if isinstance(error, TimeoutError) else ()
+    yield error
+    if _find_causes(error, []):
+        return  # Its context is an error that the code had handled by making this call, such as a fallback.
     members = error.exceptions if isinstance(error, BaseExceptionGroup) else ()
     for cause in (*members, error.__cause__ or error.__context__):
         if cause is not None and id(cause) not in seen:
-            yield from find_causes(cause, expired, seen)
+            yield from _walk_errors(cause, seen)
+
+
+def _find_causes(error: BaseException, expired: list[TaskId]) -> list[TaskId]:
+    """Return the call that has raised an exception, if any. A timeout results from the `expired` timer."""
+    origin = error if isinstance(error, TaskCancelledError) else find_origin(error)
+    if origin is not None:
+        return [TaskId(origin.task)]
+    return expired if isinstance(error, TimeoutError) else []

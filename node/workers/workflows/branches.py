@@ -14,8 +14,9 @@ from dataclasses import dataclass, field
 from types import FrameType
 from typing import Any
 
+from quorate.scheduling.workflows.calls import Call, Trigger
 from quorate.scheduling.workflows.origins import Origin
-from quorate.scheduling.workflows.replay import Call, Replay, Trigger
+from quorate.scheduling.workflows.replay import Replay
 
 BUSY_CALLBACKS_MAX = 100_000
 """How many callbacks may run before an ending acts, although a branch such as a loop of `sleep(0)` is still ready."""

@@ -22,7 +22,8 @@ from quorate.node.workers.workflows.variables import isolate_variables
 from quorate.scheduling.model.effects import EXCEEDED_LIMITS
 from quorate.scheduling.model.journal import MAX_UNFINISHED_CHILDREN, Ended, Record
 from quorate.scheduling.model.task import TaskError
-from quorate.scheduling.workflows.replay import Call, Replay
+from quorate.scheduling.workflows.calls import Call
+from quorate.scheduling.workflows.replay import Replay
 
 CAPACITY_DELAY_MAX_MS = 30_000
 

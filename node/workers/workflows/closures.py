@@ -15,7 +15,7 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from types import CellType, CodeType, FunctionType
 from typing import Any, NamedTuple
 
-from quorate.scheduling.workflows.replay import Call
+from quorate.scheduling.workflows.calls import Call
 
 _UNBOUND = object()
 

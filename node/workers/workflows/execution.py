@@ -51,7 +51,8 @@ from quorate.node.workers.workflows.unwinding import Unwinder
 from quorate.node.workers.workflows.variables import isolate_variables
 from quorate.scheduling.model.journal import JournalPage, Record, Suspend
 from quorate.scheduling.model.task import AttemptOutcome, Returned, Succeeded
-from quorate.scheduling.workflows.replay import Call, Replay
+from quorate.scheduling.workflows.calls import Call
+from quorate.scheduling.workflows.replay import Replay
 
 BASE_BYTES = 40 * 1024
 ENTRY_BYTES = 1_280

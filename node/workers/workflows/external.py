@@ -30,7 +30,8 @@ from quorate.scheduling.model.addresses import parse_address
 from quorate.scheduling.model.journal import Ended
 from quorate.scheduling.model.task import TERMINAL_STATES
 from quorate.scheduling.model.types import TaskError
-from quorate.scheduling.workflows.replay import Call, Replay
+from quorate.scheduling.workflows.calls import Call
+from quorate.scheduling.workflows.replay import Replay
 
 
 class ExternalPayload(NamedTuple):

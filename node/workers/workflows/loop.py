@@ -20,22 +20,32 @@ import weakref
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Collection, Generator, Iterable
 from types import FrameType
-from typing import Any, NoReturn, cast
+from typing import Any, NamedTuple, NoReturn, cast
 
 from quorate.node.handlers.context import current_or_none
 from quorate.node.workers.workflows.branches import Branch, Branches
 from quorate.node.workers.workflows.deadlocks import WaitWatch, track_primitives
 from quorate.node.workers.workflows.source_lines import find_package, is_application
 from quorate.node.workers.workflows.unwinding import Unwind, release_frames
-from quorate.scheduling.workflows.replay import Call, Replay
+from quorate.scheduling.workflows.calls import Call
+from quorate.scheduling.workflows.replay import Replay
+from quorate.scheduling.workflows.rewind import SagaBlock
 
 CLOSE_ROUNDS = 100
 _NETWORK_EVENTS = frozenset({"socket.getaddrinfo", "socket.connect", "http.client.send", "smtplib.send"})
 _IO_EVENTS = _NETWORK_EVENTS | {"subprocess.Popen", "os.system", "quorate.client", "quorate.django.query"}
 _IO_ADVICE = "because every replay would repeat it; move it into a @quorate.step or a task"
 
-SAGAS = contextvars.ContextVar[tuple[list[Any], ...]]("quorate_sagas", default=())
-"""For each enclosing saga, the calls and the asyncio tasks that were started inside it."""
+
+class OpenSaga(NamedTuple):
+    """A saga block that the code has not left yet."""
+
+    started: list[Any]
+    """The calls and the asyncio tasks that must end before the saga compensates."""
+    block: SagaBlock
+
+
+SAGAS = contextvars.ContextVar[tuple[OpenSaga, ...]]("quorate_sagas", default=())
 
 log = logging.getLogger("quorate.worker")
 
@@ -159,8 +169,8 @@ class _Loop:
         branch = Branch(self.branches, number, coroutine, loop=self, name=name or f"Task-{number}", context=context)
         self.branches.unfinished[branch] = None
         branch.add_done_callback(self.branches.on_done, context=contextvars.Context())
-        for started in SAGAS.get():
-            started.append(branch)
+        for saga in SAGAS.get():
+            saga.started.append(branch)
         return branch
 
     def track_generator(self, generator: AsyncGenerator[Any, Any]) -> None:

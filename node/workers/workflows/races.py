@@ -16,7 +16,8 @@ from typing import Any
 from quorate.node.workers.workflows.branches import Branch
 from quorate.node.workers.workflows.source_lines import find_source_line
 from quorate.scheduling.model.handler import SignalDefinition
-from quorate.scheduling.workflows.replay import Call, Replay, Trigger
+from quorate.scheduling.workflows.calls import Call, Trigger
+from quorate.scheduling.workflows.replay import Replay
 
 SignalTest = Callable[[SignalDefinition], object]
 

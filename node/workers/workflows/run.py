@@ -22,7 +22,7 @@ from quorate.node.workers.errors import flatten_group, pass_on_error, skip_own_f
 from quorate.node.workers.interruption import call_interruptibly
 from quorate.node.workers.invocation import log_failure
 from quorate.node.workers.workflows.actions import Wait
-from quorate.node.workers.workflows.body import Body, describe_runtime_error, find_causes, find_restart
+from quorate.node.workers.workflows.body import Body, describe_runtime_error, find_restart
 from quorate.node.workers.workflows.execution import Execution, Host, Main
 from quorate.node.workers.workflows.loop import install_guards
 from quorate.node.workers.workflows.unwinding import Unwind, release_frames
@@ -31,7 +31,8 @@ from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.journal import TEXT_MAX, AcceptCancel, Restart, Suspend
 from quorate.scheduling.model.outcomes import Cancelled
 from quorate.scheduling.model.task import NO_ROOM, AttemptOutcome, Failed, Returned, Succeeded, TaskError
-from quorate.scheduling.workflows.replay import Trigger, describe_call
+from quorate.scheduling.workflows.calls import Trigger
+from quorate.scheduling.workflows.replay import describe_call
 
 
 def create_execution(handler: Handler, context: Context, host: Host, variables: contextvars.Context) -> Execution:
@@ -230,7 +231,7 @@ def _conclude(body: Body, context: Context, value: Any, exception: BaseException
 
 
 def _accept_cancellation(body: Body) -> Main:
-    yield from body.execution.end_function([body.replay.describe_failure(())])
+    yield from body.execution.end_function([body.describe_failure(None)])
     return AcceptCancel()
 
 
@@ -244,11 +245,7 @@ def _describe_missing_child(body: Body) -> TaskError | None:
 
 
 def _fail(body: Body, context: Context, error: TaskError, exception: BaseException | None = None) -> Main:
-    causes = [] if exception is None else list(find_causes(exception, body.replay.last_expired))
-    raised = body.replay.describe_failure(set(causes))
-    # Parallel calls may have failed too, although only the first error has reached the function.
-    failed_calls = body.replay.list_failed_calls([*causes, *raised.repeated] if causes else [])
-    raised = replace(raised, error_type=error.type[:TEXT_MAX], failed_calls=failed_calls)
+    raised = replace(body.describe_failure(exception), error_type=error.type[:TEXT_MAX])
     yield from body.execution.end_function([raised])
     log_failure(context, error, exception)
     # The cluster never retries a workflow that has raised. Breakers and rollouts count all errors except `Fail`.

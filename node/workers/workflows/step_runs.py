@@ -16,7 +16,7 @@ from quorate.node.workers.workflows.actions import StepEnded, StepEvent, StepTim
 from quorate.node.workers.workflows.steps import StepPayload, create_timeout_error, find_timeout_ms
 from quorate.node.workers.workflows.variables import adopt_locals, isolate_variables
 from quorate.scheduling.model.task import AttemptOutcome, Failed, Returned
-from quorate.scheduling.workflows.replay import Call
+from quorate.scheduling.workflows.calls import Call
 
 
 class StepRun:

@@ -35,8 +35,9 @@ from quorate.scheduling.model.journal import STEP_START_SLACK_MS, CancelRequeste
 from quorate.scheduling.model.task import AttemptOutcome, Failed, Returned, Snoozed, Succeeded, TaskError, all_arguments
 from quorate.scheduling.model.types import MAX_MS
 from quorate.scheduling.policy.retry import next_retry_ms
+from quorate.scheduling.workflows.calls import Call
 from quorate.scheduling.workflows.origins import follows
-from quorate.scheduling.workflows.replay import Call, Replay
+from quorate.scheduling.workflows.replay import Replay
 
 MAX_RUNNING_STEPS = 1_000
 STEP_DELAY_MAX_MS = 300_000

@@ -32,7 +32,8 @@ from quorate.node.workers.workflows.encodings import RecordedEncodings
 from quorate.scheduling.model.handler import Arguments, SignalDefinition
 from quorate.scheduling.model.journal import REPLY_MAX_BYTES, TEXT_MAX, Observed
 from quorate.scheduling.workflows.arguments import CallArguments
-from quorate.scheduling.workflows.replay import Call, DivergenceError, Replay, describe_call
+from quorate.scheduling.workflows.calls import Call
+from quorate.scheduling.workflows.replay import DivergenceError, Replay, describe_call
 
 Parser = Callable[[bytes], Any]
 
@@ -274,19 +275,26 @@ class RandomStream:
     """A generator that repeats its values in every replay, and detects that new code has shifted them."""
 
     def __init__(self, replay: Replay, kind: Literal["random", "uuid"]) -> None:
-        self.generator = Random(replay.seed + kind.encode())
+        self.generator = Random(replay.random_seed + kind.encode())
+        self._seed = replay.random_seed
         self._replay = replay
         self._kind = kind
-        self._mark = self._read_mark()
+        self._mark = self.read_mark()
 
-    def _read_mark(self) -> bytes:
+    def follow_seed(self) -> None:
+        """Begin a new sequence if a retry has changed the seed. The code may hold the generator, so it is kept."""
+        if self._seed != self._replay.random_seed:
+            self._seed = self._replay.random_seed
+            self.generator.seed(self._seed + self._kind.encode())
+
+    def read_mark(self) -> bytes:
         """Identify how far the generator has advanced, by a word of its current block and the position in it."""
         state = self.generator.getstate()[1]
         return b"[%d,%d]" % (state[0], state[-1])
 
     def check(self) -> None:
         """Compare the values that the code has used since it last waited with the journal, or record them."""
-        mark = self._read_mark()
+        mark = self.read_mark()
         if mark == self._mark:
             return
         self._mark = mark

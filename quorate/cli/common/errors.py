@@ -137,7 +137,8 @@ _CONFLICT_HINTS = {
     "timed_out": "All parties must try again, with a longer --wait-timeout.",
     "broken": "All parties must wait at the barrier again.",
     "version_mismatch": "Run `quorate kv get KEY` to see the current version.",
-    "not_retryable": "Add --rerun, after checking that it is safe to repeat the calls that have succeeded.",
-    "already_rerun": "Inspect the new run with `quorate task show`, and retry that one if it has failed too.",
+    "needs_choice": "Nothing was changed. To choose, add --from failure or --from start.",
+    "call_of_workflow": "Nothing was changed. Inspect the workflow with `quorate task why`.",
+    "already_retried": "Nothing was changed. Follow the task with `quorate task show`.",
 }
 """Hints for HTTP 409 responses, by problem kind."""

@@ -29,7 +29,12 @@ CLUSTER_FILE_OR_DATA = click.argument("file", envvar="QUORATE_FILE", type=FILE_O
 """A cluster file, or the data directory of a lone peer."""
 CLUSTER_FILE = click.argument("file", envvar="QUORATE_FILE", type=EXISTING_FILE)
 NAMESPACE = click.option("--namespace", default="default", help="Namespace to use.")
-RERUN = click.option("--rerun", is_flag=True, help="Run a workflow that cannot be resumed again from the start.")
+RETRY_FROM = click.option(
+    "--from",
+    "from_",
+    type=click.Choice(["failure", "start"]),
+    help="Continue a workflow from its failure even if that is not certainly safe, or repeat all its calls.",
+)
 REASON = click.option("--reason", default="", help="Explanation to record with the change.")
 LIMIT = click.option("--limit", type=click.IntRange(1, 1_000_000), default=100, help="Maximum number of results.")
 KEY = click.option("--key", help="Idempotency key. Repeating the command with the same key creates no duplicate.")
@@ -136,7 +141,7 @@ FILTERS = (
     _filter("--error", "tasks whose last error has this type", metavar="TYPE"),
     _filter("--open-failures", "the failed tasks that `quorate task failures` counts", is_flag=True),
     _filter("--failure-group", "the tasks in this group of `quorate task failures`", metavar="GROUP"),
-    _filter("--retried", "tasks that a manual retry has resumed or run again, and the new runs", is_flag=True),
+    _filter("--retried", "tasks that have had a manual retry", is_flag=True),
     _filter("--search", "tasks with this case-sensitive text in their handler name, key, last error or arguments"),
     _time_filter("--submitted-before", "tasks submitted before TIME (RFC 3339, or an age such as 36h)"),
     _time_filter("--submitted-after", "tasks submitted after TIME"),

@@ -9,10 +9,11 @@ from quorate.api.bulk import REASON_DESCRIPTIONS, BulkAction, BulkPreviewInfo
 from quorate.cli.common.connection import CliConnection, ClientGroup
 from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
-from quorate.cli.common.options import FILTERS, REASON, RERUN, with_options
+from quorate.cli.common.options import FILTERS, REASON, RETRY_FROM, with_options
 from quorate.cli.common.output import to_dict, warn
 from quorate.client.protocol.bulk import DEFAULT_LIMIT, BulkReport
 from quorate.scheduling.model.lifecycle import WAITING
+from quorate.scheduling.model.retries import RetryFrom
 
 _SELECTION = (
     *FILTERS,
@@ -24,7 +25,6 @@ _SELECTION = (
     click.option("--yes", type=click.IntRange(0), metavar="COUNT", help="Confirm a change of up to COUNT tasks."),
 )
 SAMPLE_COLUMNS = ("id", "state", "handler", "namespace", "queue")
-_REMEDIES = {"not_retryable": " with --rerun"}
 
 
 @click.group(cls=ClientGroup)
@@ -70,12 +70,13 @@ def _execute(
 
 def _print_preview(preview: BulkPreviewInfo, *, err: bool = False) -> None:
     lines = [f"{'More than ' if preview.more else ''}{_format_matches(preview.matched)}"]
-    if preview.action == "retry":
-        lines += _list_retries(preview.done, preview.rerun, "would be ")
-        lines += _list_consumed(preview.consumed_signals, "would not be")
+    lines += [f"  {group.count} would {group.effect}" for group in preview.groups if group.needs is None]
     if preview.descendants:
         lines.append(f"  {_format_count(preview.descendants, 'descendant')} would be purged too")
     lines += _list_reasons(preview.reasons, "would be left")
+    for group in preview.groups:
+        if group.needs is not None:
+            lines.append(f"With --from {group.needs}, {group.count} would {group.effect}")
     click.echo("\n".join(lines), err=err)
 
 
@@ -87,21 +88,11 @@ def _format_matches(count: int) -> str:
     return f"{_format_count(count)} {'matches' if count == 1 else 'match'}"
 
 
-def _list_retries(done: int, rerun: int, verb: str = "") -> list[str]:
-    counts = {"resumed": done - rerun, "run again from the start": rerun}
-    return [f"  {count} {verb}{outcome}" for outcome, count in counts.items() if count]
-
-
-def _list_consumed(count: int, verb: str) -> list[str]:
-    messages = f"{_format_count(count, 'message')} that the failed runs had finished with"
-    return [f"  {messages} {verb} delivered again"] if count else []
-
-
 def _list_reasons(reasons: Mapping[str, int], verb: str) -> list[str]:
     lines = []
     for reason, count in sorted(reasons.items()):
         description = f": {REASON_DESCRIPTIONS[reason]}" if reason in REASON_DESCRIPTIONS else ""
-        lines.append(f"  {count} {verb} ({reason}){description}{_REMEDIES.get(reason, '')}")
+        lines.append(f"  {count} {verb} ({reason}){description}")
     return lines
 
 
@@ -123,20 +114,18 @@ def _check_count(count: int, confirmed: int, *, was_prompted: bool) -> None:
 
 
 def _print_report(connection: CliConnection, action: BulkAction, report: BulkReport, *, is_limit_chosen: bool) -> None:
+    rejected = report.refused - report.reasons.get("already_retried", 0)
     if connection.output.is_json:
         connection.output.document(report)
     else:
         click.echo(f"{report.matched} matched: {report.done} done, {report.refused} rejected, {report.unknown} unknown")
-        if action == "retry" and report.done:
-            lines = _list_retries(report.done, report.rerun) + _list_consumed(report.consumed_signals, "will not be")
-            click.echo("\n".join(lines))
         if report.descendants:
             click.echo(f"  {_format_count(report.descendants, 'descendant')} purged too")
         for text in _list_reasons(report.reasons, "left"):
             click.echo(text)
         for line in report.problems:
             click.echo(f"{line.id}  {line.outcome}  {line.detail}")
-        if len(report.problems) < report.refused + report.unknown:
+        if len(report.problems) < rejected + report.unknown:
             warn(f"Only the first {len(report.problems)} problems are listed.")
         if report.cursor is not None:
             click.echo(f"Stopped early ({report.stopped}). Continue with --cursor {report.cursor}")
@@ -145,9 +134,11 @@ def _print_report(connection: CliConnection, action: BulkAction, report: BulkRep
     if report.unknown:
         message = f"The cluster did not confirm the change of {_format_count(report.unknown)}."
         raise CommandError(message, "It is safe to repeat the command.", ExitCode.UNKNOWN)
-    if report.refused:
-        message = f"The change was rejected for {_format_count(report.refused)}."
-        raise CommandError(message, "A rejection leaves the task unchanged.", ExitCode.CONFLICT)
+    if rejected:
+        hint = "A rejection leaves the task unchanged."
+        if "needs_choice" in report.reasons:
+            hint += " Add --dry-run to see what --from would do with the workflows that need your choice."
+        raise CommandError(f"The change was rejected for {_format_count(rejected)}.", hint, ExitCode.CONFLICT)
     if report.stopped and not (report.stopped == "limit" and is_limit_chosen):
         message = f"The action stopped early ({report.stopped}), so some tasks may be left."
         raise CommandError(message, "It is safe to repeat the command.", ExitCode.CONFLICT)
@@ -162,17 +153,19 @@ def cancel(connection: CliConnection, reason: str, **options: Any) -> None:
 
 
 @bulk.command(
-    epilog=examples("task bulk retry --error GatewayDown --yes 500", "task bulk retry --error GatewayDown --rerun")
+    epilog=examples(
+        "task bulk retry --error GatewayDown --yes 500", "task bulk retry --error GatewayDown --from failure"
+    )
 )
-@RERUN
+@RETRY_FROM
 @with_options(_SELECTION)
-def retry(connection: CliConnection, rerun: bool, **options: Any) -> None:
+def retry(connection: CliConnection, from_: RetryFrom | None, **options: Any) -> None:
     """Retry matching failed tasks, oldest first.
 
-    A workflow continues from the call that failed. With --rerun, those that have compensated or cleaned up run again
-    from the start instead, each at most once.
+    A workflow continues at the first call that has failed or that a saga has undone. Without --from, those for which
+    that is not certainly safe are left. The preview says what would happen to each group of workflows.
     """
-    _execute(connection, "retry", options, rerun=rerun)
+    _execute(connection, "retry", options, from_=from_)
 
 
 @bulk.command(epilog=examples("task bulk ready --queue imports"))

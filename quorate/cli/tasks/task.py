@@ -12,7 +12,7 @@ from quorate.api.tasks import TaskInfo
 from quorate.cli.common.connection import CliConnection, ClientCommand, ClientGroup
 from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
-from quorate.cli.common.options import CONSISTENCY, FILTERS, KEY, LIMIT, REASON, RERUN, with_options
+from quorate.cli.common.options import CONSISTENCY, FILTERS, KEY, LIMIT, REASON, RETRY_FROM, with_options
 from quorate.cli.common.output import format_field, format_result, format_value, limit_results, to_dict, warn
 from quorate.cli.tasks.bulk import bulk
 from quorate.cli.tasks.failures import failures
@@ -22,6 +22,7 @@ from quorate.cli.tasks.wait import WAIT_TIMEOUT, to_task_row, wait
 from quorate.client.protocol.tasks import new_key
 from quorate.client.published import read_values
 from quorate.scheduling.model.lifecycle import WAITING
+from quorate.scheduling.model.retries import RetryFrom
 from quorate.scheduling.model.task import State
 
 CHECKPOINT_COLUMNS = ("checkpoint", "at", "attempt", "size_bytes", "valid", "rejected", "selected")
@@ -79,7 +80,7 @@ FULL_TABLE_WIDTH = 150
 JOURNAL_ROWS = 100
 DETAIL_CHARS = 100
 WAITING_FOR_CHARS = 60
-JOURNAL_DETAILS = ("error", "result", "due", "arguments", "problem", "reason", "obstacle", "rejection", "next_run")
+JOURNAL_DETAILS = ("error", "result", "due", "arguments", "problem", "reason", "rejection", "next_run")
 OBSERVED_EVENTS = {
     "argument": "argument_read",
     "defaults": "defaults_read",
@@ -327,14 +328,14 @@ def ready(connection: CliConnection, task_id: str, not_before: str | None, skip:
 
 @task.command(epilog=examples("task retry 01JD2X5Q8ZK4M7N9P3R6T1V0WB"))
 @click.argument("task_id", metavar="ID", type=trust_selector)
-@RERUN
-def retry(connection: CliConnection, task_id: str, rerun: bool) -> None:
+@RETRY_FROM
+def retry(connection: CliConnection, task_id: str, from_: RetryFrom | None) -> None:
     """Retry a failed task, and reset its retry count.
 
-    A workflow continues from the call that failed. One that has compensated or cleaned up needs --rerun, which starts
-    a new task. Repeating the command prints the same new task.
+    A workflow continues at the first call that has failed or that a saga has undone. If that is not certainly safe,
+    the command says why, and needs --from.
     """
-    _print_task(connection, connection.client().retry(task_id, rerun=rerun))
+    _print_task(connection, connection.client().retry(task_id, from_=from_))
 
 
 @task.command(epilog=examples("task why 01JD2X5Q8ZK4M7N9P3R6T1V0WB"))

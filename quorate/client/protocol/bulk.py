@@ -39,13 +39,11 @@ class BulkReport(msgspec.Struct, frozen=True):
         done: Number of tasks for which the action succeeded.
         refused: Number of tasks for which it was rejected.
         unknown: Number of tasks for which the outcome is unknown.
-        problems: The first 100 results that did not succeed.
+        problems: The first 100 results that did not succeed, apart from those of tasks that were already retried.
         cursor: Position from which to continue, if the action stopped early.
         stopped: Reason for stopping early, such as "limit". Otherwise empty.
-        rerun: How many of `done` run again from the start. A retry has resumed the others.
-        reasons: The number of rejected tasks for each reason, such as "not_retryable".
+        reasons: The number of rejected tasks for each reason, such as "needs_choice".
         descendants: How many descendants of workflows a purge has deleted in addition to `done`.
-        consumed_signals: Number of signals and updates that the reruns do not receive again.
     """
 
     matched: int
@@ -55,16 +53,16 @@ class BulkReport(msgspec.Struct, frozen=True):
     problems: tuple[BulkResultInfo, ...] = ()
     cursor: str | None = None
     stopped: str = ""
-    rerun: int = 0
     reasons: dict[str, int] = {}
     descendants: int = 0
-    consumed_signals: int = 0
 
 
 def build_bulk_request(action: BulkAction, filters: Mapping[str, Any], **arguments: Any) -> dict[str, Any]:
     """Build the body of `POST /v1/tasks/bulk` from `BulkFilters` and the arguments of the action."""
     options = {name: filters[name] for name in _REQUEST_FIELDS if filters.get(name) not in (None, "")}
     selector = {name: value for name, value in filters.items() if name not in _REQUEST_FIELDS and value is not None}
+    if (choice := arguments.pop("from_", None)) is not None:
+        options["from"] = choice
     return {"action": action, "filter": selector, "limit": DEFAULT_LIMIT, **options, **arguments}
 
 

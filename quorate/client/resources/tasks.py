@@ -29,6 +29,7 @@ from quorate.client.published import TypedPublished, read_value, read_values
 from quorate.client.transport.http import REOPEN_PAUSE_S
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.scheduling.model.published import PublishedValue
+from quorate.scheduling.model.retries import RetryFrom
 
 T = TypeVar("T")
 
@@ -46,13 +47,19 @@ class AsyncBulk(AsyncResource):
     """
 
     async def preview(
-        self, action: BulkAction, /, *, rerun: bool = False, accept: str | None = None, **filters: Unpack[BulkFilters]
+        self,
+        action: BulkAction,
+        /,
+        *,
+        from_: RetryFrom | None = None,
+        accept: str | None = None,
+        **filters: Unpack[BulkFilters],
     ) -> BulkPreviewInfo:
         """Return the numbers that an action would give, without changing anything.
 
         Args:
             action: "cancel", "retry", "ready", "priority" or "purge".
-            rerun: As for `retry`.
+            from_: As for `retry`.
             accept: As for `ready`.
             **filters: See `BulkFilters`.
 
@@ -60,7 +67,7 @@ class AsyncBulk(AsyncResource):
             The number of tasks that would be changed or left, the reasons for the latter, and a sample.
         """
         priority = 0 if action == "priority" else None
-        body = build_bulk_request(action, filters, dry_run=True, priority=priority, rerun=rerun, accept=accept)
+        body = build_bulk_request(action, filters, dry_run=True, priority=priority, from_=from_, accept=accept)
         # Like a large transfer, a count may take as long as the peer keeps answering other requests.
         response = await self._transport.send(_build_request(_PREVIEW, body)._replace(transfer_bytes=HISTORY_BYTES))
         return _PREVIEW.decode_as(response.body, BulkPreviewInfo)
@@ -77,19 +84,19 @@ class AsyncBulk(AsyncResource):
         """
         return await self._apply(build_bulk_request("cancel", filters, reason=message))
 
-    async def retry(self, *, rerun: bool = False, **filters: Unpack[BulkFilters]) -> BulkReport:
+    async def retry(self, *, from_: RetryFrom | None = None, **filters: Unpack[BulkFilters]) -> BulkReport:
         """Retry the matching failed tasks, oldest first.
 
-        A task that failed while its workflow waited for it is skipped, unless `ids` or `parent` selects it.
+        A call whose error a workflow has received is retried only through that workflow.
 
         Args:
-            rerun: Run the workflows that cannot be resumed again from the start. The others are still resumed.
+            from_: As for `client.retry`. It applies to all matching workflows, so check `preview` first.
             **filters: See `BulkFilters`.
 
         Returns:
             The number of tasks with each outcome.
         """
-        return await self._apply(build_bulk_request("retry", filters, rerun=rerun))
+        return await self._apply(build_bulk_request("retry", filters, from_=from_))
 
     async def ready(self, *, accept: str | None = None, **filters: Unpack[BulkFilters]) -> BulkReport:
         """Allow the matching held tasks to run, as `client.ready` does for one task.
@@ -134,22 +141,21 @@ class AsyncBulk(AsyncResource):
         counts, problems = Counter[str](), list[BulkResultInfo]()
         limit, cursor, progress_at = int(body["limit"]), body.get("cursor"), self._backend.now()
         stopped, is_finished = "", False
-        reruns, consumed, descendants, reasons = 0, 0, 0, Counter[str]()
+        descendants, reasons = 0, Counter[str]()
 
         def on_lines(lines: list[bytes]) -> None:
-            nonlocal cursor, stopped, is_finished, reruns, consumed, descendants
+            nonlocal cursor, stopped, is_finished, descendants
             for line in filter(None, map(decode_bulk_line, lines)):
                 cursor = line.cursor
                 if isinstance(line, BulkSummaryInfo):
                     stopped, is_finished = line.stopped, cursor is None or line.stopped == "limit"
                     continue
                 counts[line.outcome] += 1
-                reruns += bool(line.rerun)
-                consumed += line.consumed_signals
                 descendants += line.descendants
                 if line.outcome == "refused":
                     reasons[line.reason] += 1
-                if line.outcome != "done" and len(problems) < MAX_PROBLEMS:
+                # The tasks that a concurrent action has retried would crowd out the real problems.
+                if line.outcome != "done" and line.reason != "already_retried" and len(problems) < MAX_PROBLEMS:
                     problems.append(line)
 
         while counts.total() < limit:
@@ -165,9 +171,7 @@ class AsyncBulk(AsyncResource):
         else:
             stopped = "limit"
         outcomes = counts["done"], counts["refused"], counts.total() - counts["done"] - counts["refused"]
-        return BulkReport(
-            counts.total(), *outcomes, tuple(problems), cursor, stopped, reruns, dict(reasons), descendants, consumed
-        )
+        return BulkReport(counts.total(), *outcomes, tuple(problems), cursor, stopped, dict(reasons), descendants)
 
 
 def _build_request(endpoint: Endpoint[Any], body: Mapping[str, Any]) -> ClientRequest:
@@ -437,23 +441,25 @@ class AsyncTaskMethods(AsyncResource):
         """
         return await self._transport.call(tasks_api.CANCEL, task, body=TaskCancelRequest(reason, force=force))
 
-    async def retry(self, task: str, *, rerun: bool = False) -> TaskInfo:
-        """Run a failed task again, with a fresh retry budget. A workflow continues from the call that failed.
+    async def retry(self, task: str, *, from_: RetryFrom | None = None) -> TaskInfo:
+        """Run a failed task again, with its ID and a fresh retry budget.
+
+        A workflow continues at the first call that has failed or that a saga has undone.
 
         Args:
             task: Task ID.
-            rerun: Run a workflow that cannot be resumed, for example because it has compensated, again from the start
-                as a new task. Repeating the request returns the same new task.
+            from_: For a workflow, "failure" to continue there even if that is not certainly safe, or "start" to repeat
+                all its calls. The task's `workflow.retry_needs` says whether you must choose.
 
         Returns:
-            The task that now runs, which is a new one after a rerun.
+            The task after the retry.
 
         Raises:
             NotFoundError: The task does not exist or has expired from history.
-            ConflictError: The task has not failed, a newer debounced task has superseded it, or it is a workflow that
-                needs `rerun`.
+            ConflictError: The task has not failed, was already retried, is the call of a workflow, has been superseded
+                by a newer debounced task, or is a workflow that needs `from_`.
         """
-        return await self._transport.call(tasks_api.RETRY, task, body=tasks_api.TaskRetryRequest(rerun))
+        return await self._transport.call(tasks_api.RETRY, task, body=tasks_api.TaskRetryRequest(from_))
 
     def events(self, after: str = "", **filters: Unpack[StreamFilters]) -> AsyncGenerator[Event, None]:
         """Stream cluster events. If a peer fails, the stream resumes on another without repeating events.

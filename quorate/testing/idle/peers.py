@@ -133,8 +133,6 @@ def _delays_s(host: SimHost, serving: Mapping[str, Peer], renewed: Container[str
         yield (pause.drain_deadline - elapsed) / 1000
     if not peer.raft.leading:
         return
-    if machine.due_renewals:
-        yield 0.0
     leader = peer.leader
     elapsed_due, wall_due = machine.next_due()
     if elapsed_due is not None:

@@ -21,6 +21,7 @@ from quorate.conversion.plain import encode_json, parse_exact_number
 from quorate.errors import QuorateError
 from quorate.node.system.private_files import write_file
 from quorate.scheduling.model.journal import JournalEntry, JournalEvent
+from quorate.scheduling.model.retries import RetryPoint
 from quorate.scheduling.model.task import Attempt, Lineage, TaskError, TaskId
 
 FORMAT: Final = "quorate-journal"
@@ -188,8 +189,10 @@ def parse_entry(info: JournalEntryInfo) -> JournalEntry:
         "retry_ms": None if info.retry_s is None else round(info.retry_s * 1000),
         "call": info.call or None,
         "update_key": "",
-        "child": "",
-        "failed_calls": (),  # A replay does not compare them.
+        # A replay does not compare the following fields.
+        "failed_calls": (),
+        "point": RetryPoint(),
+        "has_completed_calls": False,
     }
     kind = _EVENTS[info.event]
     return JournalEntry(_to_ms(info.at), kind(*[fields[name] for name in kind.__struct_fields__]))

@@ -34,6 +34,7 @@ from tests.mutation.mutants import (
     recovery,
     replication,
     retention,
+    retries,
     scheduler,
     schedules,
     shards,
@@ -415,12 +416,6 @@ _ALL = (
         seeds=(("retention", 0),),
         checkers=[("retention_kept", runs.SMALL_HISTORY)],
     ),
-    Mutant(
-        retention.expire_children_before_their_workflow,
-        seeds=(("retention", 0),),
-        checkers=[("retention_kept", runs.SMALL_HISTORY)],
-    ),
-    Mutant(retention.expire_original_before_its_rerun, checkers=[("retention_kept", runs.RERUN)]),
     Mutant(retention.backfill_only_tasks, seeds=(("retention", 0),), checkers=[("retention_kept", runs.SMALL_HISTORY)]),
     Mutant(
         retention.let_the_leader_lower_retention,
@@ -618,11 +613,6 @@ _ALL = (
         submissions.ignore_unique_keys, "", (), (("deploys", 0),), checkers=[("unique_while_pending", runs.DEPLOYS)]
     ),
     Mutant(submissions.ignore_unique_key_on_manual_retry, "", (), (("deploys", 1),)),
-    Mutant(
-        submissions.leave_original_of_rerun_unmarked,
-        seeds=(("workflows", 5),),
-        checkers=[("rerun_once", runs.RERUN)],
-    ),
     Mutant(
         submissions.skip_record_of_duplicate,
         "",
@@ -928,13 +918,13 @@ _ALL = (
         (("workflows", 4),),
         checkers=[("journals_fenced", runs.LATE_WRITES)],
     ),
-    Mutant(workflows.ignore_divergence, "", (), (("workflows", 11),), checkers=[("divergence_held", runs.CHANGED)]),
+    Mutant(workflows.ignore_divergence, "", (), (("workflows", 7),), checkers=[("divergence_held", runs.CHANGED)]),
     Mutant(workflows.forget_observations, "", (), (("workflows", 0),), checkers=[("replays_agree", runs.SLEEPS)]),
     Mutant(
         workflows.fail_child_after_deploy,
         "",
         (),
-        (("workflows", 5),),
+        (("workflows", 13),),
         checkers=[("children_survive_deploys", runs.DEPLOYED)],
     ),
     Mutant(
@@ -960,6 +950,46 @@ _ALL = (
         (),
         (("mixed-workflows", 0),),
         checkers=[("start_signals_delivered", runs.UPDATED)],
+    ),
+    Mutant(
+        retries.overlook_calls_after_error,
+        seeds=(("workflows", 2),),
+        checkers=[("retries_repeat_nothing", runs.REPORTED_ERROR)],
+    ),
+    Mutant(
+        retries.overlook_uncompensated_calls,
+        seeds=(("workflows", 1),),
+        checkers=[("retries_repeat_nothing", runs.RETRIED_SAGA)],
+    ),
+    Mutant(
+        retries.rewind_to_start_of_workflow,
+        seeds=(("workflows", 0),),
+        checkers=[("retries_repeat_nothing", runs.RETRIED_IN_BULK)],
+    ),
+    Mutant(
+        retries.keep_ids_of_discarded_calls,
+        seeds=(("workflows", 0),),
+        checkers=[("retries_repeat_nothing", runs.RETRIED_SAGA)],
+    ),
+    Mutant(
+        retries.keep_results_of_undone_calls,
+        seeds=(("workflows", 0),),
+        checkers=[("retries_repeat_nothing", runs.RETRIED_SAGA)],
+    ),
+    Mutant(
+        retries.start_again_without_choice,
+        seeds=(("workflows", 0),),
+        checkers=[("retries_repeat_nothing", runs.RETRIED_IN_BULK)],
+    ),
+    Mutant(
+        retries.retry_call_without_its_workflow,
+        seeds=(("workflows", 1),),
+        checkers=[("retries_admitted", runs.RETRIED_IN_BULK)],
+    ),
+    Mutant(
+        retries.ignore_start_of_bulk_action,
+        seeds=(("workflows", 0),),
+        checkers=[("retries_admitted", runs.RETRIED_IN_BULK)],
     ),
     Mutant(keys.skip_lookup_of_command_keys, checkers=[("keys_remembered", runs.REPEATED_KEYS)]),
     Mutant(keys.skip_lookup_of_submission_keys, checkers=[("keys_remembered", runs.REPEATED_KEYS)]),
@@ -1006,7 +1036,7 @@ _ALL = (
         workflows.suspend_despite_unseen_entries,
         "",
         (),
-        (("workflows", 0),),
+        (("workflows", 2),),
         checkers=[("workflows_continue", runs.QUICK_CHILDREN)],
     ),
     Mutant(
@@ -1105,7 +1135,7 @@ _ALL = (
         workflows.keep_published_moments_on_restart,
         "",
         (),
-        (("workflows", 1),),
+        (("workflows", 2),),
         checkers=[("published_in_order", runs.PUBLISHES)],
     ),
     Mutant(

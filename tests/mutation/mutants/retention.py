@@ -4,7 +4,7 @@ from msgspec.structs import replace
 
 from quorate.consensus.admin.erasure import Eraser
 from quorate.consensus.fsm.records.history import CapacityLimit, HistoryShare
-from quorate.consensus.fsm.store import archive, retention, row_renewals
+from quorate.consensus.fsm.store import archive, retention
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import tombstones
 from quorate.consensus.leader.leader import Leader
@@ -56,16 +56,6 @@ def archive_workflow_without_its_journal(patch: Patcher) -> None:
     """Leave the journal out of the archive of an ended workflow."""
     create = archive.TaskArchive  # type: ignore[attr-defined]
     patch.setattr(archive, "TaskArchive", lambda _workflow, _chunks, *others: create(None, [], *others))
-
-
-def expire_children_before_their_workflow(patch: Patcher) -> None:
-    """Count the retention period of a failed child workflow from its own end."""
-    patch.setattr(row_renewals, "on_ended", always(None))
-
-
-def expire_original_before_its_rerun(patch: Patcher) -> None:
-    """Count the retention period of a workflow that was run again from the start of the new run."""
-    patch.setattr(row_renewals, "original_of", always(None))
 
 
 def backfill_only_tasks(patch: Patcher) -> None:

@@ -1,10 +1,9 @@
-"""Deliberate bugs in unique keys, reruns, debouncing and delays."""
+"""Deliberate bugs in unique keys, debouncing and delays."""
 
 from msgspec.structs import replace
 
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks import retries, submit
-from quorate.scheduling.model.options import TaskRuntime
+from quorate.consensus.fsm.tasks import submit
 from quorate.scheduling.model.task import Lineage, NewTask, Task, TaskId
 from tests.mutation.mutants.replication import always
 from tests.mutation.patch import Patcher
@@ -18,11 +17,6 @@ def ignore_unique_keys(patch: Patcher) -> None:
 def ignore_unique_key_on_manual_retry(patch: Patcher) -> None:
     """Start a retried task at once, even if another unfinished task has taken its unique key."""
     patch.setattr(Task, "key_turn", 0)
-
-
-def leave_original_of_rerun_unmarked(patch: Patcher) -> None:
-    """Run a failed workflow again without recording that in its task."""
-    patch.setattr(retries, "runtime_of", lambda _task: TaskRuntime())
 
 
 def skip_record_of_duplicate(patch: Patcher) -> None:

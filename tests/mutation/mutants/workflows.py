@@ -35,10 +35,12 @@ from quorate.scheduling.model.journal import (
     Tick,
 )
 from quorate.scheduling.model.published import Publication, VersionedValue
+from quorate.scheduling.model.retries import RetryFrom
 from quorate.scheduling.model.task import Task
+from quorate.scheduling.workflows.calls import Call
 from quorate.scheduling.workflows.observations import Observations
 from quorate.scheduling.workflows.published import Publications
-from quorate.scheduling.workflows.replay import Call, Replay
+from quorate.scheduling.workflows.replay import Replay
 from quorate.testing.workers import LockstepWorkers, WorkflowRun
 from tests.mutation.patch import Patcher
 from tests.mutation.scenarios.upgrades import TRIAL_LEVEL
@@ -422,10 +424,10 @@ def keep_cancellation_on_retry(patch: Patcher) -> None:
     """Remember the cancellation of a workflow that is retried, so that the next one is ignored."""
     reopen = workflows.reopen
 
-    def mutated(store: Store, task: Task, *, may_rerun: bool) -> None:
+    def mutated(store: Store, task: Task, choice: RetryFrom | None) -> None:
         record = store.workflows.records.get(task.id)
         cancellation = None if record is None else record.cancellation
-        reopen(store, task, may_rerun=may_rerun)
+        reopen(store, task, choice)
         if record is not None:
             record.cancellation = cancellation
 

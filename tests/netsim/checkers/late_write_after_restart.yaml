@@ -52,11 +52,11 @@ operations:
   - {at: 5.0418, do: run_workflow, via: b, key: workflow6, params: {type: workflow, actions: [race, step, parallel, nested, hang], is_async: true, run_s: 0.249, signals: 1, stop: cancel, stop_s: 1.07, stop_at: 4, change_s: 0.0, priority: 5, repeats_keys: true}}
   - {at: 5.3047, do: run_workflow, via: a, key: workflow7, params: {type: workflow, actions: [send, restart, long_sleep], is_async: true, is_saga: true, run_s: 0.059, signals: 2, stop: revive, stop_s: 2.078, change_s: 0.0}}
   - {at: 5.3182, do: run_workflow, via: a, key: workflow8, params: {type: workflow, actions: [spawn, stage, signal, step, nested], is_async: true, is_saga: true, run_s: 0.235, signals: 3, stop: total_timeout, stop_s: 2.644, change_s: 0.897}}
-  - {at: 5.4468, do: run_workflow, via: c, key: workflow9, params: {type: workflow, actions: [send, child, step, step, fail], is_async: true, is_saga: true, run_s: 0.197, stop: rerun, stop_s: 2.057, change_s: 0.0, loses_worker: true}}
+  - {at: 5.4468, do: run_workflow, via: c, key: workflow9, params: {type: workflow, actions: [send, child, step, step, fail], is_async: true, is_saga: true, run_s: 0.197, retries: [{after_s: 2.057, failures: 0, choice: start}], change_s: 0.0, loses_worker: true}}
   - {at: 5.5114, do: run_workflow, via: c, key: workflow10, params: {type: workflow, actions: [nested, sleep, spawn, hang], is_saga: true, needs_operator: true, run_s: 0.073, signals: 2, stop: cancel, stop_s: 0.088, stop_at: 3, change_s: 0.0, repeats_keys: true}}
   - {at: 6.3775, do: run_workflow, via: a, key: workflow11, params: {type: workflow, actions: [send, restart, step, parallel, sleep, hang], is_saga: true, run_s: 0.199, stop: cancel, stop_s: 1.829, change_s: 0.0}}
   - {at: 7.2931, do: run_workflow, via: b, key: workflow12, params: {type: workflow, actions: [step, hang], is_async: true, is_saga: true, run_s: 0.115, signals: 1, stop: cancel, stop_s: 2.385, change_s: 0.0}}
-  - {at: 7.9927, do: run_workflow, via: b, key: workflow13, params: {type: workflow, actions: [send, spawn, step, step, step, fail], is_saga: true, run_s: 0.061, stop: rerun, stop_s: 2.855, change_s: 0.0, priority: 5}}
+  - {at: 7.9927, do: run_workflow, via: b, key: workflow13, params: {type: workflow, actions: [send, spawn, step, step, step, fail], is_saga: true, run_s: 0.061, retries: [{after_s: 2.855, failures: 0, choice: start}], change_s: 0.0, priority: 5}}
   - {at: 8.3809, do: run_workflow, via: b, key: workflow14, params: {type: workflow, actions: [spawn, race, restart, parallel], is_async: true, is_saga: true, run_s: 0.293, signals: 3, stop_s: 0.4, change_s: 0.0, loses_worker: true, repeats_keys: true}}
   - {at: 2.3343, do: wait, via: b, key: k4}
   - {at: 3.3466, do: wait, via: b, key: k8}

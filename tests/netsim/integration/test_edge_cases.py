@@ -177,7 +177,7 @@ def test_failed_dependency_can_be_retried_after_it_is_archived() -> None:
     peer.retry(failed.id, peer.now() + 5.0, reply)
     world.wake("a")
     assert wait_for_reply(world, reply)
-    assert reply.outcome == Done([failed.id])
+    assert reply.outcome == Done()
 
 
 def test_lagging_peer_accepts_dependency_on_task_it_has_not_yet_replicated() -> None:

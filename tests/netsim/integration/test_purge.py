@@ -110,7 +110,7 @@ def test_purge_removes_all_history_rows_of_retried_task() -> None:
     leader.retry(first.task, leader.now() + 10.0, again)
     world.wake(leader.id)
     assert world.run_until(lambda: again.answered, 10.0)
-    assert again.outcome == Done([first.task])
+    assert again.outcome == Done()
     assert world.run_until(lambda: first.task in leader.machine.tombstones, 30.0)
     purge(world, leader.id, [first.task])
     for _ in range(12):
@@ -132,7 +132,7 @@ def test_retry_succeeds_although_the_tombstone_expires_after_its_lookup() -> Non
     assert world.run_until(lambda: first.answered and first.task in leader.machine.tombstones, 10.0)
     failed = leader.find(first.task)
     assert failed is not None
-    command, reply = look_up_retry(leader.replica, failed, rerun=False), ReplyRecorder()
+    command, reply = look_up_retry(leader.replica, failed, None), ReplyRecorder()
     assert world.run_until(lambda: first.task not in leader.machine.tombstones, 600.0)
     leader.propose(command, leader.now() + 10.0, reply)
     world.wake(leader.id)

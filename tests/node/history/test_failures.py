@@ -58,17 +58,16 @@ async def test_summary_reflects_changes_that_are_not_written_yet(harness: Histor
     assert [(group.size, group.latest.end_seq) for group in summary.groups] == [(2, 13), (1, 14)]
 
 
-async def test_skipped_tasks_are_open_but_calls_and_handled_failures_are_not(harness: HistoryHarness) -> None:
+async def test_skipped_tasks_are_open_but_calls_are_not(harness: HistoryHarness) -> None:
     skipped = replace(ended(2), reason=DEPENDENCY_FAILED + ended(1).id)
     call = replace(ended(3), runtime=TaskRuntime(failed_while_awaited=True))
-    handled = replace(ended(4), runtime=TaskRuntime(rerun_as=ended(5).id))
-    harness.open().append(1, [ended(1), skipped, call, handled])
+    harness.open().append(1, [ended(1), skipped, call])
     history = await harness.reopen()
     assert history.summarize_failures(FailureQuery(None, NO_FLOOR, 10, 10)) == group_failures([ended(1), skipped], 10)
 
 
 WORKFLOW = replace(ended(3), runtime=TaskRuntime(failed_calls=(FailedCall("bank.charge", "Refused", "payments"),)))
-RESUMED = replace(row(4), runtime=TaskRuntime(was_resumed=True))
+RESUMED = replace(row(4), runtime=TaskRuntime(was_retried=True))
 
 
 @pytest.mark.parametrize(

@@ -65,6 +65,7 @@ from quorate.netsim.world.history import SimHistory
 from quorate.node.system.zones import load_zone
 from quorate.scheduling.model import ulid
 from quorate.scheduling.model.history import ArchivedRecord, RetentionFloor
+from quorate.scheduling.model.retries import RetryFrom
 from quorate.scheduling.model.task import TERMINAL_STATES, NewTask, Task, TaskError, TaskId
 from quorate.scheduling.placement.score import PeerLoad
 from tests.consensus.fsm.expiry import FakeLeases
@@ -395,8 +396,17 @@ class FakePeer:
             command = msgspec.structs.replace(command, lookup_index=self.machine.index)
         self._reply_later(command, deadline, reply)
 
-    def retry(self, task: TaskId, deadline: float, reply: Reply, key: str = "", *, rerun: bool = False) -> None:
-        retry_command = RetryTask(task, b"", self.machine.index, rerun=rerun)
+    def retry(
+        self,
+        task: TaskId,
+        deadline: float,
+        reply: Reply,
+        key: str = "",
+        *,
+        choice: RetryFrom | None = None,
+        ended_by: int | None = None,
+    ) -> None:
+        retry_command = RetryTask(task, b"", self.machine.index, choice=choice, ended_by=ended_by)
         self.propose(
             IdempotentCommand(key, msgspec.msgpack.encode(retry_command)) if key else retry_command, deadline, reply
         )

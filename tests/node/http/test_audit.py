@@ -42,12 +42,15 @@ async def test_bulk_action_and_its_dry_run_differ(site: Site, logs: Logs) -> Non
     assert select(logs, "bulk_start")[0].items() >= common.items()
 
 
-async def test_event_of_a_retry_says_whether_it_allowed_a_rerun(site: Site, logs: Logs) -> None:
-    for rerun in (False, True):
+async def test_event_of_a_retry_records_the_choice(site: Site, logs: Logs) -> None:
+    choices = [None, "failure", "start"]
+    for choice in choices:
         task = site.peer.put()
         site.peer.fail(task)
-        await site.post(f"/v1/tasks/{task}/retry", {"rerun": rerun})
-    assert [event.get("rerun", False) for event in select(logs, "retry")] == [False, True]
+        await site.post(f"/v1/tasks/{task}/retry", {"from": choice})
+        await site.post("/v1/tasks/bulk", {"action": "retry", "all": True, "from": choice})
+    for operation in ("retry", "bulk_start", "bulk"):
+        assert [event.get("from") for event in select(logs, operation)] == choices, operation
 
 
 async def test_interrupted_bulk_action_logs_how_far_it_got(

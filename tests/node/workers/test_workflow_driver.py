@@ -38,7 +38,8 @@ from quorate.scheduling.model.journal import (
 )
 from quorate.scheduling.model.task import Attempt, Returned, Succeeded, TaskId
 from quorate.scheduling.workflows.arguments import NO_ARGUMENTS
-from quorate.scheduling.workflows.replay import Call, Replay
+from quorate.scheduling.workflows.calls import Call
+from quorate.scheduling.workflows.replay import Replay
 
 TASK = TaskId("01JXT21QKX23G8APGADN5TPK2M")
 

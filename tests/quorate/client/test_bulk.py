@@ -22,7 +22,6 @@ from quorate.node.http.connection import HttpConnection
 from quorate.node.http.tasks import bulk
 from quorate.scheduling.model.task import State
 from tests.node.http.conftest import Site, open_site, site  # noqa: F401  # fixtures
-from tests.node.http.dashboard.test_workflows import fail_workflow
 from tests.polling import wait_until
 
 ADDRESS = "http://127.0.0.1:{}"
@@ -236,29 +235,6 @@ async def test_cli_exits_with_conflict_if_some_tasks_are_rejected(
     assert needed in capsys.readouterr().out
 
 
-async def test_cli_reports_what_a_retry_resumes_runs_again_and_leaves(site: Site) -> None:  # noqa: F811
-    sagas = [fail_workflow(site, "compensated") for _ in range(2)]
-    fail_workflow(site, "")
-    preview = await run(site, "task", "bulk", "retry", "--all", "--dry-run")
-    assert "1 would be resumed\n  2 would be left (not_retryable)" in preview.output
-
-    assert (await run(site, "task", "retry", sagas[0])).exit_code != 0
-    first, second = [await run(site, "-o", "json", "task", "retry", sagas[0], "--rerun") for _ in range(2)]
-    assert msgspec.json.decode(first.stdout)["id"] == msgspec.json.decode(second.stdout)["id"] != sagas[0]
-
-    done = await run(site, "task", "bulk", "retry", "--all", "--rerun", typed="2\n")
-    assert (done.exit_code, "1 resumed\n  1 run again from the start" in done.output) == (0, True), done.output
-
-
-async def test_cli_names_the_option_that_a_rejected_retry_needs(
-    site: Site,  # noqa: F811
-    capsys: pytest.CaptureFixture[str],
-) -> None:
-    args = ("--endpoints", ADDRESS.format(site.port), "task", "retry", fail_workflow(site, "compensated"))
-    assert await asyncio.to_thread(main, args) == ExitCode.CONFLICT
-    assert "Add --rerun" in capsys.readouterr().err
-
-
 async def test_cli_mentions_erasure_after_a_purge(site: Site) -> None:  # noqa: F811
     site.peer.succeed(site.peer.put())
     purged = await run(site, "task", "bulk", "purge", "--all", typed="1\n")
@@ -271,14 +247,6 @@ async def test_cli_lists_the_namespaces_of_tasks_if_they_differ(site: Site) -> N
     assert "NAMESPACE" not in (await run(site, "task", "list")).output
     site.peer.put()
     assert {"europe", "default"} <= set((await run(site, "task", "list")).output.split())
-
-
-async def test_async_handle_returns_the_handle_of_a_rerun(site: Site, client: AsyncClient) -> None:  # noqa: F811
-    failed = client.task(fail_workflow(site, "compensated"))
-    run = await failed.retry(rerun=True)
-    workflow = (await failed.info()).workflow
-    assert workflow is not None
-    assert (workflow.rerun_as, await run.state()) == (run.id, "ready")
 
 
 async def test_cli_lists_and_readies_tasks_that_match_search(site: Site, client: AsyncClient) -> None:  # noqa: F811

@@ -16,6 +16,7 @@ predicts for it alone.
 | `application.py`, `messages.py` | Play the releases, the operator and the clients of one program on that cluster |
 | `hostile.py` | The workflows that misbehave beside the programs |
 | `observation.py`, `comparison.py` | List the differences between the two runs |
+| `retries.py` | Retries a program at any moment, and checks that no effect is repeated or lost |
 | `features.py` | Counts the pairs of features that have taken effect in the same run |
 | `shrinker.py` | Reduces a failing program to a short one |
 | `campaign.py` | Checks a range of seeds, for the tests and the command |

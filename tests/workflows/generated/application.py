@@ -73,6 +73,7 @@ class Application:
 
     Attributes:
         name: The prefix of its handlers, and the key of its root workflow.
+        root: The ID of that workflow.
         differences: What its clients have noticed during the run.
         features: What has happened to it, apart from the features that the oracle predicts.
     """
@@ -93,7 +94,7 @@ class Application:
         self._stage, self._cluster = stage, stage.cluster
         self._releases: list[ModuleType] = []
         self._published: dict[int | None, dict[str, Any]] = {}
-        self._root = self._follower = ""
+        self.root = self._follower = ""
         self._deployed_at = 0.0
         self._timeout_hour = next((each.hour for each in program.requests if each.kind == "total timeout"), None)
         self._is_retried = any(each.kind == "retry" for each in prediction.interventions)
@@ -105,8 +106,8 @@ class Application:
         request["args"] = {"order": make_json(2)} if program.root.takes_order else {}
         if self._timeout_hour is not None:
             request["total_timeout"] = self._timeout_hour * HOUR + TIMEOUT_OFFSET_S
-        self._root = client.submit(request).id
-        self._messages = Messages(cluster, self._root, self.prediction)
+        self.root = client.submit(request).id
+        self._messages = Messages(cluster, self.root, self.prediction)
         if program.is_throttled:
             self._follower = client.submit("builtin.parallel", tasks=[]).id
 
@@ -120,7 +121,7 @@ class Application:
 
     def _is_running(self) -> bool:
         try:
-            return not self._cluster.info(self._root).has_ended
+            return not self._cluster.info(self.root).has_ended
         except quorate.NotFoundError:  # Every peer is down, or the history has expired.
             return False
 
@@ -197,7 +198,7 @@ class Application:
     def _stop(self, label: str) -> str:
         if quorate.current().stop_reason == "lost":  # The step runs again, as after a crash.
             return ""
-        holds_key = self._follower and quorate.current().task == self._root and not self._is_retried
+        holds_key = self._follower and quorate.current().task == self.root and not self._is_retried
         if holds_key and self._cluster.info(self._follower).started_at is not None:
             self.differences.append(Difference("throttle", f"the next workflow started before {label} had stopped"))
         return self._enter_phase(label, "stopped")
@@ -244,25 +245,25 @@ class Application:
         self._check_updates(hour, is_last=True)
         self.differences += self._messages.check_next_run()
         self._read_published(None)
-        self.observation = Observation.collect(self._read_outcome(), self.outside, self._messages.rejected)
+        self.observation = Observation.collect(self.read_outcome(), self.outside, self._messages.rejected)
         self.observation.published = self._published
 
-    def _read_outcome(self) -> tuple[str, Any]:
+    def read_outcome(self) -> tuple[str, Any]:
         cluster = self._cluster
-        info = cluster.info(self._root)
+        info = cluster.info(self.root)
         if info.state == "succeeded":
-            result = cluster.task(self._root, getattr(self._releases[-1], self.program.root.name)).result()
+            result = cluster.task(self.root, getattr(self._releases[-1], self.program.root.name)).result()
             return "succeeded", describe(result)
         if info.state == "failed" and info.error is not None and info.error.type == "TotalTimeout":
             return "timed out", None
         if info.state == "failed":
-            return "failed", describe(cluster.task(self._root).exception())
+            return "failed", describe(cluster.task(self.root).exception())
         if info.state == "cancelled":
             return "cancelled", None
         if info.state == "held" and info.reason == "deadlocked":
             return "deadlocked", None
         if info.state == "held" or info.reason == "diverged":
-            return f"{info.state} ({info.reason})", cluster.why(self._root).explanation
+            return f"{info.state} ({info.reason})", cluster.why(self.root).explanation
         return "waiting", None
 
     def _check_throttle(self) -> None:
@@ -273,7 +274,7 @@ class Application:
             raise ScriptError(f"a child that was never awaited failed with {child.error}")
         if self._is_retried:
             return  # The root gave up its key when it failed.
-        root, follower = cluster.info(self._root), cluster.info(self._follower)
+        root, follower = cluster.info(self.root), cluster.info(self._follower)
         children = [each for each in cluster.tasks(parent=root.id) if each.state == "cancelled"]
         if follower.started_at is None:
             if root.has_ended and all(each.has_ended or each.throttle for each in cluster.tasks(root=root.id)):
@@ -284,20 +285,13 @@ class Application:
     # --- The operator ---
 
     def _intervene(self, intervention: Intervention) -> None:
-        is_retry = intervention.kind in ("retry", "rejected retry")
+        is_retry = intervention.kind == "retry"
         task = self._await_workflow(intervention, "failed" if is_retry else "held")
         self.outside.repaired.add(intervention.label)
         if not is_retry:
             self._cluster.ready(task, skip=intervention.kind == "skip")
             return
-        try:
-            self._retry(task)
-        except quorate.ConflictError as error:
-            if intervention.kind == "retry":
-                raise ScriptError(f"the retry was rejected: {error}") from error
-        else:
-            if intervention.kind == "rejected retry":
-                raise ScriptError("the workflow was retried after it had compensated")
+        self._retry(task)
 
     def _retry(self, task: str) -> None:
         """Retry a workflow as soon as its cancelled child workflows have ended."""
@@ -321,7 +315,7 @@ class Application:
             for info in self._cluster.tasks(handler=f"{self.name}.{intervention.workflow}", state=state):
                 if state == "failed" or info.reason == "needs_intervention":
                     return info.id
-        raise ScriptError(f"the workflow was not {state} for {intervention}; the root is {self._read_outcome()}")
+        raise ScriptError(f"the workflow was not {state} for {intervention}; the root is {self.read_outcome()}")
 
     def deploy(self, *handlers: Any) -> None:
         self.note("deploy")

@@ -4,7 +4,7 @@ from typing import NamedTuple
 
 from tests.workflows.generated.comparison import run, silenced
 from tests.workflows.generated.features import Feature
-from tests.workflows.generated.generator import generate
+from tests.workflows.generated.generator import generate, generate_retried
 from tests.workflows.generated.shrinker import shrink
 
 DIFFERENCES_SHOWN = 8
@@ -17,16 +17,16 @@ class Results(NamedTuple):
     features: list[set[Feature]]
 
 
-def check_seeds(seeds: range, *, shrinks: bool = True) -> Results:
+def check_seeds(seeds: range, *, shrinks: bool = True, retries: bool = False) -> Results:
     results = Results([], [])
     with silenced():
         for seed in seeds:
-            program, prediction = generate(seed)
+            program, prediction = (generate_retried if retries else generate)(seed)
             differences, features = run(program, prediction)
             if not differences:
                 results.features.extend(features)
                 continue
-            command = f"python -m tests.workflows.generated --start {seed} --programs 1"
+            command = f"python -m tests.workflows.generated --start {seed} --programs 1" + " --retries" * retries
             lines = [f"Seed {seed} fails. Run it with: {command}"]
             if shrinks:
                 program, differences = shrink(program, differences)

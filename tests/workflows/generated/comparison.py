@@ -13,6 +13,7 @@ from tests.workflows.generated.observation import Difference, Observation, Predi
 from tests.workflows.generated.oracle import predict
 from tests.workflows.generated.outside import Outside
 from tests.workflows.generated.program import BadDeploy, Program
+from tests.workflows.generated.retries import check_retries
 from tests.workflows.generated.system import System
 
 
@@ -48,6 +49,8 @@ def run(program: Program, prediction: Prediction) -> tuple[list[Difference], lis
 
     The oracle runs each neighbour alone, so any influence of one program on another is a difference.
     """
+    if program.retries:
+        return check_retries(program, prediction), []
     system = System(program, [prediction, *map(predict, program.neighbours)])
     try:
         system.run()

@@ -25,6 +25,7 @@ from tests.workflows.generated.program import (
     Program,
     Request,
     RequestKind,
+    Retry,
     Upgrade,
 )
 from tests.workflows.generated.schemas import (
@@ -79,6 +80,38 @@ def generate(seed: int) -> Case:
             deploy = "none" if random.random() < 0.3 else deploy  # The focus may leave no room for it.
             continue
         return _add_neighbours(random, program, prediction), prediction
+
+
+def generate_retried(seed: int) -> Case:
+    """Return a program that meets outages and is retried after each failure, and its outcome without the outages."""
+    random = Random(seed)
+    is_async = random.random() < 0.65
+    retries = [
+        Retry(
+            delay_s=_pick(random, {0: 6, 0.05: 1, 1.5 * HOUR: 2, 12 * HOUR: 1}),
+            choice=random.choices([None, "failure", "start"], [8, 1, 1])[0],  # type: ignore[arg-type]
+            ends_all_outages=random.random() < 0.5,
+            tries_calls=random.random() < 0.2,
+        )
+        for _ in range(3)
+    ]
+    focus: set[Feature] = {feature for feature in ("restart", "update") if random.random() < 0.12}
+    while True:
+        program = RetryGenerator(random, focus, has_types=False).program(is_async=is_async)
+        program = replace(program, retries=tuple(retries))
+        try:
+            prediction = predict(program)
+        except UndefinedError:
+            continue
+        outages = {node.label for node in s.walk(program) if isinstance(node, s.Call) and node.behaviour == "outage"}
+        has_outage = any(label in outages for label, _ in prediction.observation.effects)
+        if not has_outage or prediction.progress < PROGRESS_MIN or prediction.observation.outcome[0] == "deadlocked":
+            continue
+        if random.random() < 0.15:
+            timeout = Request(random.randint(1, 1 + max(prediction.hours)), "total timeout")
+            program = replace(program, requests=(*program.requests, timeout))
+        program = _add_faults(random, program, prediction, "none")
+        return replace(program, is_throttled=False), prediction
 
 
 def _draw(random: Random, focus: set[Feature], *, is_async: bool, has_types: bool = False) -> Case:
@@ -576,3 +609,28 @@ class Generator:
 
     def _locked(self, place: Place) -> s.Statement:
         return s.Locked(self._block(replace(place, is_locked=True)))
+
+
+class RetryGenerator(Generator):
+    """Draws programs with many outages, and with sagas that a retry can often repeat without a choice."""
+
+    def __init__(self, random: Random, focus: set[Feature], *, has_types: bool) -> None:
+        super().__init__(random, focus, has_types=has_types)
+        self._failures = {"ok": 10, "outage": random.choice([2, 4]), "declined": random.choice([0, 0, 0, 1])}
+        self._emphasis = {"_saga": 1.5, "_child": 2}
+        self._pairs_compensations = self._chance(0.7)
+        if self._chance(0.5):  # The result of the other programs depends on timing, and so cannot be compared.
+            self._emphasis |= dict.fromkeys(("_timeout", "_first_of", "_send", "_raise", "_background"), 0)
+
+    def _block(self, place: Place) -> s.Block:
+        block: s.Block = ()
+        for statement in super()._block(place):
+            if place.is_in_saga and self._pairs_compensations and isinstance(statement, s.Call):
+                block += (self._undo(place),)
+            block += (statement,)
+        return block
+
+    def _saga(self, place: Place) -> s.Statement:
+        place = replace(place, is_in_saga=True)
+        body = (self._undo(place), self._call(place), *self._block(place))
+        return s.Saga(self._label("s"), body)

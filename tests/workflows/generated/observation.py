@@ -20,7 +20,7 @@ class Intervention(NamedTuple):
     """What the operator does about the failed call `label` of a workflow."""
 
     hour: int
-    kind: Literal["repeat", "skip", "retry", "rejected retry"]
+    kind: Literal["repeat", "skip", "retry"]
     workflow: str
     label: str
 

@@ -34,7 +34,16 @@ from tests.workflows.generated.outside import (
     describe,
     list_leaves,
 )
-from tests.workflows.generated.program import DAY_HOURS, ENDINGS, HOUR, BadDeploy, Message, Program, load_module
+from tests.workflows.generated.program import (
+    DAY_HOURS,
+    ENDINGS,
+    HOUR,
+    BadDeploy,
+    Message,
+    Program,
+    load_module,
+    remove_outages,
+)
 from tests.workflows.generated.statements import Parallel, Work, walk
 from tests.workflows.generated.timeline import Event, Timeline, explore
 
@@ -45,7 +54,12 @@ WORKING_RUNS_MAX = 2
 
 
 def predict(program: Program) -> Prediction:
-    """Return the right outcome of a program, or raise `UndefinedError`."""
+    """Return the right outcome of a program, or raise `UndefinedError`.
+
+    For a program with `retries`, this is the outcome without its outages.
+    """
+    if program.retries:
+        program = remove_outages(program)
     with load_module("generated_oracle", program.render(), _GLOBALS) as module:
         prediction = _predict_all_orders(program, module, None)
         retry = next((each for each in prediction.interventions if each.kind == "retry"), None)
@@ -324,12 +338,8 @@ class World:
         outage = self._outages[0]
         if [getattr(leaf, "label", "") for leaf in list_leaves(error)] != [outage.call.label]:
             return
-        assert root.run is not None
-        later_calls = [call for call in root.run.calls if call.number > outage.call.number and call.compensates]
         if outage.is_simple and (outage.hour, outage.actions) == (self.loop.hour, self.count_actions()):
             self.intervene(Intervention(self.loop.hour, "retry", root.label, outage.call.label))
-        elif later_calls and outage.call.parent is root.run and outage.call.has_failed_saga:
-            self.intervene(Intervention(self.loop.hour, "rejected retry", root.label, outage.call.label))
 
     def intervene(self, intervention: Intervention) -> None:
         self.interventions.append(intervention)
@@ -400,7 +410,6 @@ class Call:
         self.is_observed = False
         self.is_final = False
         """Whether its workflow has made a further call since it saw the outcome."""
-        self.has_failed_saga = False
         self.started: list[Any] = []
         self._start: Event | None = None
         self._awaited_steps = [] if parent is None else parent.list_stopping_steps()
@@ -930,7 +939,6 @@ class Saga:
     async def _undo(self) -> None:
         await self._run.world.end(Ending(self.branches, self.calls))
         for call in self.calls:
-            call.has_failed_saga = True
             call.cancel()
         for call in self.calls:
             await _wait(call.delivered)

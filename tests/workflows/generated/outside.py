@@ -97,6 +97,7 @@ class Outside:
         find_attempt: Identifies the running attempt of a task or workflow.
         find_task: Returns the ID of its task.
         executions: Every execution of a task or step, in order.
+        successes: The position in `executions` of the first success of each call, by its ID.
         seen: The distinct values that the replays of a body saw at each statement.
         drawn: The same for generated values, which the oracle cannot predict.
         repeated: The labels of the calls that ran again after the body had seen their outcome.
@@ -110,6 +111,7 @@ class Outside:
     find_attempt: Callable[[], object] = tuple
     find_task: Callable[[], str] = str
     executions: list[Execution] = field(default_factory=list)
+    successes: dict[str, int] = field(default_factory=dict)
     seen: dict[Key, list[Any]] = field(default_factory=dict)
     drawn: defaultdict[Key, set[str]] = field(default_factory=lambda: defaultdict(set))
     repeated: list[str] = field(default_factory=list)
@@ -137,6 +139,7 @@ class Outside:
             raise OutageError(label)
         if behaviour == "flaky" and is_first:
             raise FlakyError(label)
+        self.successes.setdefault(call_id, len(self.executions) - 1)
         return label.upper()
 
     def see(self, label: str, value: Any, lap: int = 0) -> Any:

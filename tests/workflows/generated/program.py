@@ -118,6 +118,24 @@ class BadDeploy:
     seconds: int = 5
 
 
+Choice = Literal["failure", "start"] | None
+
+
+@dataclass(frozen=True)
+class Retry:
+    """The operator retries the root workflow `delay_s` after a failure, and makes a choice if the cluster needs one.
+
+    Attributes:
+        ends_all_outages: Whether the outages that no call has met yet end too.
+        tries_calls: Whether the operator first tries to retry the failed call alone.
+    """
+
+    delay_s: float = 0
+    choice: Choice = None
+    ends_all_outages: bool = False
+    tries_calls: bool = False
+
+
 @dataclass(frozen=True)
 class Program:
     root: Workflow
@@ -137,6 +155,8 @@ class Program:
     neighbours: tuple["Program", ...] = ()
     """Programs that share the cluster. The faults and the cache mode are those of this program."""
     hostiles: tuple[Hostile, ...] = ()
+    retries: tuple[Retry, ...] = ()
+    """What the operator does after each failure. With these, `retries.py` checks the run instead of the oracle."""
 
     @property
     def has_crashes(self) -> bool:
@@ -212,9 +232,18 @@ class Program:
         """Return the source, followed by everything else that happens in a run."""
         names = ("peers", "forces_replays", "eviction_probability", "cluster_seed", "is_throttled", "timeout_s")
         settings = ", ".join([f"{name}={getattr(self, name)}" for name in names])
-        events = [*self.requests, *self.crashes, *self.hostiles, *filter(None, [self.deploy])]
+        events = [*self.requests, *self.crashes, *self.hostiles, *self.retries, *filter(None, [self.deploy])]
         neighbours = [f"\n# A neighbour:\n{each.describe()}" for each in self.neighbours]
         return "\n".join([self.render(), "", f"# {settings}", *[f"# {event}" for event in events], *neighbours])
+
+
+def remove_outages(node: Any) -> Any:
+    """Return a program or a part of it as it would run without its outages and its total timeout."""
+    if isinstance(node, tuple):
+        return tuple([remove_outages(each) for each in node if getattr(each, "kind", "") != "total timeout"])
+    if dataclasses.is_dataclass(node) and not isinstance(node, type):
+        return replace(node, **{name: remove_outages(value) for name, value in vars(node).items()})
+    return "ok" if node == "outage" else node
 
 
 def _render_function(function: Function, extra: list[str]) -> list[str]:

@@ -42,6 +42,15 @@ class System:
         """The progress of all programs up to which evictions have been drawn."""
 
     def run(self) -> None:
+        with self.running():
+            started_at = self.cluster.now
+            for at_s, action in sorted(self._list_actions(), key=lambda pair: pair[0]):
+                self.wait(started_at + at_s - self.cluster.now)
+                action()
+
+    @contextlib.contextmanager
+    def running(self) -> Iterator[None]:
+        """Start the cluster, and submit the programs."""
         program, cluster = self._program, self.cluster
         with contextlib.ExitStack() as stack:
             for application in self.applications:
@@ -55,10 +64,7 @@ class System:
                 application.submit()
                 if program.neighbours:
                     application.features.add("neighbour")
-            started_at = cluster.now
-            for at_s, action in sorted(self._list_actions(), key=lambda pair: pair[0]):
-                self.wait(started_at + at_s - cluster.now)
-                action()
+            yield
 
     def _list_actions(self) -> Iterator[Action]:
         for each in self._program.hostiles:
@@ -75,13 +81,18 @@ class System:
         for application in self.applications:
             application.note(feature)
 
-    def wait(self, seconds: float) -> None:
+    def wait(self, seconds: float, *, until_progress: bool = False) -> None:
         """Advance the time, and inject the faults that become due."""
         ends_at = self.cluster.now + seconds
-        while ends_at - self.cluster.now > 0.001:
+        progress_max = self._count_progress() if until_progress else math.inf
+
+        def must_stop() -> bool:
+            return self._is_fault_due() or self._count_progress() > progress_max
+
+        while ends_at - self.cluster.now > 0.001 and self._count_progress() <= progress_max:
             self._evict_if_due()
             with contextlib.suppress(TimeoutError):
-                self.cluster.run_until(self._is_fault_due, min([ends_at, *self._evictions_at]) - self.cluster.now)
+                self.cluster.run_until(must_stop, min([ends_at, *self._evictions_at]) - self.cluster.now)
             if self._is_surprise_due():
                 self._inject(self._surprises.pop(0))
 

@@ -69,7 +69,7 @@ def test_seeds_of_the_slow_tier_cover_every_feature() -> None:
             features.update(prediction.features)
             features.add(program.deploy and program.deploy.change.kind)
     expected = {*Statement.__subclasses__(), Crash, Upgrade, BadDeploy, *COMPATIBLE_CHANGES, *INCOMPATIBLE_CHANGES}
-    expected |= {"repeat", "skip", "retry", "rejected retry", "succeeded", "failed", "cancelled", "waiting"}
+    expected |= {"repeat", "skip", "retry", "succeeded", "failed", "cancelled", "waiting"}
     expected |= {Hostile, "timed out", *FEATURES} - {"throttle", "crash", "deploy", "neighbour", "hostile neighbour"}
     assert expected - features == set()
 

@@ -16,10 +16,11 @@ from quorate.node.admission.errors import ProblemError, invalid_field
 from quorate.node.http.dashboard.journal import fetch_journal
 from quorate.node.http.dashboard.page import PageRequest, Redirect, View, action, page
 from quorate.node.http.dashboard.pages.tasks import TaskPage, fetch_page
-from quorate.scheduling.messages.rejections import OBSTACLES
 
 ACTIONS: Final = {
     "retry": (tasks.RETRY, None, "The task will run again."),
+    "retry-from-failure": (tasks.RETRY, {"from": "failure"}, "The workflow will continue from its failure."),
+    "retry-from-start": (tasks.RETRY, {"from": "start"}, "The workflow will start again."),
     "ready": (tasks.READY, None, "The task is no longer held."),
     "skip": (tasks.READY, {"skip": True}, "The workflow continues without the compensation."),
     "cancel": (tasks.CANCEL, None, "The task was cancelled."),
@@ -82,7 +83,6 @@ async def show_task(request: PageRequest) -> View:
             "may_act": request.may(tasks.RETRY),
             "journal": task.workflow and await fetch_journal(request, task, task.workflow.journal_length),
             "may_signal": request.may(workflows.SIGNAL),
-            "obstacle": OBSTACLES.get(task.workflow.obstacle or "", "") if task.workflow else "",
             "form_key": secrets.token_urlsafe(12),  # A double click must not signal twice.
         },
     )
@@ -127,9 +127,7 @@ async def _fetch_log(request: PageRequest, task: TaskInfo, attempts: Sequence[At
 
 @action("change-task")
 async def change_task(request: PageRequest) -> Redirect:
-    name = request.choose("action", [*ACTIONS, "signal", "rerun"])
-    if name == "rerun":
-        return await _rerun(request)
+    name = request.choose("action", [*ACTIONS, "signal"])
     if name == "signal":
         return await _send_signal(request)
     endpoint, body, notice = ACTIONS[name]
@@ -150,13 +148,6 @@ async def _send_signal(request: PageRequest) -> Redirect:
     if task.warnings:
         return Redirect(request.back, f"The signal was sent, but {task.warnings[0]}.", failed=True)
     return Redirect(request.back, f"The signal {name} was sent.")
-
-
-async def _rerun(request: PageRequest) -> Redirect:
-    task = await request.api.send(tasks.RETRY, request.require("id"), {"rerun": True})
-    if task.id == request.require("id"):
-        return Redirect(request.back, "The workflow will run again.")
-    return Redirect(request.url("task", id=task.id), "The workflow was run again from the start. This is the new run.")
 
 
 def list_attempts(events: Sequence[TimelineEventInfo]) -> list[Attempt]:

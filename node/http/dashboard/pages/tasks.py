@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from quorate.api import bulk, cluster, tasks
-from quorate.api.bulk import REASON_DESCRIPTIONS, BulkPreviewInfo, BulkSummaryInfo, BulkTrailerInfo
+from quorate.api.bulk import REASON_DESCRIPTIONS, BulkPreviewInfo, BulkSummaryInfo, BulkTrailerInfo, RetryGroupInfo
 from quorate.api.parameters import FilteredPageQuery
 from quorate.api.shards import MergedListInfo
 from quorate.api.tasks import ErrorInfo, TaskCountsInfo, WorkflowInfo
@@ -20,6 +20,7 @@ from quorate.node.http.dashboard.page import PageRequest, Redirect, View, action
 from quorate.node.http.dashboard.rendering import format_count
 from quorate.node.http.parameters import parse_parameter
 from quorate.node.http.tasks.search import parse_labels
+from quorate.scheduling.model.retries import RetryFrom
 from quorate.scheduling.model.task import State
 
 PAGE_SIZE: Final = 25
@@ -89,7 +90,7 @@ ACTIONS: Final = {
     "retry": BulkAction(
         "Retry",
         "Retried",
-        "Tasks run again with the same arguments. Workflows continue from the call that failed.",
+        "Each task keeps its ID and its arguments.",
         frozenset({"failed"}),
     ),
     "ready": BulkAction("Ready", "Readied", "They leave the held state and can start.", frozenset({"held"})),
@@ -152,10 +153,11 @@ async def confirm_bulk_action(request: PageRequest) -> View | Redirect:
             preview.more = True
             break
         body = _bulk_body(request, name, shard, ids, as_of)
-        body |= {"dry_run": True, "limit": MAX_BULK_TASKS - preview.matched, "rerun": name == "retry"}
+        body |= {"dry_run": True, "limit": MAX_BULK_TASKS - preview.matched}
         part = bulk.APPLY.decode_as(await request.api.for_shard(shard).call(bulk.APPLY, body=body), BulkPreviewInfo)
         _add_counts(preview, part)
         preview.sample = [*preview.sample, *part.sample][:PAGE_SIZE]
+        preview.groups = _merge_groups([*preview.groups, *part.groups])
         preview.more |= part.more
         counts[shard] = part.matched
     if not preview.matched and not skipped:
@@ -171,11 +173,12 @@ async def apply_bulk_action(request: PageRequest) -> Redirect:
     name, ids, as_of = request.choose("action", ACTIONS), request.form.getall("id", []), request.require("as_of")
     counts = request.form.getall("count", [""])
     summary = BulkSummaryInfo(0, 0, 0, 0, None, "")
+    confirmed = 0
     for count, _, shard in (value.partition("@") for value in counts):
         if not (count.isascii() and count.isdigit() and len(count) < 10):
             raise invalid_field("count", f"got {count[:20]!r}, expected the number of tasks")
         body = _bulk_body(request, name, shard, ids, as_of) | {"limit": min(int(count), MAX_BULK_TASKS)}
-        body["rerun"] = "rerun" in request.form
+        confirmed += body["limit"]
         try:
             part = await _apply_to_end(request.api.for_shard(shard), body)
         except ProblemError as problem:
@@ -188,18 +191,19 @@ async def apply_bulk_action(request: PageRequest) -> Redirect:
         if part.stopped not in ("", "limit"):
             summary.stopped = part.stopped
     notice = f"{ACTIONS[name].past_tense} {format_count(summary.done, 'task')}."
-    if summary.rerun:
-        notice += f" {summary.done - summary.rerun:,} resumed, and {summary.rerun:,} run again from the start."
-    if summary.consumed_signals:
-        notice += f" The new runs do not receive {format_count(summary.consumed_signals, 'earlier message')}."
     if summary.unknown:
         notice += f" The outcome is unknown for {summary.unknown:,}; it is safe to repeat the action."
     if summary.stopped:
         notice += f" The action stopped early ({summary.stopped}); repeat it for the rest."
+    elif name == "retry" and summary.matched < confirmed:
+        notice += f" Left {confirmed - summary.matched:,} (already retried or purged)."
     # The reasons come last, because a long notice is shortened.
     for count_left, reason in _describe_reasons(summary.reasons):
         notice += f" Left {count_left:,} ({reason})."
-    return Redirect(request.back, notice, failed=bool(summary.refused or summary.unknown or summary.stopped))
+    # The list from which the visitor came shows failures, and so no longer has the retried tasks.
+    location = request.url("tasks", retried="true") if name == "retry" and summary.done else request.back
+    rejected = summary.refused - summary.reasons.get("already_retried", 0)
+    return Redirect(location, notice, failed=bool(rejected or summary.unknown or summary.stopped))
 
 
 async def _apply_to_end(api: ApiClient, body: Mapping[str, Any]) -> BulkSummaryInfo:
@@ -222,10 +226,15 @@ async def _apply_to_end(api: ApiClient, body: Mapping[str, Any]) -> BulkSummaryI
 def _add_counts(total: BulkPreviewInfo | BulkSummaryInfo, part: BulkPreviewInfo | BulkSummaryInfo) -> None:
     total.matched += part.matched
     total.done += part.done
-    total.rerun += part.rerun
-    total.consumed_signals += part.consumed_signals
     total.refused += part.refused
     total.reasons = dict(Counter(total.reasons) + Counter(part.reasons))
+
+
+def _merge_groups(groups: list[RetryGroupInfo]) -> list[RetryGroupInfo]:
+    counts = Counter[tuple[str, RetryFrom | None]]()
+    for group in groups:
+        counts[group.effect, group.needs] += group.count
+    return [RetryGroupInfo(count, effect, needs) for (effect, needs), count in counts.most_common()]
 
 
 def _describe_reasons(reasons: Mapping[str, int]) -> list[tuple[int, str]]:
@@ -251,7 +260,8 @@ def _bulk_body(request: PageRequest, name: str, shard: str, ids: list[str], as_o
         ids = [task for task in ids if request.shard_map.shard_of_id(task) == shard]
         if not ids:  # An empty selection would stand for all matching tasks.
             raise invalid_field("id", f"none of the selected tasks is in shard {shard[:64]!r}; reload the page")
-    selection: Mapping[str, object] = {"ids": ids}
+    # Without the bound, a form that is sent twice would also retry the tasks that have failed again.
+    selection: Mapping[str, object] = {"ids": ids, "ended_before": as_of if name == "retry" else None}
     if not ids:
         filters = request.filters(FILTERS)
         labels = dict(parse_labels(filters.pop("label", None)))
@@ -260,4 +270,4 @@ def _bulk_body(request: PageRequest, name: str, shard: str, ids: list[str], as_o
         earliest = min(times, key=lambda field: parse_parameter(field, times[field], Timestamp) or 0)
         flags = {flag: parse_parameter(flag, filters[flag], bool) for flag in _FLAGS if flag in filters}
         selection = {**filters, **flags, "labels": labels, bound: times[earliest]}
-    return {"action": name, "filter": {**selection, "namespace": request.namespace}}
+    return {"action": name, "filter": {**selection, "namespace": request.namespace}, "from": request.form.get("from")}

@@ -235,7 +235,7 @@ def test_archived_task_that_failed_repeatedly_in_minority_partition_can_be_retri
     row = log.changes[-1].ended[0]
     assert (row.attempt, row.fence) == (5, 5)
     log.wait(60_000)
-    assert log.done(RetryTask(id_of(1), msgspec.msgpack.encode(row), log.machine.index)) == [id_of(1)]
+    log.done(RetryTask(id_of(1), msgspec.msgpack.encode(row), log.machine.index))
     assert log.state(1) == "ready"
 
 

@@ -5,14 +5,14 @@ from msgspec.structs import replace
 
 from quorate.consensus.fsm.store import archive
 from quorate.consensus.fsm.store.archive import PART_BYTES, RECENT_MS, RESTORED_MS
-from quorate.consensus.protocol.commands import Done, Limits, RetryTask, SetLimits
+from quorate.consensus.protocol.commands import Done, Finish, Limits, RetryTask, SetLimits, SetResult
 from quorate.scheduling.model.journal import Retried
 from tests.consensus.fsm.harness import check_invariants, copy_of, encode, id_of, new
 from tests.consensus.fsm.tasks.workflow_harness import WorkflowHarness
 
 DAY_MS = 24 * 3_600_000
 VALUE = b"1" * 60_000
-RETRIED = Done([id_of(1)])
+RETRIED = Done()
 
 
 @pytest.fixture
@@ -126,10 +126,7 @@ def test_call_that_succeeds_after_its_workflow_has_failed_is_kept_as_a_failure(l
     log.call(1, new(2), new(3))
     log.run(3)
     log.claim(2)
-    log.fail(2)
-    log.raise_error()
-    log.done(RetryTask(id_of(2)))
-    log.run(2)
+    log.raise_error_before(Finish(id_of(2), log.task(2).fence, (SetResult(b"1"),)))
     assert [log.row(number).is_failure for number in (2, 3)] == [True, False]
 
 

@@ -140,7 +140,7 @@ def test_checkpoints_of_failed_task_leave_the_state_and_return_for_a_retry() -> 
     log.fail(1)
     log.wait(60_000)
     assert log.machine.kv.checkpoints(id_of(1)) is None
-    assert log.retry_from_history(1) == Done([id_of(1)])
+    assert log.retry_from_history(1) == Done()
     log.wait(120_000)
     assert resume_candidates(log) == [1]
     assert log.machine.checkpoint_bytes > 0
@@ -154,7 +154,7 @@ def test_choice_of_a_checkpoint_lasts_until_the_failed_task_is_retried() -> None
     log.fail(1)
     log.done(RestoreCheckpoint(id_of(1), 1))
     log.wait(20 * 24 * 3_600_000)
-    assert log.retry_from_history(1) == Done([id_of(1)])
+    assert log.retry_from_history(1) == Done()
     assert resume_candidates(log) == [1]
 
 

@@ -14,6 +14,7 @@ from quorate.consensus.protocol.commands import (
     Cancel,
     Claim,
     CloseSession,
+    Finish,
     FinishRollout,
     Limits,
     MakeReady,
@@ -392,19 +393,16 @@ def test_outcome_of_a_child_workflow_waits_until_its_descendants_have_stopped(
     log.done(ReportStop(id_of(4), fence, "", True))
     calls = (describe_as_call(ended),) if ended.error else ()
     assert log.state(1) == "ready"
-    assert log.events()[-1] == Ended(ended.id, error=ended.error, peer=ended.peer, failed_calls=calls)
+    outcome = Ended(ended.id, error=ended.error, peer=ended.peer, failed_calls=calls)
+    assert log.events()[-1] == replace(outcome, has_completed_calls=ended.error is None)
 
 
-def test_manual_retry_voids_the_withheld_outcome_of_a_child(log: WorkflowHarness) -> None:
-    start_chain(log)
-    log.raise_error(2)
-    log.rejected(RetryTask(id_of(2)), "children_running")
-    log.done(RetryTask(id_of(2), rerun=True))
-    log.succeed(4)
-    log.end(3, AcceptCancel())
-    assert log.state(1) == "blocked"
-    log.run(2)
-    assert log.events()[-1] == Ended(id_of(2), b"1", peer="a")
+def test_call_that_fails_together_with_its_workflow_is_not_retried_alone(log: WorkflowHarness) -> None:
+    log.start()
+    log.call(1, new(2))
+    log.claim(2)
+    log.raise_error_before(Finish(id_of(2), log.task(2).fence, (SetError(TaskError("Broken", ""), None),)))
+    log.rejected(RetryTask(id_of(2)), "call_of_workflow")
 
 
 def test_replay_does_not_see_the_result_of_a_dependency_that_was_retried(log: WorkflowHarness) -> None:
@@ -587,11 +585,13 @@ def test_retry_runs_failed_and_cancelled_children_again_with_their_ids(log: Work
 def test_repeated_call_uses_the_history_and_does_not_repeat_a_success(log: WorkflowHarness) -> None:
     log.start()
     log.call(1, new(2), new(3), new(4))
-    for number in (2, 3, 4):
+    for number in (3, 4):
         log.claim(number)
         log.fail(number)
-    log.done(RetryTask(id_of(2)))
-    log.run(2)
+    log.claim(2)
+    log.raise_error_before(Finish(id_of(2), log.task(2).fence, (SetResult(b"1"),)))
+    log.done(RetryTask(ONE))
+    log.claim(1)
     history = {id_of(number): encode(log.ended(number)) for number in (2, 3)}
     length = len(log.events())
     log.wait(2 * TOMBSTONE_MS)
@@ -608,16 +608,17 @@ def test_repeated_call_cannot_take_over_a_foreign_task(log: WorkflowHarness) -> 
     log.rejected(log.calling(1, new(2), again=True), "duplicate_id", "id")
 
 
-def test_retry_is_rejected_after_compensations_and_after_an_interrupted_cleanup(log: WorkflowHarness) -> None:
+def test_retry_needs_a_choice_after_a_later_call_and_after_an_interrupted_cleanup(log: WorkflowHarness) -> None:
     log.start()
     log.call(1, new(2, handler="flow"))
     log.claim(2)
     log.suspend(2)
     log.cancel(2)
     log.done(Cancel(id_of(2), force=True))
-    log.rejected(log.calling(1, new(2, handler="flow"), again=True), "not_retryable")
-    log.raise_error(obstacle="compensated")
-    assert "its compensations have run" in log.rejected(RetryTask(ONE), "not_retryable").detail
+    log.rejected(log.calling(1, new(2, handler="flow"), again=True), "needs_choice")
+    log.raise_error(after_error=("notify",))
+    assert "from the failure" in log.rejected(RetryTask(ONE), "needs_choice").detail
+    log.done(RetryTask(ONE, choice="failure"))
 
 
 def test_journal_leaves_the_state_with_a_purge_or_soon_after_the_end(log: WorkflowHarness) -> None:

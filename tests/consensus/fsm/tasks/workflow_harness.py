@@ -4,6 +4,7 @@ from typing import Any
 
 from quorate.consensus.protocol.commands import (
     AppendJournal,
+    Command,
     Finish,
     OpenSession,
     OutcomeOp,
@@ -17,12 +18,12 @@ from quorate.scheduling.model.journal import (
     Called,
     Hold,
     JournalEvent,
-    Obstacle,
     Raised,
     Record,
     Suspend,
     WorkflowStatus,
 )
+from quorate.scheduling.model.retries import RetryPoint
 from quorate.scheduling.model.task import NewTask, Task, TaskError
 from tests.consensus.fsm.harness import LogHarness, id_of, new
 
@@ -70,9 +71,15 @@ class WorkflowHarness(LogHarness):
     def suspend(self, number: int = 1, wake_at_ms: int | None = None, hold: Hold = "", is_cached: bool = False) -> None:
         self.end(number, Suspend(self.status(number), wake_at_ms, "something", hold, is_cached))
 
-    def raise_error(self, number: int = 1, obstacle: Obstacle = "", kind: str = "Broken") -> None:
-        self.done(self.writing(number, Raised(obstacle=obstacle, error_type=kind)))
+    def raise_error(self, number: int = 1, after_error: tuple[str, ...] = (), kind: str = "Broken") -> None:
+        self.done(self.writing(number, Raised(point=RetryPoint(after_error=after_error), error_type=kind)))
         self.end(number, SetError(TaskError(kind, "it broke"), 0))
+
+    def raise_error_before(self, command: Command) -> None:
+        """Fail workflow 1 and apply a command in the same log entry, before housekeeping cancels the children."""
+        self.done(self.writing(1, Raised(error_type="Broken")))
+        failure = Finish(id_of(1), self.task(1).fence, (SetError(TaskError("Broken", "it broke"), 0),))
+        self.entry([self.op(failure), self.op(command)])
 
     def signal(self, number: int = 1, value: bytes = b"1", name: str = "go") -> None:
         self.done(SendSignal(id_of(number), name, value))

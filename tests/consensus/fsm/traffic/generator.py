@@ -15,14 +15,12 @@ from quorate.consensus.protocol.commands import (
     Command,
     Finish,
     FinishedDependency,
-    FinishRenewal,
     MakeReady,
     OpenSession,
     PeerDescriptor,
     PurgedTask,
     PurgeRecords,
     PurgeTasks,
-    RenewRow,
     ReportStop,
     Requeue,
     RestoreArchive,
@@ -287,17 +285,12 @@ class Traffic:
         """Return the rows that a task has had in the history, oldest first."""
         return [row for change in self.log.changes for row in change.ended if row.id == task]
 
-    def retry(self) -> RetryTask | RestoreArchive | RenewRow | FinishRenewal:
+    def retry(self) -> RetryTask | RestoreArchive:
         """Return a retry, with or without the task's row from the history, or a command that prepares one."""
         task, choice = self.some_id(), self.rng.random()
         if choice < 0.2:
             return self.restore_archive()
         rows = self.list_rows(task) if choice < 0.6 else []
-        if choice < 0.26 and rows:
-            return RenewRow(task, encode(rows[0]), self.log.machine.index)
-        if choice > 0.9 and self.log.machine.due_renewals:
-            number, workflow = self.log.machine.due_renewals[0]
-            return FinishRenewal(workflow, number)
         return RetryTask(task, encode(rows[-1]), self.log.machine.index) if rows else RetryTask(task)
 
     def restore_archive(self) -> RestoreArchive:

@@ -30,7 +30,6 @@ from quorate.scheduling.model.journal import (
     Ended,
     Hold,
     Observed,
-    Obstacle,
     Raised,
     Record,
     Replied,
@@ -42,9 +41,10 @@ from quorate.scheduling.model.journal import (
     WorkflowStatus,
 )
 from quorate.scheduling.model.published import Publication
+from quorate.scheduling.model.retries import RetryPoint
 from quorate.scheduling.model.task import NewTask, StartSignal, State, Task, TaskError, TaskId, TaskOptions
 
-OBSTACLES: tuple[Obstacle, ...] = ("", "compensated")
+RETRY_POINTS = (RetryPoint(), RetryPoint("ship", after_error=("notify",), completed=("charge",)))
 
 
 def workflow_command(rng: Random, machine: StateMachine, new_task: Callable[[], NewTask]) -> Command:
@@ -81,7 +81,7 @@ def workflow_command(rng: Random, machine: StateMachine, new_task: Callable[[], 
             cancel,
             MakeReady(target, skip=True, accept="step"),
             RetryTask(target),
-            RetryTask(target, rerun=True),
+            RetryTask(target, choice="start" if machine.index % 2 else "failure"),
         )
     )
 
@@ -118,7 +118,7 @@ def _append(
         Observed("result", call, b"2"),
         CallCancelled(call),
         CallCancelled(call),
-        Raised(obstacle=rng.choice(OBSTACLES), unfinished_signals=(rng.randrange(4),)),
+        Raised(discarded=(call,) * rng.randrange(2), point=rng.choice(RETRY_POINTS)),
     )
     records += rng.sample(others, rng.randrange(2))
     for position, entry in enumerate(machine.workflows.read(task.id).entries):

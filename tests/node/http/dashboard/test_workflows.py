@@ -20,8 +20,6 @@ from quorate.scheduling.model.journal import (
     Ended,
     Hold,
     Observed,
-    Obstacle,
-    Raised,
     Record,
     Replied,
     SignalSkipped,
@@ -195,41 +193,6 @@ async def test_action_on_all_matching_workflows_leaves_other_tasks_alone(site: S
         assert ("Waiting 1" in page.text, "Attempt" in page.text) == (True, False)
         (action,) = re.findall(r'action="(confirm-tasks[^"]*)"', page.html)
         assert "Cancel 1 task?" in (await visitor.post(unescape(action), [("action", "cancel:matching")])).text
-
-
-def fail_workflow(site: Site, obstacle: Obstacle) -> str:
-    task = site.peer.put(handler=FLOW)
-    site.peer._apply(AppendJournal(task, site.peer.start(task), 1, WorkflowStatus(1), (Raised(obstacle=obstacle),)))
-    site.peer.fail_running(task, "Fail")
-    return task
-
-
-async def test_compensated_workflow_runs_again_once_and_links_to_its_new_run(site: Site) -> None:
-    old, visitor = fail_workflow(site, "compensated"), Visitor(site)
-    page = await visitor.get(f"task?id={old}")
-    assert "cannot be resumed, because its compensations have run" in page.text
-    for _ in range(2):
-        assert "This is the new run" in (await visitor.press(page, "Run again")).text
-    new, failed = (await site.get("/v1/tasks"))[1]["tasks"]
-    assert (new["workflow"]["rerun_of"], failed["workflow"]["rerun_as"]) == (old, new["id"])
-    page = await visitor.get(f"task?id={old}")
-    assert ("This failure is handled" in page.text, ">Run again<" in page.html) == (True, False)
-
-
-@pytest.mark.parametrize(
-    ("choice", "notice"),
-    [([], "Retried 2 tasks. Left 1 (cannot be resumed"), ([("rerun", "true")], "2 resumed, and 1 run again")],
-)
-async def test_confirmation_of_a_retry_offers_to_run_workflows_again(
-    site: Site, choice: list[tuple[str, str]], notice: str
-) -> None:
-    for obstacle in ("", "compensated", ""):
-        fail_workflow(site, obstacle)
-    visitor = Visitor(site)
-    page = await visitor.post("confirm-tasks?state=failed", [("action", "retry:matching")])
-    assert "Resume 2 and leave 1 Resume 2 and run 1 again" in page.text
-    fields = [("action", "retry"), ("count", "3"), ("as_of", "2100-01-01T00:00:00Z"), *choice]
-    assert notice in (await visitor.post("change-tasks?state=failed", fields)).text
 
 
 async def test_timeline_shows_how_each_update_was_answered(site: Site) -> None:

@@ -34,8 +34,7 @@ async def test_bulk_cancel_affects_only_matching_tasks(site: Site) -> None:
     assert [(line["id"], line["status"], line["outcome"]) for line in lines] == [
         (task, 200, "done") for task in reversed(slow)
     ]
-    counts = {"matched": 3, "done": 3, "refused": 0, "unknown": 0, "rerun": 0, "reasons": {}, "descendants": 0}
-    counts["consumed_signals"] = 0
+    counts = {"matched": 3, "done": 3, "refused": 0, "unknown": 0, "reasons": {}, "descendants": 0}
     assert summary == {**counts, "cursor": None, "stopped": ""}
     assert states(site, [*slow, fast]) == ["cancelled"] * 3 + ["ready"]
     assert all(isinstance(command, Cancel) and command.reason == "not wanted" for command in site.peer.called)
@@ -252,9 +251,9 @@ async def test_retry_whose_outcome_is_unknown_is_proposed_again_and_counted_once
     task, retry, proposals = site.peer.put(), site.peer.retry, list[TaskId]()
     site.peer.fail(task)
 
-    def lose_first_reply(target: TaskId, deadline: float, reply: Reply, *, rerun: bool) -> None:
+    def lose_first_reply(target: TaskId, deadline: float, reply: Reply, **options: Any) -> None:
         proposals.append(target)
-        retry(target, deadline, reply if len(proposals) > 1 else lambda *_: reply(Unknown(), 0), rerun=rerun)
+        retry(target, deadline, reply if len(proposals) > 1 else lambda *_: reply(Unknown(), 0), **options)
 
     monkeypatch.setattr(site.peer, "retry", lose_first_reply)
     _, summary = await post_bulk(site, action="retry", all=True)

@@ -271,7 +271,8 @@ EVENTS: list[journal.JournalEvent] = [
     journal.Observed("signal", "3", is_verifiable=False),
     journal.Observed("argument", "note", b"null"),
     journal.Observed("result", CALL, b'{"id":1}', namespace="billing"),
-    journal.Raised((CALL,), "compensated", unfinished_signals=(3,)),
+    journal.Raised(repeated=(CALL,), discarded=(CALL,), unordered=(CALL,), replies=(3,), reseeded_saga=1),
+    journal.Signalled("done", b"null", child=CALL),
     journal.Retried(),
 ]
 
@@ -309,17 +310,6 @@ async def test_explanation_does_not_suggest_the_retry_of_a_superseded_task(site:
     assert "Retry it with" in await explain(site, task)
     await site.post("/v1/tasks", body)
     assert "It cannot be retried, because it is debounced" in await explain(site, task)
-
-
-@pytest.mark.parametrize("obstacle", ["", "compensated"])
-async def test_explanation_of_a_failure_suggests_only_a_possible_retry(site: Site, obstacle: journal.Obstacle) -> None:
-    task = site.peer.put(handler=FLOW)
-    raised = journal.Raised(obstacle=obstacle)
-    site.peer._apply(AppendJournal(task, site.peer.start(task), 1, WorkflowStatus(1), (raised,)))
-    site.peer.fail_running(task, "Fail")
-    explanation = await explain(site, task)
-    assert ("its compensations have run" in explanation) == bool(obstacle)
-    assert ("Retry it with" in explanation) == ((await site.post(f"/v1/tasks/{task}/retry", {}))[0] == 200)
 
 
 @pytest.mark.parametrize(

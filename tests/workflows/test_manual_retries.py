@@ -1,4 +1,4 @@
-"""A retry resumes the workflows that can be resumed, and with `rerun` runs the others again from the start."""
+"""A manual retry keeps a task's ID, and with it its keys, its dependents and its place in a bulk action."""
 
 import asyncio
 import contextlib
@@ -59,15 +59,15 @@ class Shop:
         self.charge, self.ship, self.sell, self.saga, self.plain = charge, ship, sell, saga, plain
         cluster.register(charge, ship, saga, plain)
 
-    def repair(self) -> tuple[int, int, dict[str, int]]:
-        """End the outage and retry everything. Check the preview, and return the resumed, rerun and left tasks."""
+    def repair(self, from_: Any = None) -> tuple[int, dict[str, int]]:
+        """End the outage and retry everything. Check the preview, and return the retried and the left tasks."""
         self.cluster.run(HOUR)
         self.is_up = True
-        preview = self.cluster.bulk.preview("retry", all=True, rerun=True)
-        report = self.cluster.bulk.retry(all=True, rerun=True)
-        assert (preview.done, preview.rerun, preview.reasons) == (report.done, report.rerun, report.reasons)
+        preview = self.cluster.bulk.preview("retry", all=True, from_=from_)
+        report = self.cluster.bulk.retry(all=True, from_=from_)
+        assert (preview.done, preview.reasons) == (report.done, report.reasons)
         self.cluster.run(HOUR)
-        return report.done - report.rerun, report.rerun, report.reasons
+        return report.done, report.reasons
 
 
 @pytest.fixture
@@ -75,64 +75,61 @@ def shop(cluster: Cluster) -> Shop:
     return Shop(cluster)
 
 
-def links_of(handle: quorate.Handle[Any]) -> tuple[str | None, str | None]:
-    workflow = handle.info().workflow
-    assert workflow is not None
-    return workflow.rerun_of, workflow.rerun_as
-
-
-def count_consumed(handle: quorate.Handle[Any]) -> int:
-    workflow = handle.info().workflow
-    assert workflow is not None
-    return workflow.consumed_signals
-
-
-def test_one_bulk_action_resumes_some_workflows_and_runs_the_others_again(cluster: Cluster, shop: Shop) -> None:
+def test_one_bulk_action_repairs_plain_workflows_and_sagas(cluster: Cluster, shop: Shop) -> None:
     for order in range(6):
         (shop.plain if order % 3 else shop.saga).submit(order)
     cluster.run(HOUR)
-    preview = cluster.bulk.preview("retry", error="ConnectionError")
-    assert (preview.matched, preview.done, preview.rerun, preview.reasons) == (6, 4, 0, {"not_retryable": 2})
+    groups = cluster.bulk.preview("retry", error="ConnectionError").groups
+    assert [(group.count, group.effect, group.needs) for group in groups] == [
+        (4, "continue at `shop.ship`", None),
+        (2, "continue at `shop.charge`", None),
+    ]
 
-    assert shop.repair() == (4, 2, {})
-    assert shop.repair() == (0, 0, {})
+    assert shop.repair() == (6, {})
+    assert shop.repair() == (0, {})
     assert sorted(shop.shipped) == list(range(6))
     assert shop.charges == dict.fromkeys(range(6), 1)
     assert len(set(shop.call_ids)) == len(shop.call_ids)
 
 
-def test_repeated_rerun_returns_the_same_run_through_any_peer_at_any_time(cluster: Cluster, shop: Shop) -> None:
+@pytest.mark.parametrize("from_", [None, "start"])
+def test_repeated_retry_has_no_effect_through_any_peer(cluster: Cluster, shop: Shop, from_: Any) -> None:
     failed = shop.saga.submit(1)
     failed.exception()
-    with pytest.raises(quorate.ConflictError, match=r"its compensations have run.*`rerun`"):
-        failed.retry()
     shop.is_up = True
-    run = failed.retry(rerun=True)
-    assert run.result() == 1
-    assert (links_of(failed), links_of(run)) == ((None, run.id), (failed.id, None))
+    failed.retry(from_=from_)
     for peer in cluster.peers:
-        assert cluster.via(peer).retry(failed.id, rerun=True).id == run.id
+        with pytest.raises(quorate.ConflictError, match="was already retried"):
+            cluster.via(peer).retry(failed.id, from_=from_)
         cluster.run(HOUR)
-
-    cluster.run(timedelta(days=10))  # The successful run leaves the history before the failure.
-    with pytest.raises(quorate.ConflictError, match=f"already been run again as {run.id}"):
-        failed.retry(rerun=True)
-    assert cluster.bulk.retry(ids=[failed.id], rerun=True).reasons == {"already_rerun": 1}
-    assert shop.shipped == [1]
+    assert cluster.bulk.retry(ids=[failed.id], from_=from_).reasons == {"already_retried": 1}
+    assert (failed.result(), shop.shipped) == (1, [1])
 
 
-def test_rerun_keeps_the_options_but_not_the_key_or_a_past_deadline(cluster: Cluster, shop: Shop) -> None:
+def test_slower_bulk_action_leaves_a_workflow_that_has_failed_again(cluster: Cluster, shop: Shop) -> None:
+    failed = shop.plain.submit(1)
+    failed.exception()
+    slower = cluster.bulk.preview("retry", all=True, from_="start")
+    assert cluster.bulk.retry(all=True, from_="start").done == 1
+    failed.exception()
+    assert cluster.bulk.retry(all=True, from_="start", cursor=slower.cursor).reasons == {"already_retried": 1}
+    assert shop.charges == {1: 2}
+
+
+@pytest.mark.parametrize("from_", [None, "start"])
+def test_retry_keeps_the_key_and_the_options_but_not_a_past_deadline(cluster: Cluster, shop: Shop, from_: Any) -> None:
     options: dict[str, Any] = {"key": "order-1", "labels": {"shop": "a"}, "priority": 7, "queue": "orders"}
     submit = shop.saga.options(**options, deadline=cluster.wall_time + HOUR / 2, at_deadline="cancel").submit
     failed = submit(1)
-    shop.repair()
-    run = shop.saga.find(key="order-1").info()
-    assert (run.id, run.state, run.key, run.deadline) == (links_of(failed)[1], "succeeded", None, None)
-    assert (run.labels, run.priority, run.queue) == ({"shop": "a"}, 7, "orders")
+    shop.repair(from_)
+    task = shop.saga.find(key="order-1").info()
+    assert (task.id, task.state, task.deadline) == (failed.id, "succeeded", None)
+    assert (task.labels, task.priority, task.queue) == ({"shop": "a"}, 7, "orders")
     assert submit(1).id == failed.id
+    assert "retried" in [event.kind for event in cluster.diagnostics.timeline(failed.id)]
 
 
-def test_dependents_follow_a_rerun_that_has_failed_again(cluster: Cluster, shop: Shop) -> None:
+def test_dependents_are_repaired_with_a_workflow_that_has_failed_again(cluster: Cluster, shop: Shop) -> None:
     @quorate.task("shop.double")
     def double(number: int) -> int:
         return 2 * number
@@ -140,60 +137,23 @@ def test_dependents_follow_a_rerun_that_has_failed_again(cluster: Cluster, shop:
     cluster.register(double)
     last = double.submit(double.submit(shop.saga.submit(5).output).output)
     cluster.run(HOUR)
-    assert cluster.bulk.retry(all=True, rerun=True).done == 3
+    assert cluster.bulk.retry(all=True).done == 3
     assert last.exception() is not None
-    assert shop.repair() == (2, 1, {})
+    assert shop.repair() == (3, {})
     assert (last.result(), shop.charges[5]) == (20, 1)
 
 
-def test_dependent_can_be_retried_weeks_after_the_rerun_has_succeeded(cluster: Cluster, shop: Shop) -> None:
+def test_dependent_can_be_retried_weeks_after_its_dependency_has_succeeded(cluster: Cluster, shop: Shop) -> None:
     failed = shop.saga.submit(5)
     dependent = cluster.submit("shop.ship", order=failed)
     cluster.run(HOUR)
     shop.is_up = True
-    failed.retry(rerun=True).result()
+    failed.retry().result()
     cluster.run(timedelta(days=20))
     assert dependent.retry().result() == 5
 
 
-def test_parent_is_resumed_and_its_compensated_descendant_runs_again(cluster: Cluster, shop: Shop) -> None:
-    @quorate.workflow("shop.parent")
-    def parent(depth: int) -> int:
-        shop.charge(100 + depth, 1)
-        return parent(depth - 1) if depth else shop.saga(1)
-
-    cluster.register(parent)
-    failed = parent.submit(1)
-    failed.exception()
-    assert cluster.bulk.preview("retry", all=True).reasons == {"not_retryable": 1}
-    with pytest.raises(quorate.ConflictError, match="a child workflow"):
-        failed.retry()
-    assert failed.retry(rerun=True).exception() is not None
-
-    assert shop.repair() == (0, 1, {})
-    assert (failed.result(), shop.charges) == (1, {101: 1, 100: 1, 1: 1})
-    assert len(set(shop.call_ids)) == len(shop.call_ids)
-
-
-def test_child_that_was_run_again_alone_is_not_repeated_by_its_parent(cluster: Cluster, shop: Shop) -> None:
-    @quorate.workflow("shop.parent")
-    def parent() -> int:
-        return shop.saga(1)
-
-    cluster.register(parent)
-    failed = parent.submit()
-    failed.exception()
-    (child,) = cluster.tasks(handler="shop.saga")
-    (call,) = cluster.tasks(handler="shop.ship")
-    assert child.failed_workflow == call.failed_workflow == failed.id
-    shop.is_up = True
-    (warning,) = cluster.retry(child.id, rerun=True).warnings
-    assert f"retry the workflow {failed.id}" in warning
-    assert shop.repair() == (1, 0, {})
-    assert (failed.result(), shop.shipped) == (1, [1])
-
-
-def test_rerun_waits_until_the_abandoned_children_have_cleaned_up(cluster: Cluster, shop: Shop) -> None:
+def test_retry_waits_until_the_abandoned_child_workflows_have_cleaned_up(cluster: Cluster, shop: Shop) -> None:
     @quorate.workflow("shop.hold")
     def hold() -> None:
         try:
@@ -208,9 +168,9 @@ def test_rerun_waits_until_the_abandoned_children_have_cleaned_up(cluster: Clust
 
     cluster.register(hold, parent)
     parent.submit().exception()
-    assert cluster.bulk.preview("retry", all=True, rerun=True).reasons == {"children_running": 1}
-    assert cluster.bulk.retry(all=True, rerun=True).reasons == {"children_running": 1}
-    assert shop.repair() == (0, 1, {})
+    assert cluster.bulk.preview("retry", all=True).reasons == {"children_running": 1}
+    assert cluster.bulk.retry(all=True).reasons == {"children_running": 1}
+    assert shop.repair() == (1, {})
 
 
 def test_retries_with_one_unique_key_run_in_order_behind_its_holder(cluster: Cluster, shop: Shop) -> None:
@@ -226,7 +186,7 @@ def test_retries_with_one_unique_key_run_in_order_behind_its_holder(cluster: Clu
         handles.append(account.options(unique_key="ada").submit(order))
         handles[-1].exception()
     holder = account.options(unique_key="ada").submit(9)
-    assert shop.repair() == (2, 2, {})
+    assert shop.repair() == (4, {})
     assert (shop.shipped, handles[0].info().reason) == ([], "unique_key")
     assert account.find(unique_key="ada").id == holder.id
 
@@ -248,15 +208,14 @@ def test_debounced_task_is_not_retried_after_a_newer_one(cluster: Cluster, shop:
     if newer == "purged":
         second.result()
         assert cluster.bulk.purge(state="succeeded").done == 1
-    assert shop.repair() == (int(newer == "failed"), 0, {"superseded_task": 1})
+    assert shop.repair() == (int(newer == "failed"), {"superseded_task": 1})
     assert shop.shipped == ([] if newer == "cancelled" else [2])
-    assert not list(cluster.tasks(open_failures=True))
 
 
 def test_latest_debounced_task_can_be_retried_for_as_long_as_it_is_retained(cluster: Cluster, shop: Shop) -> None:
     shop.ship.options(unique_key="tea", debounce=1).submit(1).exception()
     cluster.run(timedelta(days=20))
-    assert shop.repair() == (1, 0, {})
+    assert shop.repair() == (1, {})
 
 
 def test_bulk_retry_waits_for_the_quota_of_its_namespace(cluster: Cluster, shop: Shop) -> None:
@@ -264,7 +223,7 @@ def test_bulk_retry_waits_for_the_quota_of_its_namespace(cluster: Cluster, shop:
         shop.saga.submit(order)
     cluster.run(HOUR)
     cluster.namespaces.set("default", live=3)
-    assert shop.repair() == (0, 12, {})
+    assert shop.repair() == (12, {})
     assert sorted(shop.shipped) == list(range(12))
 
 
@@ -292,17 +251,17 @@ def test_bulk_retry_completes_although_a_peer_is_killed(
     shop.is_up = True
     monkeypatch.setattr(bulk, "BATCH_SIZE", 3)
     cluster.when("charge", lambda _: cluster.kill(victim))
-    report = cluster.bulk.retry(all=True, rerun=True)
+    report = cluster.bulk.retry(all=True)
     assert (report.refused, report.unknown, report.stopped) == (0, 0, "")
     cluster.run(HOUR)
     runs = [task.state for task in cluster.tasks(workflows=True)]
-    assert Counter(runs) == {"succeeded": 20, "failed": 7}
+    assert Counter(runs) == {"succeeded": 20}
 
 
 # --- signals
 
 
-def test_rerun_of_a_cart_receives_all_its_signals(cluster: Cluster, shop: Shop) -> None:
+def test_retried_cart_keeps_all_its_signals(cluster: Cluster, shop: Shop) -> None:
     @quorate.workflow("shop.cart")
     def cart() -> None:
         total = 0
@@ -314,11 +273,11 @@ def test_rerun_of_a_cart_receives_all_its_signals(cluster: Cluster, shop: Shop) 
     handle = cart.options(unique_key="ada").signal_with_start(ITEM, 1)
     handle.signal(ITEM, 2)
     handle.signal(CHECKOUT, 3)
-    assert shop.repair() == (0, 1, {})
+    assert shop.repair() == (1, {})
     assert shop.shipped == [123]
 
 
-def test_rerun_receives_the_signals_whose_work_was_compensated(cluster: Cluster, shop: Shop) -> None:
+def test_retry_delivers_again_the_signals_whose_work_was_compensated(cluster: Cluster, shop: Shop) -> None:
     @quorate.workflow("shop.cart")
     def cart() -> None:
         with quorate.saga() as undo:
@@ -331,7 +290,7 @@ def test_rerun_receives_the_signals_whose_work_was_compensated(cluster: Cluster,
     handle = cart.submit()
     for item in (1, 2, 0):
         handle.signal(ITEM, item)
-    assert shop.repair() == (0, 1, {})
+    assert shop.repair() == (1, {})
     assert (shop.charges, shop.shipped) == ({1: 1, 2: 1}, [0])
 
 
@@ -353,11 +312,11 @@ def test_entity_repeats_no_message_that_it_had_completed(cluster: Cluster, shop:
         else:
             handle.signal(ITEM, order)
     cluster.resume("cluster")
-    assert shop.repair() == (0, 3 if with_start else 1, {})
+    assert shop.repair() == (3 if with_start else 1, {})
     assert (shop.shipped, shop.charges) == (list(range(5)), dict.fromkeys(range(5), 1))
 
 
-def test_rerun_receives_its_settings_again_but_not_an_earlier_approval(cluster: Cluster, shop: Shop) -> None:
+def test_entity_keeps_its_settings_and_does_not_read_an_earlier_approval_again(cluster: Cluster, shop: Shop) -> None:
     offset = quorate.Signal("offset", int)
 
     @quorate.workflow("shop.entity")
@@ -372,7 +331,7 @@ def test_rerun_receives_its_settings_again_but_not_an_earlier_approval(cluster: 
     handle = entity.submit()
     for signal, value in ((offset, 100), (ITEM, 1), (CHECKOUT, 7), (ITEM, 2)):
         handle.signal(signal, value)
-    assert shop.repair() == (0, 1, {})
+    assert shop.repair() == (1, {})
     assert shop.shipped == [101, 7, 102]
 
 
@@ -395,25 +354,8 @@ def test_entity_with_parallel_messages_repeats_only_the_one_that_failed(cluster:
     handle = entity.submit()
     for order in (1, 2, 3):
         handle.signal(ITEM, order)
-    assert shop.repair() == (0, 1, {})
+    assert shop.repair() == (1, {})
     assert (sorted(shop.shipped), shop.charges) == ([1, 2, 3], {1: 1, 2: 1, 3: 1})
-
-
-def test_rerun_does_not_apply_an_answered_update_again(cluster: Cluster, shop: Shop) -> None:
-    deposit = quorate.Update("deposit", int, int)
-
-    @quorate.workflow("shop.entity")
-    def entity() -> None:
-        request = deposit.get()
-        request.reply(request.value)
-        shop.sell(request.value)
-
-    cluster.register(entity)
-    failed = entity.submit()
-    assert failed.update(deposit, 5) == 5
-    assert shop.repair() == (0, 1, {})
-    assert count_consumed(failed) == 1
-    assert shop.shipped == []
 
 
 @pytest.mark.quorate(peers=1)
@@ -438,11 +380,8 @@ def test_retry_of_a_failure_includes_the_tasks_that_were_skipped_for_it(
     assert cluster.diagnostics.open_failures().total == 4
     assert cluster.bulk.purge(ids=[stranded.id]).done == 1
     shop.is_up = True
-    assert cluster.bulk.retry(**selection).reasons == {"not_retryable": 1}
-    cluster.run(HOUR)
-
-    assert cluster.bulk.preview("retry", rerun=True, **selection).done == 3
-    assert cluster.bulk.retry(rerun=True, **selection).done == 3
+    assert cluster.bulk.preview("retry", **selection).done == 3
+    assert cluster.bulk.retry(**selection).done == 3
     cluster.run(HOUR)
     assert shop.shipped == [1, 2, 3]
 
@@ -457,48 +396,9 @@ def test_selecting_every_failed_task_repeats_each_call_once(cluster: Cluster, sh
     cluster.register(parent)
     (parent if is_child else shop.saga).submit(1).exception()
     shop.is_up = True
-    assert cluster.bulk.retry(ids=[task.id for task in cluster.tasks(state="failed")], rerun=True).done == 1
+    assert cluster.bulk.retry(ids=[task.id for task in cluster.tasks(state="failed")]).done == 1
     cluster.run(HOUR)
     assert (shop.shipped, shop.charges) == ([1], {1: 1})
-
-
-@pytest.mark.quorate(peers=1)
-def test_call_is_not_retried_after_its_workflow_has_run_again(cluster: Cluster, shop: Shop) -> None:
-    failed = shop.saga.submit(1)
-    failed.exception()
-    shop.is_up = True
-    (call,) = cluster.tasks(handler="shop.ship")
-    failed.retry(rerun=True).result()
-    with pytest.raises(quorate.ConflictError, match="its workflow has been run again"):
-        cluster.retry(call.id)
-    assert cluster.bulk.retry(parent=failed.id).reasons == {"call_replaced": 1}
-    assert shop.shipped == [1]
-
-
-@pytest.mark.quorate(peers=1)
-def test_rerun_receives_the_signals_of_its_own_children_once(cluster: Cluster, shop: Shop) -> None:
-    @quorate.workflow("shop.pick")
-    def pick(item: int) -> None:
-        context = quorate.current()
-        assert context.parent is not None
-        context.signal(context.parent, ITEM, item)
-
-    @quorate.workflow("shop.pack")
-    def pack() -> list[int]:
-        items: list[int] = []
-        pick(7)
-        with contextlib.suppress(TimeoutError):
-            while True:
-                items.append(ITEM.get(timeout=5))
-        shop.sell(1)
-        return sorted(items)
-
-    cluster.register(pick, pack)
-    failed = pack.submit()
-    failed.signal(ITEM, 8)
-    failed.exception()
-    shop.is_up = True
-    assert failed.retry(rerun=True).result() == [7, 8]
 
 
 @pytest.mark.quorate(peers=1)
@@ -520,25 +420,11 @@ def test_call_of_a_compensated_saga_is_not_retried_alone(cluster: Cluster, shop:
     failed.exception()
     shop.is_up = True
     (call,) = cluster.tasks(handler="shop.ship")
-    with pytest.raises(quorate.ConflictError, match=f"its workflow {failed.id} cannot continue"):
+    with pytest.raises(quorate.ConflictError, match="has received the error"):
         cluster.retry(call.id)
-    assert cluster.bulk.preview("retry", parent=failed.id).reasons == {"call_abandoned": 1}
-    assert shop.repair() == (0, 1, {})
+    assert cluster.bulk.preview("retry", parent=failed.id).reasons == {"call_of_workflow": 1}
+    assert shop.repair() == (1, {})
     assert (shop.shipped, shop.charges) == ([1], {1: 1})
-
-
-@pytest.mark.quorate(peers=1)
-def test_call_is_not_retried_after_its_child_workflow_has_run_again(cluster: Cluster, shop: Shop) -> None:
-    @quorate.workflow("shop.parent")
-    def parent() -> int:
-        return shop.saga(1)
-
-    cluster.register(parent)
-    parent.submit().exception()
-    (call,) = cluster.tasks(handler="shop.ship")
-    shop.repair()
-    assert cluster.bulk.retry(ids=[call.id]).reasons == {"call_replaced": 1}
-    assert shop.shipped == [1]
 
 
 @pytest.mark.quorate(peers=1)
@@ -563,23 +449,9 @@ def test_failure_of_an_ignored_child_is_open(cluster: Cluster, shop: Shop, wait_
     notify.submit().result()
     cluster.run(HOUR)
     assert Counter(task.handler for task in cluster.tasks(open_failures=True)) == {"shop.ship": 35, "shop.saga": 1}
-    assert shop.repair() == (35, 1, {})
+    assert shop.repair() == (36, {})
     assert (sorted(shop.shipped), shop.charges) == (list(range(36)), {35: 1})
     assert not list(cluster.tasks(open_failures=True))
-
-
-@pytest.mark.quorate(peers=1)
-def test_ignored_child_workflow_keeps_its_journal_for_as_long_as_its_failure(cluster: Cluster, shop: Shop) -> None:
-    @quorate.workflow("shop.parent")
-    def parent() -> None:
-        shop.plain.submit(1)
-        quorate.sleep(timedelta(days=20))
-
-    cluster.register(parent)
-    parent.submit()
-    cluster.run(timedelta(days=35))
-    assert shop.repair() == (1, 0, {})
-    assert (shop.shipped, shop.charges) == ([1], {1: 1})
 
 
 @pytest.mark.quorate(peers=1)
@@ -603,8 +475,8 @@ def test_workflow_is_resumed_unless_its_failure_handler_compensates(
 
     cluster.register(give_up, parent)
     (parent if is_child else order).submit(1).exception()
-    assert cluster.bulk.preview("retry", all=True).reasons == ({"not_retryable": 1} if refunds else {})
-    assert shop.repair() == (not refunds, refunds, {})
+    assert cluster.bulk.preview("retry", all=True).reasons == ({"needs_choice": 1} if refunds else {})
+    assert shop.repair(("failure" if is_child else "start") if refunds else None) == (1, {})
     assert (shop.shipped, shop.charges) == ([1], {1: 1})
 
 
@@ -632,63 +504,11 @@ def test_call_is_not_retried_while_its_saga_compensates(cluster: Cluster, shop: 
     cluster.run(60)
     shop.is_up = True
     (call,) = cluster.tasks(handler="shop.ship")
-    with pytest.raises(quorate.ConflictError, match=f"its workflow {running.id} has not ended"):
+    with pytest.raises(quorate.ConflictError, match="has received the error"):
         cluster.retry(call.id)
-    assert cluster.bulk.preview("retry", parent=running.id).reasons == {"workflow_running": 1}
-    assert shop.repair() == (0, 1, {})
+    assert cluster.bulk.preview("retry", parent=running.id).reasons == {"call_of_workflow": 1}
+    assert shop.repair() == (1, {})
     assert (shop.shipped, shop.charges) == ([1], {1: 1})
-
-
-@pytest.mark.quorate(peers=1)
-@pytest.mark.parametrize("second", [ITEM, CHECKOUT], ids=["one-name", "two-names"])
-def test_rerun_warns_about_an_approval_that_it_does_not_receive(cluster: Cluster, shop: Shop, second: Any) -> None:
-    @quorate.workflow("shop.approved")
-    def approved() -> int:
-        shop.charge(ITEM.get(), 0)
-        return shop.sell(second.get())
-
-    cluster.register(approved)
-    failed = approved.submit()
-    failed.signal(ITEM, 1)
-    failed.signal(second, 2)
-    failed.exception()
-    shop.is_up = True
-    run = cluster.retry(failed.id, rerun=True)
-    cluster.run(HOUR)
-    is_omitted = second is ITEM
-    assert (count_consumed(failed), len(run.warnings or ()), shop.shipped) == (
-        (1, 1, []) if is_omitted else (0, 0, [2])
-    )
-
-
-@pytest.mark.quorate(peers=1)
-def test_bulk_rerun_counts_the_messages_that_the_new_runs_do_not_receive(cluster: Cluster, shop: Shop) -> None:
-    @quorate.workflow("shop.approved")
-    def approved() -> int:
-        shop.charge(ITEM.get(), 0)
-        return shop.sell(ITEM.get())
-
-    @quorate.workflow("shop.outer")
-    def outer(is_saga: bool) -> int:
-        if not is_saga:
-            shop.charge(ITEM.get(), 0)
-            return shop.ship(ITEM.get())
-        return approved()
-
-    cluster.register(approved, outer)
-    approved.submit()
-    resumed, single, _ = [outer.submit(is_saga) for is_saga in (False, True, True)]
-    cluster.run(60)
-    for workflow in (resumed.id, *[task.id for task in cluster.tasks(handler=approved.name)]):
-        cluster.signal(workflow, ITEM, 1)
-        cluster.signal(workflow, ITEM, 2)
-    cluster.run(HOUR)
-    shop.is_up = True
-    assert "does not receive the 1 of its messages" in str(cluster.retry(single.id, rerun=True).warnings)
-    assert cluster.bulk.preview("retry", all=True).consumed_signals == 0
-    preview = cluster.bulk.preview("retry", all=True, rerun=True)
-    report = cluster.bulk.retry(all=True, rerun=True)
-    assert [(each.done, each.rerun, each.consumed_signals) for each in (preview, report)] == [(3, 2, 2)] * 2
 
 
 # --- the retention of children
@@ -710,28 +530,30 @@ def declare_slow_parent(cluster: Cluster, shop: Shop) -> Any:
     return parent
 
 
-@pytest.mark.parametrize(("days", "size"), [([0], 1), ([20], 1), ([70], 1), ([20, 20], 1), ([40, 0], 2_000_000)])
-def test_failed_descendants_are_kept_for_as_long_as_their_workflow(
-    cluster: Cluster, shop: Shop, days: list[int], size: int
+@pytest.mark.quorate(peers=1)
+@pytest.mark.parametrize("size", [1, 2_000_000])
+def test_failed_child_workflow_is_continued_for_as_long_as_it_is_retained(
+    cluster: Cluster, shop: Shop, size: int
 ) -> None:
-    failed = declare_slow_parent(cluster, shop).submit(days, "x" * size)
-    cluster.run(timedelta(days=sum(days) + 30) - 2 * HOUR)
-    assert shop.repair() == (1, 0, {})
-    assert failed.result() == size + len(days)
-    assert shop.charges == dict.fromkeys(range(100, 101 + len(days)), 1)
+    failed = declare_slow_parent(cluster, shop).submit([20], "x" * size)
+    cluster.run(timedelta(days=30) - 2 * HOUR)
+    assert shop.repair() == (1, {})
+    assert (failed.result(), shop.charges) == (size + 1, {100: 1, 101: 1})
 
 
 @pytest.mark.quorate(peers=1)
-def test_failed_descendants_expire_with_their_workflow(cluster: Cluster, shop: Shop) -> None:
-    declare_slow_parent(cluster, shop).submit([20, 0], "")
-    cluster.run(timedelta(days=50) - HOUR)
-    assert len(list(cluster.tasks(handler="shop.parent"))) == 3
-    cluster.run(2 * HOUR)
-    assert not list(cluster.tasks())
+@pytest.mark.parametrize("days", [[20], [0, 20]], ids=["child", "grandchild"])
+def test_retry_that_needs_an_expired_child_workflow_says_so(cluster: Cluster, shop: Shop, days: list[int]) -> None:
+    failed = declare_slow_parent(cluster, shop).submit(days, "")
+    cluster.run(timedelta(days=35))
+    with pytest.raises(quorate.ConflictError, match=r"repeat all of `shop\.parent`, whose journal has expired"):
+        failed.retry()
+    assert shop.repair("failure") == (1, {})
+    assert shop.charges == dict.fromkeys(range(101, 101 + len(days)), 1) | {100: 2}
 
 
 @pytest.mark.quorate(peers=1)
-def test_failed_child_is_kept_while_the_retry_of_its_workflow_waits(cluster: Cluster, shop: Shop) -> None:
+def test_child_workflow_that_expires_while_the_retry_waits_is_not_repeated(cluster: Cluster, shop: Shop) -> None:
     failed = declare_slow_parent(cluster, shop).submit([0], "")
     cluster.run(timedelta(days=29))
     cluster.pause("cluster")
@@ -739,7 +561,23 @@ def test_failed_child_is_kept_while_the_retry_of_its_workflow_waits(cluster: Clu
     cluster.run(timedelta(days=5))
     shop.is_up = True
     cluster.resume("cluster")
-    assert (failed.result(), shop.charges) == (1, {100: 1, 101: 1})
+    assert "has expired" in str(failed.exception())
+    assert shop.charges == {100: 1, 101: 1}
+
+
+@pytest.mark.quorate(peers=1)
+def test_ignored_child_whose_journal_has_expired_starts_again_only_by_choice(cluster: Cluster, shop: Shop) -> None:
+    @quorate.workflow("shop.parent")
+    def parent() -> None:
+        shop.plain.submit(1)
+        quorate.sleep(timedelta(days=20))
+
+    cluster.register(parent)
+    parent.submit()
+    cluster.run(timedelta(days=35))
+    assert shop.repair("failure") == (0, {"needs_choice": 1})
+    assert shop.repair("start") == (1, {})
+    assert (shop.shipped, shop.charges) == ([1], {1: 2})
 
 
 @pytest.mark.quorate(peers=1)
@@ -753,14 +591,14 @@ def test_retry_removes_a_deadline_that_has_passed_and_keeps_a_later_one(
     timely = shop.ship.options(deadline=5 * HOUR, at_deadline=action).submit(3)
     deadline = timely.info().deadline
 
-    assert shop.repair() == (3, 1, {})
+    assert shop.repair() == (4, {})
     assert sorted(shop.shipped) == [0, 1, 2, 3]
     assert {task.priority for task in cluster.tasks()} == {0}
     assert timely.info().deadline == deadline
 
 
 @pytest.mark.quorate(peers=1)
-def test_plain_retry_is_rejected_while_a_child_workflow_compensates(cluster: Cluster, shop: Shop) -> None:
+def test_retry_is_rejected_while_a_child_workflow_compensates(cluster: Cluster, shop: Shop) -> None:
     @quorate.workflow("shop.reserve")
     def reserve() -> str:
         with quorate.saga() as undo:
@@ -784,9 +622,10 @@ def test_plain_retry_is_rejected_while_a_child_workflow_compensates(cluster: Clu
     handle.exception()
     shop.is_up = True
     assert cluster.bulk.preview("retry", all=True).reasons == {"children_running": 1}
-    with pytest.raises(quorate.ConflictError, match="while a child workflow is being cancelled"):
+    with pytest.raises(quorate.ConflictError, match="calls that it has left have stopped"):
         handle.retry()
-    assert handle.retry(rerun=True).result() == "reserved"
+    cluster.run(HOUR)
+    assert handle.retry().result() == "reserved"
     assert (shop.shipped, shop.charges) == ([1], {1: 1})
 
 
@@ -816,46 +655,3 @@ def test_retry_of_a_failure_includes_a_dependent_that_has_run_its_failure_handle
     assert cluster.bulk.retry(failure_group="default/shop.ship,ConnectionError").done == 3
     cluster.run(HOUR)
     assert shop.shipped == [1, 2, 3]
-
-
-@pytest.mark.quorate(peers=1)
-@pytest.mark.parametrize("failures", [1, 2])
-def test_idempotency_key_outlasts_a_long_rerun_and_never_finds_the_handled_failure(
-    cluster: Cluster, failures: int
-) -> None:
-    payments: list[None] = []
-
-    @quorate.step
-    def refund() -> None: ...
-
-    @quorate.step(retry=quorate.Retry(max=0))
-    def pay() -> None:
-        payments.append(None)
-        if len(payments) <= failures:
-            raise ConnectionError
-
-    @quorate.workflow("shop.subscribe")
-    def subscribe(is_paid: bool) -> None:
-        if not is_paid:
-            with quorate.saga() as undo:
-                undo(refund)
-                pay()
-            quorate.restart(is_paid=True)
-        quorate.sleep(timedelta(days=70))
-
-    cluster.register(subscribe)
-    keyed = subscribe.options(key="customer-1")
-    original = run = keyed.submit(is_paid=False)
-    for _ in range(failures):
-        assert run.exception() is not None
-        cluster.run(timedelta(days=25))
-        run = run.retry(rerun=True)
-    for days in (69, 7):
-        cluster.run(timedelta(days=days))
-        assert (keyed.submit(is_paid=False).id, cluster.find(key="customer-1").id) == (original.id, run.id)
-    assert (run.info().state, len(payments)) == ("succeeded", failures + 1)
-    cluster.run(timedelta(days=2))
-    with pytest.raises(quorate.NotFoundError):
-        cluster.find(key="customer-1")
-    cluster.run(timedelta(days=23))
-    assert not list(cluster.tasks())

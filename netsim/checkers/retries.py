@@ -1,0 +1,187 @@
+"""Check the manual retries of scripted workflows, from the calls that ran and without the product's analysis of them.
+
+Invariants:
+- A call that has taken effect is replaced by a new one only if its saga has compensated. Without a choice, the saga
+  has run a compensation for each such call, and the workflow has made no call after its error.
+- A call that a saga has undone never runs again with its ID, and no later execution receives its result.
+- A journal begins again only at a restart or by the operator's choice. A retry creates no task in place of the old one.
+- A call whose error a workflow has received is not retried alone.
+- A bulk action does not retry again what has failed again since it began.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import suppress
+from itertools import pairwise
+from typing import NamedTuple
+
+import msgspec
+
+from quorate.consensus.protocol.commands import IdempotentCommand, RetryTask
+from quorate.netsim.checkers.core.checker import LedgerChecker
+from quorate.netsim.checkers.core.ledger import LedgerEntry
+from quorate.netsim.world.workflows import REPORT_STEP, UNDO_STEP, ObservedExecution
+from quorate.scheduling.model.journal import Called, Ended, Started
+from quorate.scheduling.model.retries import RetryFrom
+from quorate.scheduling.model.task import State, TaskId
+
+
+def _list_retry_commands(entry: LedgerEntry) -> Iterator[RetryTask]:
+    for command in entry.commands:
+        if isinstance(command, RetryTask):
+            yield command
+        elif isinstance(command, IdempotentCommand):
+            with suppress(msgspec.ValidationError):
+                yield msgspec.msgpack.decode(command.command, type=RetryTask)
+
+
+class RetriesAdmitted(LedgerChecker):
+    name = "retries_admitted"
+
+    _received: set[TaskId] = set()
+    """The calls whose latest error is in the journal of their workflow."""
+    _failed_at: dict[TaskId, int] = {}
+    """The `end_seq` of each task's latest failure."""
+    _retried: set[TaskId] = set()
+
+    def read(self, entry: LedgerEntry) -> None:
+        commands = list(_list_retry_commands(entry))
+        for event in entry.tasks:
+            if event.kind == "failed":
+                self._failed_at[event.task] = event.record.end_seq
+            elif event.kind == "retried" and (own := [each for each in commands if each.task == event.task]):
+                self._check_retry(event.task, own)
+                self._retried.add(event.task)
+            elif event.kind == "retried":
+                self._received.discard(event.task)
+        if entry.at < self.world.workflows.applied:
+            return  # The copies of the journals are ahead of this entry.
+        for _, _, appended in self.unread(self.world.workflows.appended):
+            if isinstance(appended, Ended) and appended.error is not None:
+                self._received.add(appended.call)
+            elif isinstance(appended, Called):
+                self._received.discard(appended.call)
+
+    def _check_retry(self, task: TaskId, commands: list[RetryTask]) -> None:
+        if task in self._received:
+            raise self.bad_entry(f"retries the call {task} alone, although its workflow has received its error")
+        failed_at = self._failed_at.get(task, 0)
+        if task in self._retried and all(each.ended_by is not None and each.ended_by < failed_at for each in commands):
+            raise self.bad_entry(f"retries {task} again for a bulk action that began before its latest failure")
+
+    def end(self) -> None:
+        for task in self.record.retried_tasks:
+            if task not in self._retried:
+                raise self.violation(f"the retry of {task} was acknowledged, but the log has not retried that ID")
+
+
+class _Run(NamedTuple):
+    """The start of a step, or the request of a child. `at` is the log index of the claim of the workflow's attempt."""
+
+    at: int
+    call: TaskId
+    execution: ObservedExecution
+
+
+class RetriesRepeatNothing(LedgerChecker):
+    name = "retries_repeat_nothing"
+
+    _claimed_at: dict[int, int] = {}
+    _roots: dict[TaskId, TaskId] = {}
+    _retries: dict[TaskId, list[tuple[int, set[RetryFrom | None]]]] = {}
+    """The log index of each requested retry of a task, and the choices in that entry."""
+    _effective: set[TaskId] = set()
+
+    def read(self, entry: LedgerEntry) -> None:
+        for event in entry.tasks:
+            if event.kind == "running":
+                self._claimed_at[event.fence] = entry.at
+            elif event.state is State.SUCCEEDED:
+                self._effective.add(event.task)
+            elif event.kind == "submitted":
+                self._roots[event.task] = event.record.lineage.root if event.record.lineage else event.task
+            if event.kind == "retried":
+                choices = {each.choice for each in _list_retry_commands(entry) if each.task == event.task}
+                self._retries.setdefault(event.task, []).extend([(entry.at, choices)] if choices else [])
+
+    def end(self) -> None:
+        log = self.world.workflows
+        sagas = {execution.task for execution in log.executions if execution.script.is_saga}
+        for task, _, event in log.appended:
+            if isinstance(event, Ended) and event.result is not None:
+                self._effective.add(event.call)
+                self._effective.update({task} - sagas)
+        for task, journals in log.journals.items():
+            if any(key.starts for key in journals) and not self._list_choices(task, 0, log.applied + 1) - {None}:
+                raise self.violation(f"the journal of workflow {task} has begun again without a choice")
+        runs = self._list_runs()
+        self._check_reports(runs)
+        self._check_replaced(runs)
+        self._check_undone(runs)
+
+    def _list_runs(self) -> dict[str, list[_Run]]:
+        log, runs = self.world.workflows, defaultdict[str, list[_Run]](list)
+        for step in log.steps:
+            if step.attempt is not None and (execution := step.attempt.execution) is not None:
+                runs[step.label].append(_Run(self._claimed_at[step.attempt.attempt.fence], step.call, execution))
+        for execution in log.executions:
+            for label, child in execution.children.items():
+                if child in self._roots:
+                    runs[label].append(_Run(self._find_start(execution), child, execution))
+        return {label: sorted(found, key=lambda run: run.at) for label, found in runs.items()}
+
+    def _find_start(self, execution: ObservedExecution) -> int:
+        return self._claimed_at[execution.first.attempt.fence]
+
+    def _list_choices(self, task: TaskId, start: int, end: int) -> set[RetryFrom | None]:
+        """Return the choices of the retries between two log indexes that concern a workflow or its root."""
+        retries = [*self._retries.get(task, ()), *self._retries.get(self._roots[task], ())]
+        return {choice for at, choices in retries if start < at <= end for choice in choices}
+
+    def _check_reports(self, runs: dict[str, list[_Run]]) -> None:
+        for task, retries in self._retries.items():
+            # A workflow that was interrupted before its function had raised merely continues in a retry.
+            reports = [run for run in runs.get(REPORT_STEP + task, ()) if self._was_rewound(run.execution)]
+            for (start, _), (end, choices) in pairwise([(0, set()), *retries]):
+                if choices == {None} and any(start < run.at < end for run in reports):
+                    raise self.violation(
+                        f"workflow {task} was retried without a choice after it had reported its error"
+                    )
+
+    def _was_rewound(self, execution: ObservedExecution) -> bool:
+        return any(each.first.follows_rewind_of(execution.first) for each in self.world.workflows.executions)
+
+    def _check_replaced(self, runs: dict[str, list[_Run]]) -> None:
+        replaced: defaultdict[tuple[Started | None, int], list[str]] = defaultdict(list)
+        for label, found in runs.items():
+            for old, new in pairwise(found) if not label.startswith((UNDO_STEP, REPORT_STEP)) else ():
+                before, after = old.execution.first, new.execution.first
+                if old.call == new.call or old.call not in self._effective or before.started != after.started:
+                    continue
+                labels = replaced[before.started, before.rewinds]
+                labels.append(label)
+                compensations = self._list_compensations(runs, old.execution)
+                is_chosen = bool(self._list_choices(old.execution.task, old.at, new.at) - {None})
+                if not compensations or (len(labels) > len(compensations) and not is_chosen):
+                    raise self.violation(f"a retry repeated {labels} after the compensations {compensations}")
+
+    def _list_compensations(self, runs: dict[str, list[_Run]], execution: ObservedExecution) -> list[str]:
+        """List the compensations that ran between the same two retries as an execution."""
+        return [
+            label
+            for label, found in runs.items()
+            if label.startswith(UNDO_STEP) and any(run.execution.first.is_same_pass(execution.first) for run in found)
+        ]
+
+    def _check_undone(self, runs: dict[str, list[_Run]]) -> None:
+        log = self.world.workflows
+        for undo_label, compensations in runs.items():
+            label = undo_label.removeprefix(UNDO_STEP)
+            for compensation in compensations if label != undo_label else ():
+                first = compensation.execution.first
+                undone = {run.call for run in runs.get(label, ()) if run.execution.first.is_same_pass(first)}
+                later = [each for each in log.executions if each.first.follows_rewind_of(first)]
+                used = {run.call for run in runs.get(label, ()) if run.execution in later}
+                used.update([each.results[label] for each in later if label in each.results])
+                for call in sorted(undone & used):
+                    raise self.violation(f"a retry used the call {call} ({label}), which its saga had undone")

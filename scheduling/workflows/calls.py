@@ -1,0 +1,72 @@
+"""The calls that the code of a workflow has requested, and the triggers for which it waits."""
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Any
+
+from quorate.scheduling.model.journal import Called, Ended, TimedOut
+from quorate.scheduling.model.types import TaskId
+from quorate.scheduling.workflows.arguments import NO_ARGUMENTS, CallArguments
+from quorate.scheduling.workflows.origins import Origin
+
+
+@dataclass(eq=False, slots=True, kw_only=True)
+class Trigger:
+    """Something that happens at most once. `position` orders the triggers that have fired."""
+
+    position: int = 0
+    callbacks: list[Callable[[], object]] = field(default_factory=list)
+
+    @property
+    def has_fired(self) -> bool:
+        return self.position > 0
+
+    def on_fire(self, callback: Callable[[], object]) -> None:
+        """Register a callback, or call it now if the trigger has fired."""
+        if self.position:
+            callback()
+        else:
+            self.callbacks.append(callback)
+
+    def fire(self, position: int) -> None:
+        self.position = position
+        callbacks, self.callbacks = self.callbacks, []
+        for callback in callbacks:
+            callback()
+
+
+@dataclass(eq=False, repr=False, slots=True)
+class Call(Trigger):
+    """A call that the code has requested. It fires when it ends."""
+
+    record: Called
+    payload: Any = None
+    """What the caller needs to submit or run the call."""
+    arguments: CallArguments = NO_ARGUMENTS
+    """The arguments of a new call, until it is recorded. They explain a divergence."""
+    cause: str = ""
+    """For a compensation, the exception that ended its saga. It explains a divergence too."""
+    outcome: Ended | None = None
+    tries: list[Ended] = field(default_factory=list)
+    """The failed or snoozed tries of a step."""
+    is_cancelled: bool = False
+    timeout: TimedOut | None = None
+    """The timeout of the step's current try, or of an attempt in which the step was due to run."""
+    number: int = 0
+    """How many calls the code had requested, including this one."""
+    observed_at: int | None = None
+    """How many calls the code had requested when it first saw the outcome or cancelled the call."""
+    is_read: bool = False
+    """Whether the code has asked for the result or the error, or has left a saga that undoes the call."""
+    dependencies: tuple[TaskId, ...] = ()
+    """The tasks whose failure would make this one fail."""
+    races: int = 0
+    """How many of the callbacks only note the call's place in a race, for which the code may no longer wait."""
+    origin: Origin | None = None
+    """The branch that has requested the call, in an async function."""
+    handles_error: bool = False
+    """Whether the code has made the call while it handled an exception, as in an `except` or `finally` block."""
+
+    @property
+    def id(self) -> TaskId:
+        return self.record.call

@@ -1,0 +1,147 @@
+"""Decide what a manual retry does with each call of a workflow that has failed.
+
+Moments are counted in requests, like `Call.number`. The *error* is the moment from which the code has known of its
+failure. The *point* is the start of the first saga that has compensated since then, or else the error itself.
+
+| Call | In the retry |
+|---|---|
+| In such a saga, or made after the error by code that handles it | It is *discarded*, so a new call takes its place. |
+| Any other call without a result, unless the code had acted on that before the error | It is *repeated* with its ID. |
+| The rest | It keeps its outcome. |
+
+Invariant: the result depends only on what the code does, so every replay agrees on it.
+"""
+
+from collections.abc import Collection, Mapping, Sequence, Set
+from dataclasses import dataclass, field
+from itertools import zip_longest
+
+from quorate.scheduling.model.journal import Raised
+from quorate.scheduling.model.retries import RetryPoint, select_names
+from quorate.scheduling.model.types import TaskId
+from quorate.scheduling.workflows.calls import Call
+
+
+@dataclass(eq=False, slots=True)
+class SagaBlock:
+    """The calls that one `with quorate.saga()` block has made, and which of them its compensations undo."""
+
+    number: int
+    """How many blocks the code had entered, including this one."""
+    entered_at: int
+    random_marks: Mapping[str, bytes] = field(default_factory=dict)
+    """How far the random generators had advanced at that moment."""
+    calls: list[Call] = field(default_factory=list)
+    """This includes the timers and the compensations."""
+    paired: list[Call] = field(default_factory=list)
+    """The calls for which a compensation was registered."""
+    unpaired_compensations: int = 0
+    """The registered compensations that no call has followed yet."""
+    compensations: list[Call] = field(default_factory=list)
+    """The block's own compensations, once they have run, in the order of their registration and so of `paired`."""
+    compensated_at: int = 0
+
+    def add(self, call: Call) -> None:
+        """Add a call. A compensation is registered before the call that it undoes, and counts for only that one."""
+        self.calls.append(call)
+        if self.unpaired_compensations and call.record.can_take_effect:
+            self.unpaired_compensations -= 1
+            self.paired.append(call)
+
+    def list_undone(self, succeeded: Set[TaskId]) -> list[Call]:
+        """List the calls that the compensations have certainly undone."""
+        if any(call.record.compensates and call.id not in succeeded for call in self.calls):
+            return []  # An operator has skipped a compensation, and may not have undone its call by hand.
+        first = next((call for call in self.calls if call.record.can_take_effect), None)
+        # In `reserve(); undo(release); charge()`, the pairs are wrong: the compensations follow their calls.
+        return self.paired if first in self.paired else []
+
+    def list_idle_compensations(self, may_have_effect: Set[TaskId]) -> list[Call]:
+        """List the compensations whose call has failed or was never made."""
+        pairs = zip_longest(self.compensations, self.paired)
+        return [undo for undo, call in pairs if call is None or call.id not in may_have_effect]
+
+
+@dataclass(frozen=True, slots=True)
+class FailedRun:
+    """What a workflow's code had done when it ended with an exception."""
+
+    calls: Sequence[Call]
+    """The calls that the journal has or will have, in the order of their requests."""
+    succeeded: Set[TaskId]
+    may_have_effect: Set[TaskId]
+    """The calls that have succeeded, that still run, or that have failed after a successful call of their own."""
+    replies: Mapping[int, tuple[int, str]]
+    """The moment and the name of each answered update, by its position in the journal."""
+    compensated: Sequence[SagaBlock]
+    """The blocks that have run a compensation."""
+    causes: Collection[TaskId]
+    """The calls whose errors have led to the exception."""
+    error_at: int
+    random_marks: Mapping[str, bytes]
+
+
+def plan_rewind(run: FailedRun) -> Raised:
+    """Return the journal entry that tells a retry what to do with each call."""
+    sagas = [block for block in run.compensated if block.compensated_at >= run.error_at]
+    first_saga = min(sagas, key=lambda block: block.number, default=None)
+    point = run.error_at if first_saga is None else first_saga.entered_at
+    in_sagas = {call for block in sagas for call in block.calls}
+    discarded = {call for call in run.calls if call in in_sagas or _is_reaction(call, run.error_at)}
+    later = [call for call in run.calls if call.number > point and call not in discarded]
+
+    # A saga that runs again needs new random values, or a service would take its idempotency keys for repetitions.
+    # That changes the values of the parallel branches too, whose calls may then no longer match their records.
+    needs_new_values = first_saga is not None and first_saga.random_marks != run.random_marks
+    at_risk = in_sagas.union(later) if needs_new_values else in_sagas
+
+    return Raised(
+        repeated=tuple([call.id for call in run.calls if call not in discarded and _must_repeat(call, run)]),
+        discarded=tuple([call.id for call in run.calls if call in discarded]),
+        unordered=tuple([call.id for call in later]),
+        replies=tuple([position for position, (moment, _) in run.replies.items() if moment > point]),
+        reseeded_saga=first_saga.number if first_saga is not None and needs_new_values else 0,
+        point=_summarize(run, sagas, at_risk),
+    )
+
+
+def _is_reaction(call: Call, error_at: int) -> bool:
+    """Return whether a call belongs to the handling of the error.
+
+    A call that merely follows the error keeps its result, like the later items of a loop that collects its errors.
+    """
+    if call.number <= error_at or call.record.compensates:
+        return False
+    return call.handles_error or call.record.kind == "timer"
+
+
+def _must_repeat(call: Call, run: FailedRun) -> bool:
+    """Return whether a call has no result, and nothing that the retry keeps depends on that."""
+    if call.record.kind == "detached" or call.id in run.succeeded:
+        return False
+    if call.record.compensates:  # The operator has skipped it.
+        return False
+    if call.record.kind == "timer" and call.has_fired:
+        return call.id in run.causes
+    return call.observed_at is None or call.observed_at >= run.error_at
+
+
+def _summarize(run: FailedRun, sagas: Sequence[SagaBlock], at_risk: Set[Call]) -> RetryPoint:
+    calls = [call for call in run.calls if call.record.can_take_effect]
+    undone = {call for block in run.compensated for call in block.list_undone(run.succeeded)}
+    completed = [call for call in calls if call.id in run.may_have_effect and call not in undone]
+    after_error = [call.record.name for call in calls if call.number > run.error_at]
+    after_error += [name for moment, name in run.replies.values() if moment > run.error_at]
+    in_sagas = {call for block in sagas for call in block.calls}
+    failed = [call for call in calls if call in in_sagas or call.id in run.causes]
+    first_calls = failed or [call for call in run.calls if _must_repeat(call, run)]
+    repeats = [call.record.name for call in completed if call in at_risk]
+    # A saga that repeats a call needs a choice anyway, and its pairs may be wrong.
+    idle = [] if repeats else [undo for block in sagas for undo in block.list_idle_compensations(run.may_have_effect)]
+    return RetryPoint(
+        call=first_calls[0].record.name if first_calls else "",
+        repeats=select_names(repeats),
+        idle_compensations=select_names([undo.record.name for undo in idle]),
+        after_error=select_names(after_error),
+        completed=select_names([call.record.name for call in completed]),
+    )
