@@ -399,7 +399,8 @@ def test_deposed_leader_measures_staleness_from_last_quorum_contact() -> None:
 @pytest.mark.slow
 def test_full_history_keeps_failures_and_fair_shares_and_reports_its_losses() -> None:
     worlds: list[World] = []
-    violation = play(runs.SMALL_HISTORY, runtime=serve_scripts, observers=[worlds.append]).violation
+    # With some seeds, the failed workflows of `default` are briefly the largest share, and rightly lose a row too.
+    violation = play(runs.SMALL_HISTORY_WITH_TWO_LOSERS, runtime=serve_scripts, observers=[worlds.append]).violation
     assert violation is None, violation
     for host in worlds[0].live():
         losers = {share.id for share in host.live_peer.machine.history_shares.values() if share.expired_early}
