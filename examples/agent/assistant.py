@@ -44,7 +44,7 @@ TOOLS = {tool.__name__: tool for tool in (look_up_price, track_parcel, refund)}
 class DeferringToolset(WrapperToolset):
     """Validates the calls of its tools, and leaves them to the workflow."""
 
-    async def call_tool(self, *_call: object) -> NoReturn:
+    async def call_tool(self, *_args: object, **_kwargs: object) -> NoReturn:
         raise CallDeferred
 
 

@@ -262,14 +262,14 @@ class WorkflowRetry(StrictSpec, frozen=True):
         after_s: The time since the submission or, with `failures`, since that failure.
         failures: How many failures of the workflow the client waits for.
         choice: Where the workflow continues.
-        kind: A `bulk` request is sent twice at once, and again after the next failure. A `call` is a request for each
+        request: A `bulk` request is sent twice at once, and again after the next failure. A `call` is one for each
             failed child instead of the workflow.
     """
 
     after_s: Seconds = 0.0
     failures: NonNegative = 1
     choice: Literal["failure", "start"] | None = None
-    kind: Literal["single", "bulk", "call"] = "single"
+    request: Literal["single", "bulk", "call"] = "single"
 
 
 class WorkflowParams(StrictSpec, frozen=True, tag="workflow"):

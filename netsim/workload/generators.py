@@ -176,7 +176,7 @@ STOPS: tuple[tuple[float, WorkflowStop], ...] = (
     (1.5, "revive"),
 )  # fmt: skip
 CHOICES: tuple[tuple[float, RetryFrom | None], ...] = ((3, None), (1, "failure"), (1, "start"))
-RETRY_KINDS: tuple[tuple[float, Literal["single", "bulk", "call"]], ...] = ((2, "single"), (1, "bulk"), (1, "call"))
+RETRY_REQUESTS: tuple[tuple[float, Literal["single", "bulk", "call"]], ...] = ((2, "single"), (1, "bulk"), (1, "call"))
 MAX_PAUSE_S = 1.5
 """The maximum duration of a generated pause."""
 MOVING_NAMESPACES = 4
@@ -375,7 +375,9 @@ def _generate_retries(rng: SeededEntropy, longest_s: float) -> tuple[WorkflowRet
         failures = rng.weighted_choice(((1, 0), (3, 1), (2 * number, 2)))
         is_prompt = failures and rng.with_probability(0.7)
         after_s = 0.0 if is_prompt else rng.rounded(0.0, 6 * longest_s, 3)
-        retries.append(WorkflowRetry(after_s, failures, rng.weighted_choice(CHOICES), rng.weighted_choice(RETRY_KINDS)))
+        retries.append(
+            WorkflowRetry(after_s, failures, rng.weighted_choice(CHOICES), rng.weighted_choice(RETRY_REQUESTS))
+        )
     return tuple(retries)
 
 

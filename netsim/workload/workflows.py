@@ -180,9 +180,9 @@ class WorkflowClient(SimClient):
 
     def _plan_retry(self, retry: WorkflowRetry) -> None:
         leader = self.world.leader()
-        if retry.kind == "single" or leader is None:
+        if retry.request == "single" or leader is None:
             self._request_retry(self._task, retry)
-        elif retry.kind == "bulk":
+        elif retry.request == "bulk":
             send = partial(self._request_retry, self._task, retry, leader.machine.end_seq)
             send()
             send()

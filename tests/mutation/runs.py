@@ -84,7 +84,7 @@ RETRIED_IN_BULK = one_workflow(
     "a bulk action and a request for a failed call race to retry a workflow",
     WorkflowParams(
         actions=("step", "sleep", "step", "fail", "fail"),
-        retries=(WorkflowRetry(kind="call"), WorkflowRetry(0.2, kind="bulk")),
+        retries=(WorkflowRetry(request="call"), WorkflowRetry(0.2, request="bulk")),
     ),
 )
 CANCELLED_SAGA = one_workflow(
