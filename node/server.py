@@ -56,7 +56,7 @@ from quorate.node.history.database import FILE_NAME as HISTORY_FILE
 from quorate.node.history.database import identify_files
 from quorate.node.history.store import LIST_READERS
 from quorate.node.http import HttpServer, create_server
-from quorate.node.http.monitoring.problems import MAX_LISTED_TASKS
+from quorate.node.http.cluster.problems import MAX_LISTED_TASKS
 from quorate.node.http.settings import HostStatus
 from quorate.node.installation import SELF_TEST_RETRY_S, InstallationCheck, SelfTestError
 from quorate.node.settings import (

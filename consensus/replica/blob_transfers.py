@@ -11,17 +11,14 @@ from collections import deque
 from collections.abc import Callable
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
-from quorate.consensus.protocol.messages import BlobChunk, BlobRequest
+from quorate.consensus.protocol.messages import BlobChunk, BlobRequest, Message
 from quorate.consensus.protocol.ports import BlobPort, PeerId
 from quorate.consensus.replica.proposer import ignore
 from quorate.conversion.blobs import BlobId, size_of
-
-if TYPE_CHECKING:
-    from quorate.consensus.replica.replica import Replica
 
 MAX_TRANSFERS = 4
 MAX_SERVED = 32
@@ -81,7 +78,9 @@ class BlobTransfers:
     """Downloads blobs from other peers and serves their requests.
 
     Args:
-        replica: The local replica.
+        send: Sends a message to a peer, and returns False if it was dropped.
+        now: Returns the monotonic time in seconds.
+        heartbeat_s: The interval of Raft's heartbeats, which the chunks must not delay.
         jobs: Runs the file operations.
         on_ended: Called with a blob and whether it was copied and flushed.
         verify: Called with a blob whose local copy may be damaged.
@@ -89,15 +88,21 @@ class BlobTransfers:
 
     def __init__(
         self,
-        replica: "Replica",
+        send: Callable[[PeerId, Message], bool],
+        now: Callable[[], float],
+        heartbeat_s: float,
         jobs: FileJobs,
         on_ended: Callable[[BlobId, bool], None],
         verify: Callable[[BlobId], None],
     ) -> None:
         self.active: dict[BlobId, _Transfer] = {}
-        self._jobs, self._files = jobs, jobs.files
-        self._send, self._now, self._heartbeat_s = replica.send, replica.now, replica.settings.heartbeat_s
-        self._on_ended, self._verify = on_ended, verify
+        self._send = send
+        self._now = now
+        self._heartbeat_s = heartbeat_s
+        self._jobs = jobs
+        self._files = jobs.files
+        self._on_ended = on_ended
+        self._verify = verify
         self._windows: dict[PeerId, _Window] = {}
         self._served = 0
 

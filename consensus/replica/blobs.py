@@ -19,20 +19,23 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import cache, partial
 from itertools import islice
 from math import inf
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple, Protocol
 
+from quorate.consensus.fsm import StateMachine
 from quorate.consensus.fsm.records.blobs import BlobRecord
 from quorate.consensus.fsm.resources.blobs import blobs_in
 from quorate.consensus.protocol.commands import AddBlobs, Command, Done, Outcome, Refused, ReportBlobs, reject
 from quorate.consensus.protocol.members import majority_of
-from quorate.consensus.protocol.ports import PeerId
+from quorate.consensus.protocol.messages import Message
+from quorate.consensus.protocol.ports import PeerId, Ports
+from quorate.consensus.raft import Raft
 from quorate.consensus.replica.blob_scrubber import BlobScrubber
 from quorate.consensus.replica.blob_transfers import MAX_TRANSFERS, BlobTransfers, FileJobs
 from quorate.consensus.replica.proposer import Reply, ignore
+from quorate.consensus.replica.reads import ReadReply
+from quorate.consensus.replica.settings import PeerSettings
+from quorate.consensus.replica.ticker import Ticker
 from quorate.conversion.blobs import BlobId, identify, size_of
-
-if TYPE_CHECKING:
-    from quorate.consensus.replica.replica import Replica
 
 MAX_REQUESTS = 4_096
 BATCH_BLOBS = 500
@@ -63,10 +66,32 @@ class _Request(NamedTuple):
     reply: Reply
 
 
-class BlobStore:
-    """Stores, fetches, repairs and deletes the blobs of one peer."""
+class BlobHost(Protocol):
+    """The part of `Replica` that `BlobStore` uses."""
 
-    def __init__(self, replica: "Replica") -> None:
+    settings: PeerSettings
+    ports: Ports
+    ticker: Ticker
+    raft: Raft
+    machine: StateMachine
+    retirement: Refused | None
+
+    def now(self) -> float: ...
+    def send(self, to: PeerId, message: Message) -> bool: ...
+    def propose_reserved(self, command: Command, deadline: float, reply: Reply) -> None: ...
+    def read(self, deadline: float, reply: ReadReply) -> None: ...
+    def is_current(self) -> bool: ...
+
+
+class BlobStore:
+    """Stores, fetches, repairs and deletes the blobs of one peer.
+
+    Args:
+        replica: The local replica.
+        is_state_unconfirmed: Returns whether a rollback may have to rebuild the state, and therefore need old blobs.
+    """
+
+    def __init__(self, replica: BlobHost, is_state_unconfirmed: Callable[[], bool]) -> None:
         self.offline_blobs: Callable[[], Collection[BlobId]] = tuple
         """Returns the blobs that the outbox and offline results need. `Peer` sets it."""
         self.on_damaged: Callable[[BlobId], object] = ignore
@@ -77,9 +102,15 @@ class BlobStore:
         self.corrupt_copies = 0
         self.backups = 0
         """The number of backups in progress. They can need blobs that the registry has deleted since."""
-        self._replica, self._raft, self._me = replica, replica.raft, replica.settings.me
-        self._jobs, self._files = FileJobs(replica.ports.blobs), replica.ports.blobs.files
-        self.transfers = BlobTransfers(replica, self._jobs, self._on_transfer_ended, self._verify)
+        self._replica = replica
+        self._raft = replica.raft
+        self._me = replica.settings.me
+        self._is_state_unconfirmed = is_state_unconfirmed
+        self._jobs = FileJobs(replica.ports.blobs)
+        self._files = replica.ports.blobs.files
+        self.transfers = BlobTransfers(
+            replica.send, replica.now, replica.settings.heartbeat_s, self._jobs, self._on_transfer_ended, self._verify
+        )
         self.local = set(self._files.names())
         """The blobs of which this peer has a flushed copy."""
         self.damaged = set(self._files.list_damaged())
@@ -420,7 +451,7 @@ class BlobStore:
             if record is None:
                 if is_local and blob not in self._pins:
                     is_needed = self.backups > 0 or blob in self.transfers.active or blob in offline_blobs()
-                    self._remove_later(blob, is_needed=is_needed or self._replica.divergence.is_unconfirmed())
+                    self._remove_later(blob, is_needed=is_needed or self._is_state_unconfirmed())
                 continue
             self._unregistered.discard(blob)
             if not is_local and record.holders.get(self._me) == disk and blob not in self.damaged:

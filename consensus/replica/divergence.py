@@ -16,29 +16,38 @@ Invariants:
 
 from collections import Counter
 from math import inf
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from quorate.consensus.fsm import ApplyResult
 from quorate.consensus.fsm.resources.builds import rank_build
 from quorate.consensus.fsm.store.tables import HASH_BYTES
 from quorate.consensus.protocol.members import majority_of
-from quorate.consensus.protocol.messages import StateHashReport
+from quorate.consensus.protocol.messages import Message, StateHashReport
 from quorate.consensus.protocol.ports import PeerId
-from quorate.consensus.replica.quarantine import REPLACE_ADVICE, Quarantine
+from quorate.consensus.replica.digests import DigestRecorder
+from quorate.consensus.replica.quarantine import REPLACE_ADVICE, Quarantine, QuarantineHost
 from quorate.consensus.replica.state_hashes import HashExchange
-
-if TYPE_CHECKING:
-    from quorate.consensus.replica.replica import Replica
+from quorate.consensus.replica.ticker import Ticker
 
 COMPARE_INTERVAL_MS = 1_000
 
 
+class DivergenceHost(QuarantineHost, Protocol):
+    """The part of `Replica` that `DivergenceDetector` uses."""
+
+    ticker: Ticker
+    digests: DigestRecorder
+
+    def now(self) -> float: ...
+    def send(self, to: PeerId, message: Message) -> bool: ...
+
+
 class DivergenceDetector:
-    def __init__(self, replica: "Replica") -> None:
+    def __init__(self, replica: DivergenceHost) -> None:
         self._replica = replica
         self._build = replica.settings.build
         self.exchange = HashExchange(self._build, replica.send)
-        self.quarantine = Quarantine(replica)
+        self.quarantine = Quarantine(replica, self._set_quarantined)
         self.quarantined = ""
         """The reason why this peer is out of service, or ""."""
         self.needs_every_step = False
@@ -61,6 +70,9 @@ class DivergenceDetector:
         self._replica.raft.when_members_change(self.update_peers)
         self.quarantine.open()
         self.update_peers()
+
+    def _set_quarantined(self, reason: str) -> None:
+        self.quarantined = reason
 
     # --- the other peers
 
@@ -215,7 +227,8 @@ class DivergenceDetector:
         elif self.other_builds:
             self._report(self.other_builds)
         if self.quarantine.is_active:
-            self.quarantine.step([peer for peer in self.sound_voters() if raft.is_reachable(peer)])
+            successors = [peer for peer in self.sound_voters() if raft.is_reachable(peer)]
+            self.quarantine.step(successors, self.quarantined)
         elif raft.applied_index < raft.commit_index and not self.can_apply():
             self._start_waiting(now)
         index, until = self._waiting

@@ -13,19 +13,20 @@ Invariants:
 from collections import deque
 from collections.abc import Callable, Sequence
 from math import inf
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.fsm.store.retention import spans_of
 from quorate.consensus.protocol.levels import pack
-from quorate.consensus.protocol.messages import HistoryReply, HistoryRequest
-from quorate.consensus.protocol.ports import HistoryPort, PeerId
+from quorate.consensus.protocol.messages import HistoryReply, HistoryRequest, Message
+from quorate.consensus.protocol.ports import HistoryPort, PeerId, Ports
+from quorate.consensus.raft import Raft
 from quorate.consensus.raft.compaction import SnapshotSource
+from quorate.consensus.replica.reactor import Reactor
+from quorate.consensus.replica.settings import PeerSettings
+from quorate.consensus.replica.ticker import Ticker
 from quorate.scheduling.model.history import ArchivedRecord, HistoryRow, decode_row
 from quorate.scheduling.model.task import TERMINAL_STATES, Task, TaskId
-
-if TYPE_CHECKING:
-    from quorate.consensus.replica.replica import Replica
 
 PAGE_BYTES = 1024 * 1024
 MAX_UNWRITTEN_MS = 7_500
@@ -68,10 +69,23 @@ class HistoryGatedSnapshot:
         self._source.close()
 
 
+class BackfillHost(Protocol):
+    """The part of `Replica` that `HistoryBackfill` uses."""
+
+    settings: PeerSettings
+    ports: Ports
+    ticker: Ticker
+    raft: Raft
+    machine: StateMachine
+    reactor: Reactor
+
+    def send(self, to: PeerId, message: Message) -> bool: ...
+
+
 class HistoryBackfill:
     """Fetches missing history rows from other peers and serves their requests."""
 
-    def __init__(self, replica: "Replica") -> None:
+    def __init__(self, replica: BackfillHost) -> None:
         self._replica = replica
         self._history = replica.ports.history
         self._hit = replica.ports.failpoints.hit

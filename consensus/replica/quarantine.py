@@ -10,23 +10,37 @@ Invariants:
 """
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from msgspec.structs import replace
 
+from quorate.consensus.fsm import StateMachine
 from quorate.consensus.protocol.commands import Refused
-from quorate.consensus.protocol.ports import PeerId
+from quorate.consensus.protocol.ports import PeerId, Ports
+from quorate.consensus.raft import Raft
 from quorate.consensus.raft.core.identity import QuarantineRecord
-
-if TYPE_CHECKING:
-    from quorate.consensus.replica.replica import Replica
+from quorate.consensus.replica.settings import PeerSettings
 
 REPLACE_ADVICE = "move this peer's data directory aside and restart it"
 
 
+class QuarantineHost(Protocol):
+    """The part of `Replica` that `Quarantine` uses."""
+
+    settings: PeerSettings
+    ports: Ports
+    raft: Raft
+    machine: StateMachine
+    has_left: bool
+
+    def refuse_requests(self, refusal: Refused) -> None: ...
+    def retire(self, refusal: Refused) -> None: ...
+
+
 class Quarantine:
-    def __init__(self, replica: "Replica") -> None:
+    def __init__(self, replica: QuarantineHost, report_reason: Callable[[str], None]) -> None:
         self._replica = replica
+        self._report_reason = report_reason
         self.is_active = False
         self.pending: QuarantineRecord | None = None
         """The quarantine that a replay can end, until the replay has reached its index."""
@@ -65,7 +79,7 @@ class Quarantine:
     def _enforce(self, reason: str) -> None:
         replica = self._replica
         self.is_active = replica.raft.is_log_only = True
-        replica.divergence.quarantined = reason
+        self._report_reason(reason)
         replica.raft.compaction.cancel()
         replica.refuse_requests(Refused("quarantined", reason))
         self.on_begun()
@@ -94,13 +108,13 @@ class Quarantine:
         moved = replace(record, index=machine.index, expected_hash=machine.state_hash, end_seq=0)
         self._save(moved if self.is_active else None)
 
-    def step(self, successors: Sequence[PeerId]) -> None:
+    def step(self, successors: Sequence[PeerId], reason: str) -> None:
         """Help one of the given voters to lead, and leave the cluster once the log has grown too long."""
         replica, raft = self._replica, self._replica.raft
         if replica.has_left:
             return
         if raft.compaction.is_overdue:
-            replica.retire(Refused("quarantined", replica.divergence.quarantined))
+            replica.retire(Refused("quarantined", reason))
             raft.contacts.disconnect(raft.contacts.peers)
         elif not successors:
             raft.stand_down()

@@ -147,7 +147,7 @@ class Replica:
         self.propose, self.propose_reserved = self.proposer.propose, self.proposer.propose_reserved
         self.divergence.quarantine.prepare_replay()
         self.backfill = HistoryBackfill(self)
-        self.blobs = BlobStore(self)
+        self.blobs = BlobStore(self, self.divergence.is_unconfirmed)
         self.proposer.wait_for_blobs = self.blobs.hold
         self.raft.confchange.allows_voters = self.blobs.allows_voters
         self.raft.disk_watchdog.other_write_due_at = self.backfill.write_due_at

@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Any, Required, TypedDict
+from typing import Any, Protocol, Required, TypedDict
 
 import msgspec
 
@@ -21,16 +21,23 @@ from quorate.consensus.protocol.commands import Acquire, Refused, Release, Withd
 from quorate.consensus.protocol.handler_rpc import AwaitGrant
 from quorate.conversion.durations import Duration
 from quorate.node.handlers.effects import parse_primitive
-from quorate.node.handlers.rpc import OperationFailedError, OperationTimeoutError, expect_success
+from quorate.node.handlers.rpc import OperationFailedError, OperationTimeoutError, RpcChannel, expect_success
 from quorate.scheduling.model.effects import StagedRelease
 from quorate.scheduling.model.limits import PrimitiveKind
 from quorate.scheduling.model.task import Attempt
 
-if TYPE_CHECKING:
-    from quorate.node.handlers.context import Context
-
 UNLIMITED_WAIT_S = 365 * 24 * 3600
 _request_numbers = itertools.count(1)
+
+
+class LockOwner(Protocol):
+    """The part of `Context` that the locks of its attempt use."""
+
+    @property
+    def channel(self) -> RpcChannel: ...
+    @property
+    def lost(self) -> object: ...
+    def find_stop_reason(self) -> str: ...
 
 
 class LockOptions(TypedDict, total=False):
@@ -74,7 +81,7 @@ class HeldLock:
             token lower than the highest it has seen.
     """
 
-    _context: "Context"
+    _context: LockOwner
     command: Acquire
     fences: Mapping[str, int]
     _is_released = False
@@ -133,7 +140,7 @@ class HeldLock:
 class AttemptLock:
     """A lock or semaphore request. Use it in a `with` or `async with` statement, or call `acquire`."""
 
-    _context: "Context"
+    _context: LockOwner
     _command: Acquire
     _entered: list[HeldLock] = field(default_factory=list)
 

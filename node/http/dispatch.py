@@ -13,11 +13,11 @@ from aiohttp import web
 from quorate.api.endpoint import NDJSON, Endpoint, RetrySafety
 from quorate.api.shards import SHARD_HEADER
 from quorate.node.admission.errors import ProblemError, invalid_field
+from quorate.node.http.cross_shard.forwarding import forward, forward_blobs
+from quorate.node.http.cross_shard.subjects import Subjects, find_subjects
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import Route
 from quorate.node.http.service import HttpService
-from quorate.node.http.shards.forwarding import forward, forward_blobs
-from quorate.node.http.shards.subjects import Subjects, find_subjects
 from quorate.node.http.tasks.large_values import read_large_body
 from quorate.node.http.tasks.remote import forward_or_store
 

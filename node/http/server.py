@@ -48,6 +48,7 @@ from quorate.node.http.authentication import ANONYMOUS, Authenticator, Revocatio
 from quorate.node.http.blob_gateway import BlobGateway
 from quorate.node.http.channel import Channel, MessageRequest, Watch, build_response, decode_request, find_watch
 from quorate.node.http.cluster.metrics import PeerCollector, RequestMetrics, TaskMetrics
+from quorate.node.http.cluster.overview import list_and_group_failures
 from quorate.node.http.connection import HttpConnection
 from quorate.node.http.connection_limits import TOO_MANY_FILES, ConnectionLimiter, ConnectionSlot
 from quorate.node.http.dispatch import route_to_shard, wrong_shard
@@ -55,7 +56,6 @@ from quorate.node.http.event_info import EventFrames
 from quorate.node.http.gateway import PeerGateway, WaiterPool
 from quorate.node.http.listener import HttpListener
 from quorate.node.http.monitoring.monitor import ClusterTimeline, Monitor
-from quorate.node.http.monitoring.routes import list_and_group_failures
 from quorate.node.http.overload import AdmissionControl
 from quorate.node.http.parameters import split_query
 from quorate.node.http.request import HttpRequest

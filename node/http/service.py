@@ -4,7 +4,6 @@ import asyncio
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 
 import msgspec
 from prometheus_client import CollectorRegistry
@@ -19,20 +18,18 @@ from quorate.node.admission.errors import ProblemError, no_such_task, not_found,
 from quorate.node.http.blob_gateway import BlobGateway
 from quorate.node.http.event_info import EventFrames
 from quorate.node.http.gateway import PeerGateway, WaiterPool
+from quorate.node.http.monitoring.monitor import ClusterTimeline, Monitor
 from quorate.node.http.overload import AdmissionControl
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.response import ResponseBuilder
 from quorate.node.http.retry_advice import advise_retry
 from quorate.node.http.serialization import OMITTED
 from quorate.node.http.settings import CountEnded, HistoryList, HttpSettings, SummarizeFailures
+from quorate.node.http.shards.sharding import Sharding
 from quorate.node.http.task_info import render_task
 from quorate.node.task_logs.store import TelemetryExchange
 from quorate.scheduling.model.declaration import Declaration, Signature
 from quorate.scheduling.model.task import Retry, State, Task, TaskId
-
-if TYPE_CHECKING:  # These packages also contain handlers, which receive the service.
-    from quorate.node.http.monitoring.monitor import ClusterTimeline, Monitor
-    from quorate.node.http.shards.sharding import Sharding
 
 STACK_WAIT_S = 1.0
 STACK_POLL_S = 0.01
@@ -51,7 +48,7 @@ class HttpService:
     history: HistoryList
     count_ended: CountEnded
     failures: SummarizeFailures
-    monitor: "Monitor"
+    monitor: Monitor
     gateway: PeerGateway
     blobs: BlobGateway
     waiters: WaiterPool
@@ -61,8 +58,8 @@ class HttpService:
     """Returns further readiness checks, such as disk space and event-loop lag."""
     admission: AdmissionControl
     event_frames: EventFrames
-    timeline: "ClusterTimeline"
-    shards: "Sharding"
+    timeline: ClusterTimeline
+    shards: Sharding
     telemetry: TelemetryExchange | None = None
     """Fetches task logs and progress. A simulated peer has none."""
     shard_probes: dict[str, asyncio.Task[ShardStatusInfo]] = field(default_factory=dict)

@@ -46,7 +46,7 @@ EXEMPT_HASHES = {
     "scheduling.placement.strategies.affinity": "it only ranks the peers, and the log decides between their claims",
 }
 EXEMPT_DECODERS = {
-    "node.http.shards.listing": "a cursor that cannot be decoded is rejected, and the client starts again",
+    "node.http.cross_shard.listing": "a cursor that cannot be decoded is rejected, and the client starts again",
     "node.transport.handshake": "the sample `peer frames` has a rejection",
     "node.workers.child": "a peer uses only workers of its own build",
     "node.workers.fork_server": "a peer uses only workers of its own build",

@@ -19,7 +19,8 @@ from quorate.api.shards import GROUP_HEADER
 from quorate.consensus.status import MemberStatus, ReadinessCheck
 from quorate.conversion.blobs import namespace_of
 from quorate.node.admission.errors import invalid_field
-from quorate.node.http.monitoring.problems import check_voters
+from quorate.node.http.cluster.problems import check_voters
+from quorate.node.http.cross_shard.status import fetch_statuses, select_shards, spans_shards
 from quorate.node.http.monitoring.retention import check_retention, describe_retention
 from quorate.node.http.monitoring.runbooks import RUNBOOKS
 from quorate.node.http.request import HttpRequest
@@ -28,7 +29,6 @@ from quorate.node.http.route import route
 from quorate.node.http.serialization import OMITTED, copy_fields
 from quorate.node.http.service import HttpService
 from quorate.node.http.shards.credentials import KEY_HEADER
-from quorate.node.http.shards.status import fetch_statuses, select_shards, spans_shards
 from quorate.node.security.tokens import hash_token
 from quorate.scheduling.model.task import State
 

@@ -28,11 +28,11 @@ from quorate.api import cluster, namespaces
 from quorate.node.admission.errors import ProblemError, invalid_field, too_large
 from quorate.node.http.authentication import Authenticator
 from quorate.node.http.connection import HttpConnection
+from quorate.node.http.cross_shard.status import fetch_status
 from quorate.node.http.dashboard.api_client import ApiClient, Dispatch
 from quorate.node.http.dashboard.page import HANDLERS, HOME, MENU, PageRequest, Redirect, View, safe_page_url
 from quorate.node.http.dashboard.rendering import render
 from quorate.node.http.service import HttpService
-from quorate.node.http.shards.status import fetch_status
 from quorate.node.security.authorization import identify
 from quorate.scheduling.model.shards import ShardMap
 

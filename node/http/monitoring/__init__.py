@@ -1,1 +1,1 @@
-"""Recent activity and health: task statistics, the timeline of elections and restarts, problems and runbooks."""
+"""Recent activity and health: task statistics, the timeline of elections and restarts, and runbooks."""

@@ -14,12 +14,12 @@ from quorate.consensus.fsm.records.resources import NamespaceRecord
 from quorate.consensus.protocol.commands import SetNamespace
 from quorate.consensus.protocol.levels import pack
 from quorate.node.admission.errors import invalid_field
+from quorate.node.http.cross_shard.listing import merge_shards
 from quorate.node.http.parameters import decode_address_cursor, encode_address_cursor
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import copy_fields, format_hlc
 from quorate.node.http.service import HttpService
-from quorate.node.http.shards.listing import merge_shards
 from quorate.node.http.task_info import render_pause, render_retry
 from quorate.scheduling.model.task import Retry, Task
 

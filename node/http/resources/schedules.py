@@ -35,6 +35,7 @@ from quorate.node.admission.decode import decode
 from quorate.node.admission.defaults import list_overrides, require_config
 from quorate.node.admission.errors import ProblemError, ignore_problem, invalid_field, not_found
 from quorate.node.admission.tasks import build_task
+from quorate.node.http.cross_shard.listing import merge_shards
 from quorate.node.http.parameters import decode_address_cursor, encode_address_cursor
 from quorate.node.http.request import HttpRequest, make_idempotent
 from quorate.node.http.route import route
@@ -47,7 +48,6 @@ from quorate.node.http.serialization import (
     render_value,
 )
 from quorate.node.http.service import HttpService
-from quorate.node.http.shards.listing import merge_shards
 from quorate.node.http.task_info import describe_blocking_run
 from quorate.node.http.tasks.large_values import admit_task_blobs, read_large_body
 from quorate.node.http.tasks.submit import submission_context

@@ -26,11 +26,11 @@ from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError, invalid_field, no_quorum, problem_from_outcome, too_large
 from quorate.node.admission.tasks import SubmissionContext, admit_task
 from quorate.node.http.audit import find_audited_starts, log_audit_event
+from quorate.node.http.cross_shard.streams import StreamPart, forward_lines
 from quorate.node.http.overload import BYTES_PER_WORK
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.serialization import copy_fields, encode
 from quorate.node.http.service import HttpService
-from quorate.node.http.shards.streams import StreamPart, forward_lines
 from quorate.node.http.tasks.large_values import admit_task_blobs, may_have_blobs
 from quorate.node.http.tasks.signal_admission import admit_start_signals
 from quorate.node.http.tasks.validation import find_invalid_tasks, refresh_configs, wait_for_registrations

@@ -16,9 +16,9 @@ from quorate.consensus.islands.outbox import RemoteSubmission
 from quorate.consensus.replica.lookup import check_dependency_shards
 from quorate.node.admission.decode import is_batch
 from quorate.node.admission.errors import ProblemError, problem_from_outcome
+from quorate.node.http.cross_shard.forwarding import build_request, forward_blobs, relay
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.service import HttpService
-from quorate.node.http.shards.forwarding import build_request, forward_blobs, relay
 from quorate.node.http.shards.outbox import SEED_HEADER, derive_ids
 from quorate.node.http.tasks.outbox import submit_to_outbox
 from quorate.node.http.tasks.submit import Submission, submission_context

@@ -28,12 +28,12 @@ from quorate.node.admission.errors import invalid_field
 from quorate.node.admission.tasks import to_epoch_ms
 from quorate.node.history.reader import LIST_BYTES
 from quorate.node.http.addresses import resolve_filter
+from quorate.node.http.cross_shard.listing import list_positions, merge_shards
 from quorate.node.http.parameters import decode_number_cursor, fit_page
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import OMITTED
 from quorate.node.http.service import HttpService
-from quorate.node.http.shards.listing import list_positions, merge_shards
 from quorate.node.http.task_info import matches_filter
 from quorate.node.http.tasks.count import count_matching
 from quorate.node.security.authorization import Caller

@@ -17,12 +17,12 @@ from quorate.api import tasks as api
 from quorate.api.endpoint import NDJSON
 from quorate.api.tasks import MissingTaskInfo, WaitRequest
 from quorate.node.admission.errors import invalid_field, no_such_task, too_large
+from quorate.node.http.cross_shard.streams import forward_wait
 from quorate.node.http.gateway import Wakeup
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import prepare_read, route
 from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
-from quorate.node.http.shards.streams import forward_wait
 from quorate.scheduling.model.task import Task, TaskId
 
 LINES_PER_BATCH = 200

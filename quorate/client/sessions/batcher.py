@@ -9,19 +9,15 @@ Invariants:
 
 from collections.abc import Callable
 from itertools import islice
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from quorate.api import sessions as sessions_api
-from quorate.api.sessions import MAX_BATCH_SIZE, BatchAcquireRequest
+from quorate.api.sessions import MAX_BATCH_SIZE, BatchAcquireRequest, BatchItemInfo, BatchItemRequest
 from quorate.client.protocol.failover import PEER_TIMEOUT_S, is_outage
 from quorate.client.protocol.messages import ClientRequest, build_request
 from quorate.client.transport.backend import BackgroundTask
-from quorate.client.transport.http import LONG_POLL_S
+from quorate.client.transport.http import LONG_POLL_S, HttpTransport
 from quorate.errors import ConnectError, QuorateError
-
-if TYPE_CHECKING:
-    from quorate.client.sessions.acquisition import Acquisition
-    from quorate.client.sessions.session import KeepaliveSession
 
 POLL_TTL_FRACTION = 1 / 3
 """The duration of one long poll for a lock, as a fraction of the session TTL.
@@ -34,19 +30,40 @@ STATUS_HELD = 200
 STATUS_WAITING = 202
 
 
+class Waiter(Protocol):
+    """A lock request whose caller is waiting for the outcome. `Acquisition` documents the members."""
+
+    key: str
+    poll_interval_s: float
+    has_ended: bool
+
+    @property
+    def remaining_s(self) -> float: ...
+    def build_request(self) -> BatchItemRequest: ...
+    def on_result(self, result: BatchItemInfo) -> None: ...
+    def settle(self, outcome: Exception) -> None: ...
+
+
+Batch = dict[str, Waiter]
+"""Lock requests by idempotency key."""
+
+
 class AcquireBatcher:
     """Sends a session's lock requests in batches, and resends each until it is granted or fails. Not thread-safe."""
 
-    def __init__(self, session: "KeepaliveSession") -> None:
-        self._session = session
-        self._queued: dict[str, Acquisition] = {}
-        """The lock requests to send in the next batch, by idempotency key."""
-        self._requests: dict[BackgroundTask, dict[str, Acquisition]] = {}
+    def __init__(self, transport: HttpTransport, ttl_s: float, get_session_id: Callable[[], str]) -> None:
+        self._transport = transport
+        self._ttl_s = ttl_s
+        self._get_session_id = get_session_id
+        self._is_inherited = False
+        self._queued: Batch = {}
+        """The lock requests to send in the next batch."""
+        self._requests: dict[BackgroundTask, Batch] = {}
         """The HTTP requests in flight, each with the lock requests that it carries."""
         self._unanswered: BackgroundTask | None = None
         """The HTTP request to which the server has not yet begun to respond, if any."""
 
-    def add(self, waiter: "Acquisition") -> None:
+    def add(self, waiter: Waiter) -> None:
         self._queued[waiter.key] = waiter
         self._flush()
 
@@ -55,11 +72,15 @@ class AcquireBatcher:
         for waiters in (self._queued, *self._requests.values()):
             _fail(waiters, closed)
         requests, self._unanswered = {*self._requests, *filter(None, [self._unanswered])}, None
-        await self._session.transport.backend.cancel(requests)
+        await self._transport.backend.cancel(requests)
+
+    def disown(self) -> None:
+        """In a forked child, send nothing more, because the session remains with the parent."""
+        self._is_inherited = True
 
     def _flush(self) -> None:
-        if self._unanswered is None and self._queued and not self._session.is_inherited:
-            self._unanswered = self._session.transport.backend.spawn(self._run)
+        if self._unanswered is None and self._queued and not self._is_inherited:
+            self._unanswered = self._transport.backend.spawn(self._run)
 
     async def _run(self) -> None:
         """Send one batch of lock requests, and pass each result to the caller that is waiting for it."""
@@ -85,24 +106,23 @@ class AcquireBatcher:
             self._queued |= waiters
             self._on_response(request)
 
-    async def _poll(self, waiters: "dict[str, Acquisition]", on_lines: Callable[[list[bytes]], None]) -> None:
-        transport = self._session.transport
+    async def _poll(self, waiters: Batch, on_lines: Callable[[list[bytes]], None]) -> None:
         try:
-            await transport.long_poll(self._build_request(waiters), on_lines)
+            await self._transport.long_poll(self._build_request(waiters), on_lines)
         except QuorateError as error:
             if not is_outage(error):
                 raise
             for key in [key for key, waiter in waiters.items() if not waiter.remaining_s]:
                 waiters.pop(key).settle(error)
             if waiters:
-                await transport.tolerate_outage(error)
+                await self._transport.tolerate_outage(error)
 
     def _on_response(self, request: BackgroundTask) -> None:
         if self._unanswered is request:
             self._unanswered = None
         self._flush()
 
-    def _collect_batch(self) -> "dict[str, Acquisition]":
+    def _collect_batch(self) -> Batch:
         """Build the next batch of lock requests, and merge smaller batches that are still waiting into it.
 
         Each waiting batch occupies one HTTP connection. Starting with the smallest, every batch that is no larger than
@@ -119,15 +139,15 @@ class AcquireBatcher:
                 waiters.clear()
         return {key: waiter for key, waiter in batch.items() if not waiter.has_ended}
 
-    def _build_request(self, waiters: "dict[str, Acquisition]") -> ClientRequest:
-        peer_timeout_s = min(PEER_TIMEOUT_S, self._session.ttl_s * POLL_TTL_FRACTION)
+    def _build_request(self, waiters: Batch) -> ClientRequest:
+        peer_timeout_s = min(PEER_TIMEOUT_S, self._ttl_s * POLL_TTL_FRACTION)
         wait_s = min(LONG_POLL_S, peer_timeout_s, *[waiter.poll_interval_s for waiter in waiters.values()])
         body = BatchAcquireRequest([waiter.build_request() for waiter in waiters.values()], wait_s)
         return build_request(
-            sessions_api.ACQUIRE, self._session.id, body=body, wait_s=wait_s, peer_timeout_s=peer_timeout_s
+            sessions_api.ACQUIRE, self._get_session_id(), body=body, wait_s=wait_s, peer_timeout_s=peer_timeout_s
         )
 
 
-def _fail(waiters: "dict[str, Acquisition]", error: Exception) -> None:
+def _fail(waiters: Batch, error: Exception) -> None:
     for key in list(waiters):
         waiters.pop(key).settle(error)

@@ -94,7 +94,7 @@ class KeepaliveSession:
         """Whether the session belongs to the parent of this process."""
         self.transport = transport
         self._backend = transport.backend
-        self.batcher = AcquireBatcher(self)
+        self.batcher = AcquireBatcher(transport, ttl_s, lambda: self.id)
         self._key = self._backend.random_token(16)
         self._resources: dict[str, SessionResource] = {}
         self._requested: Counter[Slot] = Counter()
@@ -210,8 +210,10 @@ class KeepaliveSession:
 
     def disown(self) -> None:
         """In a forked child, give up the session and its locks, which remain with the parent."""
-        self.is_inherited = self.has_ended = True
+        self.is_inherited = True
+        self.has_ended = True
         self.trusted_until = 0.0
+        self.batcher.disown()
 
     def mark_ended(self) -> None:
         """Record that the session has ended, and mark its locks and pending lock requests as lost."""

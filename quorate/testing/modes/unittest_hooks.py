@@ -8,15 +8,22 @@ import functools
 import unittest
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol, Self
 
-if TYPE_CHECKING:
-    from quorate.testing.modes.selection import ModeScope
+
+class Scope(Protocol):
+    """The period in which a test mode applies. See `selection.ModeScope`."""
+
+    def check(self) -> None: ...
+    def discard_cluster(self) -> None: ...
+    def close(self) -> None: ...
+    def __enter__(self) -> Self: ...
+    def __exit__(self, kind: type[BaseException] | None, *_error: object) -> None: ...
 
 
 @dataclass
 class _RunnerState:
-    suite_scope: "ModeScope | None" = None
+    suite_scope: Scope | None = None
     """The scope of the code between tests, such as `setUpClass` and Django's `setUpTestData`."""
     is_pytest_running = False
     """Whether pytest runs the current test, and has already opened its scope."""
@@ -26,7 +33,7 @@ state = _RunnerState()
 
 
 @functools.cache
-def install(open_scope: "Callable[..., ModeScope]") -> None:
+def install(open_scope: Callable[..., Scope]) -> None:
     run_case, run_suite = unittest.TestCase.run, unittest.TestSuite.run
 
     @functools.wraps(run_case)
@@ -56,7 +63,7 @@ def install(open_scope: "Callable[..., ModeScope]") -> None:
     unittest.TestSuite.run = run_suite_in_scope  # type: ignore[method-assign,assignment]
 
 
-def _finish_class_setup(scope: "ModeScope") -> None:
+def _finish_class_setup(scope: Scope) -> None:
     """Report the failures since the previous test, and keep the keys of its tasks from affecting the next class."""
     try:
         scope.check()

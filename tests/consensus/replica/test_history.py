@@ -16,7 +16,6 @@ from quorate.consensus.protocol.ports import PeerId, Ports
 from quorate.consensus.raft import Raft
 from quorate.consensus.replica.history import HistoryBackfill
 from quorate.consensus.replica.reactor import Reactor
-from quorate.consensus.replica.replica import Replica
 from quorate.consensus.replica.settings import PeerSettings
 from quorate.consensus.replica.ticker import Ticker
 from quorate.netsim.world.history import SimHistory
@@ -71,7 +70,7 @@ class FakeReplica:
         self.reactor = Reactor(10, 1 << 20)
         self.sent: list[Message] = []
         self.ports.history.fill([row(end) for end in range(1, rows + 1)])
-        self.backfill = HistoryBackfill(cast(Replica, self))
+        self.backfill = HistoryBackfill(self)
 
     def send(self, _to: PeerId, message: Message) -> bool:
         self.sent.append(message)

@@ -12,9 +12,9 @@ from quorate.node.security.tokens import hash_token
 from quorate.scheduling.model.journal import Called, Hold, Suspend, WorkflowStatus
 from quorate.scheduling.model.task import NewTask, TaskId
 from tests.node.http.access_cases import CALLER, FOREIGN, OTHER, OWN, Scene
+from tests.node.http.cluster.test_problems import problems
 from tests.node.http.conftest import OpenSite, Site
 from tests.node.http.dashboard.visitor import Visitor
-from tests.node.http.monitoring.test_problems import problems
 from tests.node.http.tasks.test_workflows import FLOW, declare
 
 

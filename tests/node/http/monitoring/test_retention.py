@@ -13,8 +13,8 @@ from quorate.node.http.monitoring.retention import LOG_INTERVAL_S, MAX_LOGGED_NA
 from quorate.node.security.authorization import Permissions
 from quorate.node.security.tokens import hash_token
 from tests.node.http.access_cases import CALLER, FOREIGN, OTHER, OWN, Scene
+from tests.node.http.cluster.test_problems import problems
 from tests.node.http.conftest import OpenSite, Site
-from tests.node.http.monitoring.test_problems import problems
 
 
 @pytest.fixture

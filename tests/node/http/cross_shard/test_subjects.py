@@ -8,8 +8,8 @@ import pytest
 
 from quorate.api.endpoint import Endpoint
 from quorate.conversion.blobs import identify
+from quorate.node.http.cross_shard.subjects import Subjects, find_subjects, find_wait_s
 from quorate.node.http.route import ROUTES
-from quorate.node.http.shards.subjects import Subjects, find_subjects, find_wait_s
 
 ENDPOINTS = {route.endpoint.name: route.endpoint for route in ROUTES}
 PER_SHARD = {

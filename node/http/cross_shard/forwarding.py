@@ -12,13 +12,13 @@ from quorate.api.tasks import LINKS_HEADER
 from quorate.conversion.blobs import find_blobs, namespace_of, size_of
 from quorate.conversion.uploads import find_documents
 from quorate.node.http.blob_gateway import transfer_s
+from quorate.node.http.cross_shard.subjects import find_wait_s
 from quorate.node.http.overload import CRITICAL_OPERATIONS
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.response import MEMBERS_HEADER
 from quorate.node.http.service import HttpService
 from quorate.node.http.shards.blobs import upload_local_blobs
 from quorate.node.http.shards.client import ShardRequest, ShardStream
-from quorate.node.http.shards.subjects import find_wait_s
 
 REQUEST_HEADERS: Final = (
     "Content-Encoding",

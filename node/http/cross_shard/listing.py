@@ -32,13 +32,13 @@ from quorate.api.parameters import PageQuery
 from quorate.api.shards import ShardState
 from quorate.api.tasks import TaskCountsInfo
 from quorate.node.admission.errors import ProblemError
+from quorate.node.http.cross_shard.status import fetch_status, select_shards, spans_shards
 from quorate.node.http.parameters import encode_address_cursor, invalid_cursor
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import Middleware, RouteHandler, authorize_query
 from quorate.node.http.serialization import OMITTED, encode
 from quorate.node.http.service import HttpService
 from quorate.node.http.shards.client import ShardRequest
-from quorate.node.http.shards.status import fetch_status, select_shards, spans_shards
 from quorate.scheduling.model.shards import derive_tag
 from quorate.scheduling.model.task import Task
 

@@ -20,7 +20,7 @@ from quorate.api.parameters import NamespaceFilterQuery
 from quorate.consensus.fsm import SeqRange, TaskFilter
 from quorate.consensus.fsm.records.core import PeerFailure
 from quorate.node.history.failures import FailureGroup, FailureQuery, FailureSummary, group_failures
-from quorate.node.http.monitoring.problems import find_problems
+from quorate.node.http.cluster.problems import find_problems
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import format_hlc

@@ -1,0 +1,1 @@
+"""The handling of requests that concern other shards: forwarding them, merging lists and reporting status."""
