@@ -3,6 +3,9 @@
 A handler takes the service and the request, followed by `query` and `body` if it needs them. It returns the response
 struct, None for an empty response, or an aiohttp response for anything that is not one JSON document.
 
+aiohttp's router is not used, because it matches only aiohttp's own request objects. The requests that arrive on a
+channel, and those that the dashboard makes, are routed by their method and path alone.
+
 Invariants, which hold when a handler starts:
 - The path parameters, the query and the body are valid.
 - The caller may access the namespace in the query.
@@ -68,27 +71,36 @@ class Router:
             if (route.endpoint.permission is None) != route.endpoint.public:
                 raise ValueError(f"endpoint {route.endpoint.name!r} must either declare a permission or be public")
             self._by_path.setdefault(route.endpoint.path, {})[route.endpoint.method] = route
-        self._templates = {
-            tuple("" if part.startswith("{") else part for part in path.split("/")): path
-            for path in self._by_path
-            if "{" in path
-        }
+        self._templates: dict[tuple[int, ...], dict[tuple[str, ...], str]] = {}
+        """The path templates, by the positions of their parameters and then by their other segments."""
+        for path in self._by_path:
+            segments = path.split("/")
+            positions = tuple(position for position, segment in enumerate(segments) if segment.startswith("{"))
+            if positions:
+                self._templates.setdefault(positions, {})[_blank_out(segments, positions)] = path
 
     def find(self, path: str) -> dict[str, Route] | None:
         """Return the path's routes by method, or None if nothing matches."""
         exact = self._by_path.get(path)
         if exact is not None:
             return exact
-        parts = path.split("/")
-        for position in (3, 4):
-            if position < len(parts) and parts[position]:
-                key = (*parts[:position], "", *parts[position + 1 :])
-                template = self._templates.get(key)
-                if template is None and len(key) > position + 2:  # The last segment may be a second parameter.
-                    template = self._templates.get((*key[:-1], ""))
-                if template is not None:
-                    return self._by_path[template]
+        segments = path.split("/")
+        for positions, templates in self._templates.items():
+            if positions[-1] >= len(segments):
+                continue
+            template = templates.get(_blank_out(segments, positions))
+            # The first parameter names the object. If it is empty, the server reports an extra slash.
+            if template is not None and segments[positions[0]]:
+                return self._by_path[template]
         return None
+
+
+def _blank_out(segments: list[str], positions: tuple[int, ...]) -> tuple[str, ...]:
+    """Return the segments of a path, with empty strings in place of its parameters."""
+    blanked = segments.copy()
+    for position in positions:
+        blanked[position] = ""
+    return tuple(blanked)
 
 
 def _bind(endpoint: Endpoint[Any], handler: Handler[Any]) -> RouteHandler:
@@ -97,7 +109,8 @@ def _bind(endpoint: Endpoint[Any], handler: Handler[Any]) -> RouteHandler:
     parameters = signature.parameters
     if signature.return_annotation is None and endpoint.response is not bytes:
         raise TypeError(f"the handler of {endpoint.name!r} must return {endpoint.response.__name__}")
-    takes_query, takes_body = "query" in parameters, "body" in parameters
+    takes_query = "query" in parameters
+    takes_body = "body" in parameters
     if takes_query and not issubclass(endpoint.query, parameters["query"].annotation):
         raise TypeError(f"the handler of {endpoint.name!r} must take `query: {endpoint.query.__name__}`")
     if takes_body and endpoint.requests != (parameters["body"].annotation,):

@@ -87,7 +87,7 @@ class Endpoint(Generic[ResponseT]):
 
     Attributes:
         method: HTTP method.
-        path: Path template with parameters in braces. Only the last segment can be a second parameter.
+        path: Path template with parameters in braces.
         name: Operation name in OpenAPI, metrics and the audit log.
         summary: One-line description for OpenAPI.
         response: Type of the response body, or of each line of a stream. `bytes` if the body is empty or untyped.

@@ -1,4 +1,7 @@
-"""Lays out time series charts. `leather` chooses the axis ticks and draws the lines.
+"""Lays out time series charts.
+
+`leather` chooses the axis ticks. It scores candidates by how round they are and how much space they waste, which a
+simple rounding rule does not match. The lines need no library, because they only join the points.
 
 The plot is an SVG image that stretches to fit its card. Labels and tooltips are HTML, so that text keeps its size.
 """
@@ -6,6 +9,7 @@ The plot is an SVG image that stretches to fit its card. Labels and tooltips are
 import math
 from collections.abc import Callable, Sequence
 from functools import lru_cache
+from itertools import groupby
 from typing import Final, NamedTuple
 
 import leather
@@ -45,15 +49,6 @@ class Chart(NamedTuple):
     tooltips: list[str]
     summary: str
     is_empty: bool
-
-
-class _Scale(NamedTuple):
-    """A linear scale for `leather`. Its own uses `Decimal`, which is slower and prints 28 digits per coordinate."""
-
-    maximum: float
-
-    def project(self, value: float, start: int, end: int) -> int:
-        return round(start + (end - start) * value / self.maximum)
 
 
 def build_chart(
@@ -99,16 +94,25 @@ def _choose_ticks(peak: int) -> tuple[float, ...]:
 
 
 def _draw(series: Series, maximum: float) -> Curve:
-    if all(value is None for value in series.values):
-        return Curve(series.name, series.tone, "", "", "")
-    points = leather.Series([(position + 0.5, value) for position, value in enumerate(series.values)])
-    scales = _Scale(len(series.values)), _Scale(maximum)
+    """Join consecutive values with lines. A value between two gaps becomes a dot."""
+    points = [_project(position, value, len(series.values), maximum) for position, value in enumerate(series.values)]
     line = dots = area = ""
-    for path in leather.Line("currentColor").to_svg(PLOT_SIZE, PLOT_SIZE, *scales, points, None):
-        data = path.get("d")
-        if "L" not in data:
-            dots += f"{data}h0"
+    for is_gap, group in groupby(points, key=lambda point: point is None):
+        if is_gap:
             continue
-        line += data
-        area += f"{data}V{PLOT_SIZE}H{data.split(maxsplit=2)[1]}Z"
+        run = list(filter(None, group))
+        path = "M " + " L ".join(f"{x} {y}" for x, y in run)
+        if len(run) == 1:
+            dots += f"{path}h0"
+            continue
+        first_x, _ = run[0]
+        line += path
+        area += f"{path}V{PLOT_SIZE}H{first_x}Z"
     return Curve(series.name, series.tone, line, dots, area if series.filled else "")
+
+
+def _project(position: int, value: float | None, intervals: int, maximum: float) -> tuple[int, int] | None:
+    """Return the coordinates of a value, in the middle of its interval. In SVG, the y-axis points down."""
+    if value is None:
+        return None
+    return round(PLOT_SIZE * (position + 0.5) / intervals), round(PLOT_SIZE - PLOT_SIZE * value / maximum)

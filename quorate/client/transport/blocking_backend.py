@@ -4,6 +4,14 @@ A coroutine runs in the thread that called the client. To wait, it yields a bloc
 same thread before it resumes the coroutine. Background work, such as session keepalives, runs in the same way in daemon
 threads. All waiting uses `socket` and `threading`, so it becomes cooperative if gevent has patched these modules.
 
+The module implements tasks, timeouts and cancellation itself, because the usual alternatives do not serve:
+
+- An event loop in a hidden thread, as in anyio's `BlockingPortal`, breaks under gevent and after a fork, and costs two
+  thread switches per call.
+- An event loop in the calling thread stops when the call returns, so it cannot renew a session. It also cannot start
+  in a thread that already runs a loop.
+- A separate blocking implementation would duplicate the logic for failover, batching and sessions.
+
 Invariants:
 - A thread holds the backend's lock while it runs a coroutine, and never while it blocks or runs application code.
 - An HTTP operation ends at most `WATCHDOG_S` after its deadline, however slowly the peer sends or receives.
