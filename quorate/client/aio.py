@@ -61,7 +61,8 @@ class AsyncSubmitter:
     async def submit(self, handler: str | Mapping[str, Any], /, *args: Any, **kwargs: Any) -> AsyncHandle[Any]: ...
     async def submit(self, handler: Any, /, *args: Any, **kwargs: Any) -> AsyncHandle[Any]:
         """Submit a task, and return once a majority of the voters has stored it on disk. See `Client.submit`."""
-        request, core = build_task_request(handler, args, kwargs, self._options), self._client._core
+        request = build_task_request(handler, args, kwargs, self._options)
+        core = self._client._core
         if (pipeline := find_pipeline(is_async=True)) is not None:
             pending = await pipeline.submit_async(core, lambda operation: operation(core), operator.call, request)
             return cast("AsyncHandle[Any]", AsyncHandle._for_pipeline(core, pending))

@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any, Self, TypeVar, cast, overload
 
 from quorate.api.tasks import GET, TaskInfo
-from quorate.client.base import HandleBase
+from quorate.client.base import HandleBase, subtract_elapsed
 from quorate.client.blobs import has_blobs, load_result
 from quorate.client.core import ClientCore, FutureListener
 from quorate.client.protocol.filters import Consistency
@@ -37,7 +37,8 @@ class _InfoFuture(asyncio.Future[TaskInfo]):
         super().add_done_callback(self._futures.discard)
 
     def add_done_callback(self, fn: Callable[[Self], object], /, *, context: Context | None = None) -> None:
-        super().add_done_callback(fn, context=copy_context() if context is None else context)  # An empty one is false.
+        # `context or copy_context()` would replace an empty context, and its task would lose the variables it sets.
+        super().add_done_callback(fn, context=copy_context() if context is None else context)
         self._callback_count += 1
         if not self.done():
             self._futures.add(self)
@@ -67,11 +68,12 @@ class AsyncHandle(HandleBase[R]):
 
     async def result(self, timeout: Duration | None = None) -> R:  # noqa: ASYNC109  # as in concurrent.futures
         """Wait for the task to finish and return its result. See `Handle.result`."""
-        timeout_s, now = to_seconds(timeout), self._core.backend.now
-        started_at = now() if timeout_s else 0.0
+        timeout_s = to_seconds(timeout)
+        now = self._core.backend.now
+        started_at = now()
         info = ended = await self._wait(timeout_s)
         if has_blobs(ended.result):
-            left_s = timeout_s and max(0.0, timeout_s - (now() - started_at))
+            left_s = subtract_elapsed(timeout_s, now() - started_at)
             info = await self._call(lambda core, _: load_result(core.transport, ended, left_s))
         return cast(R, task_result(info, self._converter))
 
@@ -108,7 +110,7 @@ class AsyncHandle(HandleBase[R]):
         self, signal: TypedSignal[V_contra] | str, value: V_contra | None = None, *, key: str = ""
     ) -> None:
         """Send a signal to the workflow. See `Client.signal`."""
-        await self._call(lambda core, task: core.signal(task, signal, value, key, is_own=bool(self.key)))
+        await self._call(lambda core, task: core.signal(task, signal, value, key, is_submitter=bool(self.key)))
 
     @overload
     async def read(
@@ -161,6 +163,7 @@ class AsyncHandle(HandleBase[R]):
         return await operation(self._core, self._address or await self._await_id())
 
     async def _await_id(self) -> str:
+        """Return the task ID, which a pipelined or transactional submission does not have at first."""
         if (pending := self._pending) is not None and not pending.submission.is_settled:
             await pending.run(pending.wait)
         if is_submission_id(self._id):  # A shared poll accepts only task IDs.
@@ -168,6 +171,7 @@ class AsyncHandle(HandleBase[R]):
         return self.id
 
     async def _wait(self, timeout: float | None) -> TaskInfo:  # noqa: ASYNC109
+        """Return the finished task, from the cache, a request of its own or a shared poll."""
         if (self._info or self._future) and self._needs_confirmation(self._core):
             await self._call(lambda core, _: self._confirm_failure(core, timeout))
         limit = asyncio.timeout(timeout)
@@ -175,7 +179,7 @@ class AsyncHandle(HandleBase[R]):
             async with limit:
                 await self._await_id()
                 if self._can_wait_directly(timeout):
-                    self._info = await self._core.wait_directly(self.id, None, is_own=bool(self.key))
+                    self._info = await self._core.wait_directly(self.id, None, is_submitter=bool(self.key))
                 if self._info:
                     return self._info
                 # The future is shared, so one caller's cancellation must not affect the others. Newer versions of
@@ -184,15 +188,18 @@ class AsyncHandle(HandleBase[R]):
                     await asyncio.wait([future])
                 return future.result()
         except TimeoutError:
-            if not limit.expired():
+            if not limit.expired():  # The error does not come from this method's timeout.
                 raise
             raise TimeoutError(f"task {self._id or self.key} did not finish within {timeout} s") from None
 
     def _watch(self) -> None:
-        task, ended = self.id, self._find_details(self._core)
-        self._future, self._pid = _InfoFuture(self._core), os.getpid()
+        """Create a new future, and resolve it from the cache or start polling for it."""
+        task = self.id
+        ended = self._find_details(self._core)
+        self._future = _InfoFuture(self._core)
+        self._pid = os.getpid()
         if ended is None:
-            self._core.watch(task, FutureListener(self._future, is_own=bool(self.key)))
+            self._core.watch(task, FutureListener(self._future, is_submitter=bool(self.key)))
         else:
             self._future.set_result(ended)
 
@@ -240,7 +247,7 @@ async def as_completed(
                     handle = await done.get()
             except TimeoutError:
                 raise TimeoutError(f"{left} of {len(pending)} tasks did not finish within {timeout} s") from None
-            handle.future().result()
+            handle.future().result()  # This raises an error of the wait itself, but not the failure of the task.
             yield handle
     finally:
         for future, callback in callbacks:  # A callback would keep the client polling.

@@ -29,6 +29,11 @@ MIN_DIRECT_WAIT_S = 1.0
 """Shorter waits use a poll that continues in the background, so that a caller who repeats them eventually succeeds."""
 
 
+def subtract_elapsed(timeout_s: float | None, elapsed_s: float) -> float | None:
+    """Return what remains of a timeout. None means that there is no limit."""
+    return None if timeout_s is None else max(0.0, timeout_s - elapsed_s)
+
+
 class ClientBase(ABC):
     """The constructor and the properties of `Client` and `AsyncClient`."""
 
@@ -102,14 +107,19 @@ class HandleBase(HasOutput[R]):
         self._id = task
         self.key = key
         self._address = ""
-        """If the task was found by a key, the address for its requests, so that their idempotency keys span runs."""
+        """If the task was found by a key, the address that requests use instead of its ID.
+
+        The idempotency key of a request to an address also applies to later runs of the workflow.
+        """
         self._converter = converter
         self._info: TaskInfo | None = None
         """The finished task."""
         self._future: Any = None
+        """The future of the background poll for the result, once a caller has needed one."""
         self._pid = 0
-        """The process that polls for the result."""
+        """The process that resolves `_future`, or 0 if the next wait needs a new future."""
         self._batch: Sequence[weakref.ref[Any]] = ()
+        """The handles that were submitted together with this one, and share its poll."""
         self._pending: PendingTask | None = None
         """The pipelined submission, until the handle has taken the task ID from it."""
 
@@ -119,10 +129,12 @@ class HandleBase(HasOutput[R]):
         if (pending := self._pending) is not None:
             if not pending.submission.is_settled:
                 self._wait_for_id(pending)
-            self._id, self._pending = pending.submission.require_id(), None
+            self._id = pending.submission.require_id()
+            self._pending = None
         return self._id
 
     def _wait_for_id(self, pending: PendingTask) -> None:
+        """Wait until a pipelined task has been accepted. Only a blocking handle can do this, and overrides it."""
         raise RuntimeError(
             f"the pipelined task of {pending.request['handler']!r} has no ID yet; call `await handle.info()` "
             "first, or use the handle after the block"
@@ -130,14 +142,17 @@ class HandleBase(HasOutput[R]):
 
     @classmethod
     def _for_address(cls: Any, client: object, found: Address, converter: Converter | None) -> Any:
+        """Create the handle of a task that `find` has looked up by a key."""
         handle = cls(client, found.id, "", converter)
         handle._address = AddressText(found)
         return handle
 
     @classmethod
     def _for_pipeline(cls: Any, client: object, pending: PendingTask) -> Any:
+        """Create the handle of a pipelined task, which has no ID yet."""
         handle = cls(client, "", pending.request["key"], find_converter(pending.request))
-        handle._pending, handle._batch = pending, pending.siblings
+        handle._pending = pending
+        handle._batch = pending.siblings
         pending.siblings.append(weakref.ref(handle))
         return handle
 
@@ -156,15 +171,19 @@ class HandleBase(HasOutput[R]):
 
     def _take_batch(self) -> list[Self]:
         """Return this handle and, on the first call, the others of its batch that exist and were accepted."""
-        batch, self._batch = self._batch, ()
+        batch = self._batch
+        self._batch = ()
+        # A dead reference gives None, and a pipeline can mix the handles of blocking and async clients.
         others = [other for reference in batch if type(other := reference()) is type(self)]
-        return [self, *(other for other in others if other._pending is None or other._pending.submission.id)]
+        accepted = [other for other in others if other._pending is None or other._pending.submission.id]
+        return [self, *accepted]
 
     def _has_failure(self) -> bool:
-        """Return whether the handle has seen an unsuccessful end, after which any process may have retried the task."""
+        """Return whether the handle has seen its task fail or be cancelled."""
         return (ended := self._find_ended()) is not None and ended.state is not State.SUCCEEDED
 
     def _needs_confirmation(self, core: ClientCore) -> bool:
+        """Return whether a cached failure must be read again, because any process may have retried the task since."""
         return self._has_failure() and not core.transport.backend.is_closed
 
     def _find_details(self, core: ClientCore) -> TaskInfo | None:
@@ -177,7 +196,9 @@ class HandleBase(HasOutput[R]):
         return None if lacks_args and not core.backend.is_closed else ended
 
     def _forget(self) -> None:
-        self._info, self._pid = None, 0
+        """Discard the cached outcome, so that the next wait asks the cluster again."""
+        self._info = None
+        self._pid = 0
 
     def _update(self, info: TaskInfo) -> TaskInfo:
         """Replace a cached failure, or a cached task without its arguments, with the current state."""
@@ -189,8 +210,10 @@ class HandleBase(HasOutput[R]):
         return info
 
     async def _confirm_failure(self, core: ClientCore, timeout_s: float | None) -> None:
+        """Read the task again, and replace the cached failure if a retry has changed it."""
+        limit_s = None if timeout_s is None else max(timeout_s, MIN_DIRECT_WAIT_S)  # Even `result(0)` needs this read.
         with suppress(NotFoundError):  # A task that has left the history cannot be retried.
-            async with core.backend.timeout(None if timeout_s is None else max(timeout_s, MIN_DIRECT_WAIT_S)):
+            async with core.backend.timeout(limit_s):
                 self._update(await core.transport.call(GET, self._id or self.id))
 
     def _needs_watch(self) -> bool:
@@ -207,6 +230,7 @@ class HandleBase(HasOutput[R]):
         return self._info
 
     def _can_wait_directly(self, timeout_s: float | None) -> bool:
+        """Return whether to wait with a request of its own, instead of a shared poll in the background."""
         is_long = timeout_s is None or timeout_s >= MIN_DIRECT_WAIT_S
         return self._needs_watch() and is_long and self._info is None and not self._batch
 

@@ -27,22 +27,27 @@ async def send_with_blobs(
 
     Both steps are repeated if a blob is missing, because it has expired or only another peer's outbox received it.
     """
-    for remaining in reversed(range(SUBMISSION_ATTEMPTS)):
-        rejection = await _upload(transport, blobs, accept)
+    for attempt in range(1, SUBMISSION_ATTEMPTS + 1):
+        upload_error = await _upload(transport, blobs, accept)
         try:
             return await send()
         except RequestRejectedError as error:
-            if not blobs or error.kind != "unknown_blob" or not (rejection or remaining):
+            if not blobs or error.kind != "unknown_blob":
                 raise
-            if rejection is not None:
-                raise rejection from None
+            if upload_error is not None:  # This is the reason why the blob is missing.
+                raise upload_error from None
+            if attempt == SUBMISSION_ATTEMPTS:
+                raise
     raise AssertionError("the last attempt returns or raises")
 
 
 async def _upload(
     transport: HttpTransport, blobs: Mapping[BlobId, bytes], accept: str | None
 ) -> RequestRejectedError | None:
-    """Return the error if there is no room, because a repeated request may succeed without the upload."""
+    """Upload blobs. If the cluster has no room for one, return that error instead of raising it.
+
+    The request may repeat one that the cluster has already accepted, and then succeeds without the upload.
+    """
     for blob, content in blobs.items():
         query = {"namespace": namespace_of(blob), "accept": accept}
         try:
@@ -57,6 +62,7 @@ async def _upload(
 
 
 def has_blobs(data: Any) -> bool:
+    """Return whether JSON data refers to large values that must be downloaded."""
     return type(data) not in SCALARS and bool(find_blobs(encode_json(data)))
 
 

@@ -96,6 +96,7 @@ class ClientCore:
         _cores.add(self)
 
     def _reset(self) -> None:
+        """Create the state that a forked child must not share with its parent."""
         self.pid = os.getpid()
         self._waiters: dict[tuple[str, bool], TaskWaiter] = {}
         """The waiters by the tag of their shard and by whether they serve handlers."""
@@ -103,6 +104,7 @@ class ClientCore:
         self.sender = Sender(self.transport)
         self.sessions = SessionPool(self.transport)
         self._direct_waits = 0
+        """The number of callers that are in `wait_directly`."""
         self.futures_with_callbacks: set[AnyFuture] = set()
         """The unfinished futures that must complete even if the application keeps no reference to them."""
 
@@ -170,12 +172,13 @@ class ClientCore:
         return await send_with_blobs(self.transport, prepared.blobs, partial(self._submit_many, prepared, is_atomic))
 
     async def _submit_many(self, prepared: PreparedTasks, is_atomic: bool) -> list[str]:
-        count = len(prepared.bodies)
-        body = b'{"tasks":[' + b",".join(prepared.bodies) + b"]}" if is_atomic and 0 < count <= MAX_BATCH_SIZE else b""
-        if not 0 < len(body) <= MAX_BATCH_BYTES:
-            return await self._submit_stream(prepared)
-        response = await self.transport.send(build_submission(body, namespace_of(prepared.tasks[0]), 0.0))
-        return [task.id for task in tasks_api.SUBMIT.decode_as(response.body, TaskBatchInfo).tasks]
+        """Submit tasks in one atomic request if that is wanted and they fit, and otherwise as a stream."""
+        if is_atomic and 0 < len(prepared.bodies) <= MAX_BATCH_SIZE:
+            body = b'{"tasks":[' + b",".join(prepared.bodies) + b"]}"
+            if len(body) <= MAX_BATCH_BYTES:
+                response = await self.transport.send(build_submission(body, namespace_of(prepared.tasks[0]), 0.0))
+                return [task.id for task in tasks_api.SUBMIT.decode_as(response.body, TaskBatchInfo).tasks]
+        return await self._submit_stream(prepared)
 
     async def _submit_stream(self, prepared: PreparedTasks) -> list[str]:
         """Submit any number of tasks in batches.
@@ -189,7 +192,8 @@ class ClientCore:
             bodies = prepared.bodies[offset : offset + STREAM_BATCH_SIZE]
             if ids_by_ref:
                 bodies = [resolve_refs(body, ids_by_ref) for body in bodies]
-            accepted = await self._submit_by_shard(list(map(Submission, tasks, bodies, itertools.count(offset))))
+            positions = itertools.count(offset)
+            accepted = await self._submit_by_shard(list(map(Submission, tasks, bodies, positions)))
             ids_by_ref |= {task["ref"]: found for task, found in zip(tasks, accepted, strict=True) if task.get("ref")}
             ids += accepted
         return ids
@@ -201,7 +205,8 @@ class ClientCore:
         # A reference to another shard must be in the same request, so that the peer can name both shards in its error.
         is_split = router.is_sharded and not any(submission.has_ref for submission in submissions)
         for submission in submissions:
-            parts[router.shard_of(submission.namespace) if is_split else ""].append(submission)
+            shard = router.shard_of(submission.namespace) if is_split else ""
+            parts[shard].append(submission)
 
         async def send(part: list[Submission]) -> None:
             try:
@@ -211,9 +216,8 @@ class ClientCore:
                     submission.settle(error)
 
         await self.backend.gather([partial(send, part) for part in parts.values()])
-        # A rejected task may be reported only if the outcome of all others is known.
         if errors := [submission.error for submission in submissions if submission.error is not None]:
-            raise min(errors, key=lambda error: (not isinstance(error, OutcomeUnknownError), is_permanent(error)))
+            raise min(errors, key=_rank_error)
         return [submission.id for submission in submissions]
 
     async def submit_and_poll(self, prepared: PreparedTasks) -> Submission:
@@ -226,20 +230,22 @@ class ClientCore:
     async def fetch_result(self, submission: Submission) -> TaskInfo:
         """Wait for the task of a `run` call. No error may suggest that the call had no effect."""
         try:
-            return await load_result(self.transport, submission.ended or await self.wait(submission.id))
+            ended = submission.ended or await self.wait(submission.id)
+            return await load_result(self.transport, ended)
         except NotFoundError:
             raise
         except (ConnectError, RequestRejectedError) as error:
+            # These errors promise that nothing has happened, so a caller that retries would run the task twice.
             raise OutcomeUnknownError(
                 f"task {submission.id} was submitted, but its result could not be read ({error}); pass the ID to "
                 "`client.task` to wait again"
             ) from error
 
-    async def wait_directly(self, task: str, timeout_s: float | None, *, is_own: bool) -> TaskInfo | None:
+    async def wait_directly(self, task: str, timeout_s: float | None, *, is_submitter: bool) -> TaskInfo | None:
         """Wait for one task, through its pushed result or with a long poll, which avoids the cost of a background task.
 
         A success that is pushed or read from one replica is not linearizable, so only a caller that has submitted the
-        task (`is_own`) receives it.
+        task (`is_submitter`) receives it.
 
         Returns:
             The finished task, or None at once for a handler or if too many callers are doing this. They use `watch`.
@@ -252,10 +258,11 @@ class ClientCore:
         self._direct_waits += 1
         try:
             async with self.backend.timeout(timeout_s):
-                if is_own and (pushed := await self.transport.channels.take_result(task)):
-                    return tasks_api.GET.decode(pushed)
-                if is_own and not self.transport.channels.is_open and (succeeded := await self._poll_replica(task)):
-                    return succeeded
+                if is_submitter:
+                    if pushed := await self.transport.channels.take_result(task):
+                        return tasks_api.GET.decode(pushed)
+                    if not self.transport.channels.is_open and (succeeded := await self._poll_replica(task)):
+                        return succeeded
                 return await self.wait(task)
         finally:
             self._direct_waits -= 1
@@ -279,14 +286,14 @@ class ClientCore:
         return info if is_recent and info.state is State.SUCCEEDED and info.partition is None else None
 
     async def signal(
-        self, task: str, signal: TypedSignal[Any] | str, value: Any, key: str, *, is_own: bool = False
+        self, task: str, signal: TypedSignal[Any] | str, value: Any, key: str, *, is_submitter: bool = False
     ) -> TaskInfo:
-        """Send a signal. For a caller that has submitted the workflow (`is_own`), also ask for its pushed result.
+        """Send a signal. For a caller that has submitted the workflow (`is_submitter`), also ask for its pushed result.
 
         The channel that carried the submission may have been replaced while the workflow waited.
         """
         key = key or self.backend.new_key()
-        info = await send_signal(self.transport, SIGNAL, task, build_signal(signal, value), key=key, watch=is_own)
+        info = await send_signal(self.transport, SIGNAL, task, build_signal(signal, value), key=key, watch=is_submitter)
         if isinstance(signal, str):  # The sender of a `Signal` object has not misspelled its name.
             for warning in info.warnings:
                 logging.getLogger("quorate").warning("Sent a signal to task %s, but %s", info.id, warning)
@@ -295,6 +302,7 @@ class ClientCore:
     async def update(
         self, task: str, update: TypedUpdate[Any, Any] | str, value: Any, key: str, timeout_s: float | None
     ) -> Any:
+        """Send an update and wait for its reply. A handler that may not wait sends nothing."""
         await self.deadlock_guard.check()
         key = key or self.backend.new_key()
         return await UpdateCall(self.transport, self.backend, task, update, key, timeout_s).send(value)
@@ -346,6 +354,16 @@ class ClientCore:
         self._waiters[key].watch(task, listener)
 
 
+def _rank_error(error: Exception) -> int:
+    """Order the errors of a batch by which to raise: an unknown outcome, then an outage, then a rejection.
+
+    A rejection tells the caller that all earlier tasks were accepted, which would be untrue beside the other errors.
+    """
+    if isinstance(error, OutcomeUnknownError):
+        return 0
+    return 2 if is_permanent(error) else 1
+
+
 _cores: weakref.WeakSet[ClientCore] = weakref.WeakSet()
 
 
@@ -372,11 +390,11 @@ class FutureListener:
     The future is weakly referenced, so the client can stop polling for the task once the caller discards the future.
     """
 
-    __slots__ = ("_future", "is_own")
+    __slots__ = ("_future", "is_submitter")
 
-    def __init__(self, future: AnyFuture, *, is_own: bool) -> None:
+    def __init__(self, future: AnyFuture, *, is_submitter: bool) -> None:
         self._future = weakref.ref(future)
-        self.is_own = is_own
+        self.is_submitter = is_submitter
 
     @property
     def is_active(self) -> bool:

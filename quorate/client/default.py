@@ -16,7 +16,7 @@ from typing import Any, TypedDict, TypeVar, Unpack, cast
 from quorate.client.aio_handle import AsyncHandle
 from quorate.client.default_handles import CheckedHandle, ThreadedHandle
 from quorate.client.handle import Handle
-from quorate.client.pipelining import find_pipeline, flush_pipeline_async
+from quorate.client.pipelining import Operation, find_pipeline, flush_pipeline_async
 from quorate.client.protocol.messages import namespace_of
 from quorate.client.protocol.tasks import FindOptions
 from quorate.client.runner import BlockingRunner, Run
@@ -90,12 +90,18 @@ def find_client() -> tuple[Client, Mapping[str, str]]:
         return from_django
     if (simulated := find_test_client()) is not None:
         return simulated, {}
-    if not (endpoints := os.environ.get("QUORATE_ENDPOINTS")):
-        for peer in EMBEDDED_PEERS[-1:]:
-            return _create_client(peer.endpoints, peer.ca), {}
-        if data := os.environ.get("QUORATE_DATA"):
-            return _create_client((locate_peer(data),), None), {}
-    return _create_client(endpoints or None, None), {}
+    return _find_environment_client(), {}
+
+
+def _find_environment_client() -> Client:
+    """Return the client of a process that has not configured one. It is replaced if its endpoints change."""
+    if endpoints := os.environ.get("QUORATE_ENDPOINTS"):
+        return _create_client(endpoints, None)
+    for peer in EMBEDDED_PEERS[-1:]:  # The newest peer of this process, if there is one.
+        return _create_client(peer.endpoints, peer.ca)
+    if data := os.environ.get("QUORATE_DATA"):
+        return _create_client((locate_peer(data),), None)
+    return _create_client(None, None)
 
 
 def find_runner() -> BlockingRunner:
@@ -125,6 +131,7 @@ def register_django_finder(finder: ClientFinder) -> None:
 
 
 def _find_django_client() -> tuple[Client, Mapping[str, str]] | None:
+    """Return the client of the Quorate backend in Django's `TASKS` setting, if there is one."""
     # Django 6 sets `TASKS` by default, and an older project may use the name for something else.
     backends = getattr(find_django_settings(), "TASKS", None)
     if not isinstance(backends, Mapping) or "BACKEND" not in str(backends):
@@ -149,6 +156,7 @@ def find_blocking_client() -> tuple[Client, Mapping[str, str]]:
 
 
 def find_implicit_transactions() -> ImplicitTransactions | None:
+    """Return the framework that makes the default client's submissions transactional, if there is one."""
     return next(filter(None, (find() for find in transaction_finders)), None)
 
 
@@ -158,6 +166,7 @@ def _choose_transactions(request: Mapping[str, Any]) -> ImplicitTransactions | N
 
 
 def submit(request: Mapping[str, Any]) -> Handle[Any]:
+    """Implement `f.submit` outside a handler."""
     client, fields = find_blocking_client()
     if (implicit := _choose_transactions(request)) is not None:
         return TransactionalHandle.submit(*implicit.locate(), {**fields, **request}, implicit)
@@ -165,21 +174,26 @@ def submit(request: Mapping[str, Any]) -> Handle[Any]:
 
 
 async def submit_async(request: Mapping[str, Any]) -> AsyncHandle[Any]:
+    """Implement `f.asubmit` outside a handler."""
     client, fields = find_client()
-    runner, request = client._runner, {**fields, **request}
+    runner = client._runner
+    request = {**fields, **request}
     if (implicit := _choose_transactions(request)) is not None:
         handle = await implicit.call_async(lambda: TransactionalHandle.submit(*implicit.locate(), request, implicit))
         return AsyncTransactionalHandle(handle)
     if (pipeline := find_pipeline(is_async=True)) is None:
         return ThreadedHandle(await _submit_in_thread(client, request))
     await asyncio.sleep(0)  # If the sender's thread keeps up, nothing else in the block lets the event loop run.
-    pending = await pipeline.submit_async(
-        runner.core, lambda operation: call_in_thread(runner, lambda: runner.run(operation)), runner.call, request
-    )
+
+    async def run_in_thread(operation: Operation) -> None:
+        await call_in_thread(runner, lambda: runner.run(operation))
+
+    pending = await pipeline.submit_async(runner.core, run_in_thread, runner.call, request)
     return ThreadedHandle(Handle._for_pipeline(runner, pending))
 
 
 async def _submit_in_thread(client: Client, request: Mapping[str, Any]) -> Handle[Any]:
+    """Submit a task from a thread, which stops retrying if the calling asyncio task is cancelled."""
     runner = client._runner
     if runner.is_simulated:
         return client._submit([request])[0]
@@ -193,12 +207,14 @@ async def _submit_in_thread(client: Client, request: Mapping[str, Any]) -> Handl
 
 
 def find(handler: Any, keys: FindOptions) -> Handle[Any]:
+    """Implement `f.find`."""
     client, fields = find_blocking_client()
     keys.setdefault("namespace", namespace_of(fields))
     return _add_transactions(client.find(handler, **keys))
 
 
 async def find_async(converter: Converter, keys: FindOptions) -> AsyncHandle[Any]:
+    """Implement `f.afind`."""
     client, fields = find_client()
     keys.setdefault("namespace", namespace_of(fields))
     address = build_address(converter.name, **keys)

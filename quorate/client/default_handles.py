@@ -28,7 +28,7 @@ class CheckedHandle(Handle[T]):
         return check_handler(super()._read(consistency, run), self._converter)
 
     def _call(self, operation: Callable[[ClientCore, str], Coroutine[Any, Any, R]], run: Run | None = None) -> R:
-        self._read("linearizable", run or self._runner.run)
+        self._read("linearizable", run or self._runner.run)  # Check the handler before the operation has an effect.
         return super()._call(operation, run)
 
     def _wait(self, timeout: float | None) -> TaskInfo:
@@ -36,6 +36,7 @@ class CheckedHandle(Handle[T]):
 
 
 def check_handler(info: TaskInfo, converter: Converter | None) -> TaskInfo:
+    """Return the task, or raise `NotFoundError` if it belongs to another handler than that of `converter`."""
     if converter is not None and info.handler != converter.name:
         detail = f"task {info.id!r} is not a task of the handler {converter.name!r}; use `client.task` for any task"
         raise NotFoundError(404, {"type": "urn:quorate:problem:not_found", "field": "id", "detail": detail})
@@ -49,7 +50,8 @@ class ThreadedHandle(AsyncHandle[T]):
 
     def __init__(self, handle: Handle[T]) -> None:
         super().__init__(handle._runner.core, handle._id, handle.key, handle._converter)
-        self._handle, self._pending = handle, handle._pending
+        self._handle = handle
+        self._pending = handle._pending
 
     async def info(self, consistency: Consistency = "linearizable") -> TaskInfo:
         return await call_cancellably(self._handle._runner, lambda run: self._handle._read(consistency, run))
@@ -75,11 +77,14 @@ class ThreadedHandle(AsyncHandle[T]):
         return False  # A poll of its own would need a thread.
 
     def _needs_watch(self) -> bool:
+        """Also start again if the blocking handle's future has changed, or the caller is on another event loop."""
         is_outdated = super()._needs_watch() or self._source is not self._handle._future or self._handle._needs_watch()
         return is_outdated or self._future.get_loop() is not asyncio.get_running_loop()
 
     def _watch(self) -> None:
+        """Create a future on the running event loop that follows the blocking handle's future."""
         source = self._source = self._handle.future()
-        self._future, self._pid = follow(source), os.getpid()
+        self._future = follow(source)
+        self._pid = os.getpid()
         if self._handle._runner.is_simulated:  # Virtual time advances only while a caller blocks.
             asyncio.get_running_loop().call_soon(source.exception)

@@ -70,13 +70,14 @@ class TaskFuture(Future[R]):
             try:
                 body = TaskCancelRequest(if_unstarted=True)
                 self._update(self.handle._call(lambda core, task: core.transport.call(CANCEL, task, body=body)))
-            except ConflictError:
+            except ConflictError:  # The task has started.
                 self._leave_pending()
             except QuorateError as error:  # Callers such as `map` and asyncio do not expect this method to raise.
                 _log.warning("could not cancel task %s: %s", self.handle.id, error)
         return self.cancelled()
 
     def _complete(self, awaited: "Future[TaskInfo]") -> None:
+        """Resolve this future from that of the handle, which has the finished task or the error of the wait."""
         self._thread = threading.get_ident()
         if (error := awaited.exception()) is None:
             self._update(awaited.result())
@@ -180,12 +181,13 @@ class Executor(BaseExecutor):
             TypeError: `fn` is not a handler, or the arguments do not match its signature.
             RuntimeError: The executor has been shut down.
         """
-        timeout, now = to_seconds(timeout), self._client._runner.core.backend.now
+        timeout = to_seconds(timeout)
+        now = self._client._runner.core.backend.now
         deadline = None if timeout is None else now() + timeout
         tasks = [self._build_request(fn, args, {}) for args in zip(*iterables, strict=False)]
         with self._submitting():
             futures = self._make_futures(self._client._submit(tasks, is_atomic=False))
-        return _results(deque(futures), deadline, now)
+        return _iter_results(deque(futures), deadline, now)
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Stop accepting tasks.
@@ -197,7 +199,7 @@ class Executor(BaseExecutor):
         with self._changed:
             self._open = False
             self._changed.wait_for(lambda: os.getpid() not in self._submitters)
-            unfinished = {future: self._unfinished[future] for future in _own(self._unfinished)}
+            unfinished = {future: self._unfinished[future] for future in _exclude_inherited(self._unfinished)}
         if cancel_futures:
             for future in unfinished:
                 future.cancel()
@@ -227,6 +229,7 @@ class Executor(BaseExecutor):
                 self._changed.notify_all()
 
     def _make_futures(self, handles: list[Handle[Any]]) -> list[TaskFuture[Any]]:
+        """Create the futures of submitted tasks, start polling for them, and register them for `shutdown`."""
         futures = [TaskFuture(handle) for handle in handles]
         watch_all(handles)
         for future in futures:
@@ -238,6 +241,7 @@ class Executor(BaseExecutor):
         return futures
 
     def _finish(self, future: TaskFuture[Any], awaited: "Future[TaskInfo]") -> None:
+        """Resolve a future, which runs its callbacks, and only then let `shutdown` stop waiting for it."""
         try:
             future._complete(awaited)
         finally:
@@ -246,7 +250,9 @@ class Executor(BaseExecutor):
             finished.set_result(None)
 
 
-def _results(futures: deque[TaskFuture[Any]], deadline: float | None, now: Callable[[], float]) -> Iterator[Any]:
+def _iter_results(futures: deque[TaskFuture[Any]], deadline: float | None, now: Callable[[], float]) -> Iterator[Any]:
+    """Yield the results in order. If the iteration ends early, cancel the tasks that have not started."""
+
     def take() -> Any:
         result = futures[0].result(None if deadline is None else max(0.0, deadline - now()))
         futures.popleft()  # A long iteration must not keep the results that it has yielded.
@@ -256,11 +262,11 @@ def _results(futures: deque[TaskFuture[Any]], deadline: float | None, now: Calla
         while futures:
             yield take()
     finally:
-        for future in _own(futures):
+        for future in _exclude_inherited(futures):
             future.cancel()
 
 
-def _own(futures: Iterable[TaskFuture[Any]]) -> list[TaskFuture[Any]]:
+def _exclude_inherited(futures: Iterable[TaskFuture[Any]]) -> list[TaskFuture[Any]]:
     """Exclude the futures of the parent process, which a forked child must neither cancel nor wait for."""
     pid = os.getpid()
     return [future for future in futures if future._pid == pid]

@@ -67,6 +67,7 @@ class PendingTask:
         self.core.sender.withdraw(self.submission)
 
     async def wait(self, core: ClientCore, timeout_s: float | None = None) -> None:
+        """Wait until the cluster has accepted or rejected the task."""
         if self.pid != core.pid and not self.submission.is_settled:
             raise OutcomeUnknownError("the parent process had not finished submitting this task when it forked")
         async with core.backend.timeout(timeout_s):
@@ -78,10 +79,13 @@ class Pipeline:
 
     def __init__(self) -> None:
         self._owner: tuple[int, object] | None = None
+        """The process ID and the thread or asyncio task that entered the block. The ID is 0 after the block."""
         self._pending: deque[PendingTask] = deque()
-        self._pending_bytes = self._failed_bytes = 0
+        self._pending_bytes = 0
+        self._failed_bytes = 0
         self._failures: list[tuple[Mapping[str, Any], Exception]] = []
         self._is_stopped = False
+        """Whether the block accepts no more tasks, because of an outage or too many rejections."""
         self._siblings: list[weakref.ref[Any]] = []
 
     def __enter__(self) -> None:
@@ -92,25 +96,26 @@ class Pipeline:
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
         with self._closing(error):
-            for task in self.backlog(error):
+            for task in self.iter_unsettled(error):
                 task.run(task.wait)
 
     async def __aexit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
         with self._closing(error):
-            for task in self.backlog(error):
+            for task in self.iter_unsettled(error):
                 await task.run(task.wait)
 
-    def backlog(self, error: BaseException | None) -> Iterator[PendingTask]:
+    def iter_unsettled(self, error: BaseException | None) -> Iterator[PendingTask]:
         """Yield each task that the end of the block has to wait for. Ctrl-C and cancellation do not wait."""
         if self._owner is None or self._owner[0] != os.getpid():  # The parent of a forked process reports its tasks.
             self._pending.clear()
             self._failures.clear()
-        while self._collect() and not _is_interruption(error):
+        while self._finish_settled() and not _is_interruption(error):
             yield self._pending[0]
 
     def submit(
         self, core: ClientCore, run: Callable[[Operation], None], call: Call, request: Mapping[str, Any]
     ) -> PendingTask:
+        """Queue a task, after waiting for the oldest ones if too many are pending. See `PendingTask` for the rest."""
         while self._is_full():
             self._pending[0].run(self._pending[0].wait)
         return self._add(core, run, call, request)
@@ -131,10 +136,12 @@ class Pipeline:
     def _add(
         self, core: ClientCore, run: Callable[[Operation], Any], call: Call, request: Mapping[str, Any]
     ) -> PendingTask:
+        """Enter the task's submit middleware, and pass the task to the client's sender."""
         if self._is_stopped:
             raise PipelineError(self._failures)
-        middleware, context = core.prepare([request]), contextvars.copy_context()
-        context.run(ACTIVE.set, None)
+        middleware = core.prepare([request])
+        context = contextvars.copy_context()
+        context.run(ACTIVE.set, None)  # A submission by the middleware itself is not pipelined.
         prepared = context.run(middleware.__enter__)
         if len(self._siblings) >= HANDLES_PER_POLL:
             self._siblings = []
@@ -153,16 +160,18 @@ class Pipeline:
         return task
 
     def _is_full(self) -> bool:
-        return self._collect() >= MAX_PENDING_TASKS or self._pending_bytes >= MAX_PENDING_BYTES
+        """Finish the settled tasks, and return whether the remaining ones reach a limit."""
+        return self._finish_settled() >= MAX_PENDING_TASKS or self._pending_bytes >= MAX_PENDING_BYTES
 
-    def _collect(self) -> int:
+    def _finish_settled(self) -> int:
         """Finish the oldest tasks, as far as their outcomes are known, and return the number of pending tasks."""
         while self._pending and self._pending[0].submission.is_settled:
-            self._finish(self._pending[0].submission.error)
+            self._finish_oldest(self._pending[0].submission.error)
         return len(self._pending)
 
     @contextmanager
     def _closing(self, error: BaseException | None) -> Iterator[None]:
+        """Close the pipeline after the final wait. An interruption of that wait replaces the block's `error`."""
         try:
             yield
         except BaseException as interruption:
@@ -170,7 +179,8 @@ class Pipeline:
             raise
         self._close(error)
 
-    def _finish(self, error: Exception | None) -> None:
+    def _finish_oldest(self, error: Exception | None) -> None:
+        """Remove the oldest pending task, exit its middleware with its outcome, and record a failure."""
         task = self._pending.popleft()
         self._pending_bytes -= task.submission.size_bytes
         try:
@@ -183,9 +193,12 @@ class Pipeline:
             is_at_limit = len(self._failures) >= MAX_FAILURES or self._failed_bytes >= MAX_FAILED_BYTES
             self._is_stopped |= is_at_limit or not is_permanent(error)
         if task.submission.id:  # The caller may keep the handle, which must not keep the arguments.
-            task.request, task.submission.body, task.submission.blobs = {}, b"", {}
+            task.request = {}
+            task.submission.body = b""
+            task.submission.blobs = {}
 
     def _close(self, error: BaseException | None) -> None:
+        """Withdraw the unsent tasks, and report all failures. `error` is the exception that ended the block."""
         with suppress(ValueError):  # A block in a generator may end in another context.
             ACTIVE.reset(self._token)
         self._owner = 0, None
@@ -195,18 +208,24 @@ class Pipeline:
         while self._pending:
             submission = self._pending[0].submission
             unknown = OutcomeUnknownError("the block was interrupted before the cluster confirmed this task")
-            self._finish(submission.error if submission.is_settled else unknown)
+            self._finish_oldest(submission.error if submission.is_settled else unknown)
         if not self._failures:
             return
         failure = PipelineError(self._failures)
         if error is not None and _is_interruption(error):
             error.add_note(str(failure))
             return
-        raise failure from (error if error and not isinstance(error, PipelineError) else self._failures[0][1])
+        if error is not None and not isinstance(error, PipelineError):
+            raise failure from error
+        _, first_error = self._failures[0]
+        raise failure from first_error
 
 
 def _is_interruption(error: BaseException | None) -> bool:
-    """Return whether a block was aborted. `sys.exit` and closing a generator are not, and would hide a lost task."""
+    """Return whether a block was aborted, for example by Ctrl-C or a cancellation.
+
+    `sys.exit` and closing a generator do not count. Python prints neither, so the unsent tasks would be lost silently.
+    """
     return not isinstance(error, Exception | SystemExit | GeneratorExit | None)
 
 
@@ -222,13 +241,13 @@ def find_pipeline(*, is_async: bool) -> Pipeline | None:
 def flush_pipeline() -> None:
     """Wait for the calling thread's pipelined tasks, before a call that would overtake them or close their client."""
     if (active := find_pipeline(is_async=False)) is not None:
-        for task in active.backlog(sys.exception()):
+        for task in active.iter_unsettled(sys.exception()):
             task.run(task.wait)
 
 
 async def flush_pipeline_async() -> None:
     if (active := find_pipeline(is_async=True)) is not None:
-        for task in active.backlog(sys.exception()):
+        for task in active.iter_unsettled(sys.exception()):
             await task.run(task.wait)
 
 

@@ -25,6 +25,7 @@ class TypedPublished(Protocol[T_co]):
 async def read_value(
     core: ClientCore, task: str, published: TypedPublished[Any] | str, after: int | None, timeout_s: float | None
 ) -> PublishedValue[Any]:
+    """Read one published value as its declared type. See `Handle.read`."""
     if isinstance(published, str):
         name = published
     elif hasattr(published, "decode"):
@@ -60,7 +61,7 @@ async def read_values(
             continue
         if info.version > after or info.has_ended:
             return info
-        if not wait_s:
+        if not wait_s:  # This was the last read, made after the deadline.
             subject = "a value" if name is None else name
             raise TimeoutError(f"workflow {task} did not publish {subject} after version {after} within {timeout_s} s")
         task = info.id  # An address could lead to a later run, whose versions start again.

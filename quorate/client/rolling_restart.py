@@ -62,7 +62,7 @@ def rolling_restart(
         # The drain would never finish, and the peer would run no tasks until an operator resumed it.
         raise RollingRestartError(f"{voters[0]} is the only voter, so it cannot be drained; restart it by hand")
     while remaining:
-        _wait_for(lambda: _check_health(client, connect), timeouts.ready_s, "")
+        _wait_for(lambda: _check_health(client, connect), timeouts.ready_s, drained="")
         leader = client.cluster().leader
         peer = next((name for name in remaining if name != leader), remaining[0])
         remaining.remove(peer)
@@ -71,7 +71,7 @@ def rolling_restart(
         yield peer, "drained"
         restart(peer, before.http or "")
         yield peer, "restarting"
-        _wait_for(partial(_check_restarted, client, connect, peer, before), timeouts.ready_s, peer)
+        _wait_for(partial(_check_restarted, client, connect, peer, before), timeouts.ready_s, drained=peer)
         client.resume("peer", peer)
         yield peer, "back"
 

@@ -59,7 +59,7 @@ class BlockingRunner:
         """Run an operation and block until it returns."""
         if self._is_closed:
             raise RuntimeError("the client is closed; create a new one")
-        sys.audit("quorate.client")  # The body of a workflow must not use a connection that is already open either.
+        sys.audit("quorate.client")  # This lets a workflow's body forbid calls that open no new socket.
         self.core.detect_fork()
         return self._drive(operation(self.core))
 
@@ -120,6 +120,8 @@ async def _close_generator(items: AsyncGenerator[Any, None]) -> None:
 
 
 def _close(core: ClientCore, backend: BlockingBackend) -> None:
+    """Close a core in the calling thread, on behalf of `close` or the finalizer of its runner."""
+
     async def close() -> None:
         try:
             await core.close()

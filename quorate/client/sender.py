@@ -3,6 +3,9 @@
 A call that finds the client idle sends its own request at once, from its own thread. Calls that arrive while several
 others await their acknowledgement form a queue, and a background task sends that queue as one `Batch`.
 
+There is one such queue, called a lane, for each namespace and `Mode`. The task that sends its next batch is its
+flusher. A submission is settled once its outcome is final.
+
 Invariants:
 - A blocking call waits at most `HOLD_S` for each batch ahead of it, so a slow task or a frozen peer delays no other
   call for longer.
@@ -48,6 +51,7 @@ MAX_UNACKNOWLEDGED = 2
 MAX_BATCH_TASKS = 500
 
 Mode = Literal["submit", "run", "pipeline"]
+"""Whether a caller waits for the acceptance of its task, also for the result, or for neither."""
 
 
 class Submission:
@@ -75,26 +79,32 @@ class Submission:
         self.id = ""
         self.info: TaskInfo | None = None
         self.error: Exception | None = None
-        self.is_in_doubt = self.is_settled = False
+        self.is_in_doubt = False
+        self.is_settled = False
         self.settled: Signal | None = None
 
     def settle(self, error: Exception | None = None) -> None:
         """Make the outcome final, and wake the caller. `error` applies only if the task has not been accepted."""
         if self.is_settled:
             return
-        if self.id:
-            self.error = None
-        elif self.is_in_doubt and isinstance(error, RequestRejectedError) and ignores_earlier_attempts(error):
-            self.error = OutcomeUnknownError(f"an earlier attempt may have succeeded; the retry was rejected: {error}")
-        elif isinstance(error, OutcomeUnknownError) or (error and (is_permanent(error) or not self.is_in_doubt)):
-            self.error = copy.copy(error)  # Each caller adds its own traceback.
-        elif self.is_in_doubt or self.error is None:
-            self.error = OutcomeUnknownError(
-                "the cluster did not confirm a submitted task; retrying with the same idempotency key is safe"
-            )
+        self.error = None if self.id else self._choose_error(error)
         self.is_settled = True
         if self.settled is not None:
             self.settled.set()
+
+    def _choose_error(self, error: Exception | None) -> Exception:
+        """Return the final error of an unconfirmed task. It must not deny an effect that the task may have had."""
+        if self.is_in_doubt and isinstance(error, RequestRejectedError) and ignores_earlier_attempts(error):
+            return OutcomeUnknownError(f"an earlier attempt may have succeeded; the retry was rejected: {error}")
+        # A temporary error says nothing about an earlier attempt that got no answer.
+        is_conclusive = not self.is_in_doubt or is_permanent(error)
+        if error is not None and (is_conclusive or isinstance(error, OutcomeUnknownError)):
+            return copy.copy(error)  # Each caller adds its own traceback.
+        if self.error is not None and not self.is_in_doubt:
+            return self.error  # The time has run out after a temporary rejection.
+        return OutcomeUnknownError(
+            "the cluster did not confirm a submitted task; retrying with the same idempotency key is safe"
+        )
 
     @property
     def size_bytes(self) -> int:
@@ -152,7 +162,8 @@ class Batch:
         Raises:
             QuorateError: A request failed as a whole. The caller must settle the remaining submissions.
         """
-        backend, pause_s = self.transport.backend, REOPEN_PAUSE_S
+        backend = self.transport.backend
+        pause_s = REOPEN_PAUSE_S
         deadline = backend.now() + self.transport.timeout_s
         pending = self.submissions
         while True:
@@ -161,7 +172,8 @@ class Batch:
             has_progressed = any(submission.id for submission in pending)
             pending = [submission for submission in pending if not submission.is_settled]
             if has_progressed and self.is_bulk:  # A quota admits a few tasks at a time.
-                deadline, pause_s = backend.now() + self.transport.timeout_s, REOPEN_PAUSE_S
+                deadline = backend.now() + self.transport.timeout_s
+                pause_s = REOPEN_PAUSE_S
             elif any(line.status == HTTPStatus.TOO_MANY_REQUESTS for line in self._retryable):
                 pause_s = MAX_BACKOFF_S * (1 + backend.jitter() / 2)  # A line has no `Retry-After` header.
             if not pending or backend.now() + pause_s + MIN_ATTEMPT_S >= deadline:
@@ -172,10 +184,13 @@ class Batch:
             submission.settle()
 
     async def _attempt(self, sent: Sequence[Submission], deadline: float) -> None:
+        """Send some of the tasks in one request, and record the answer for each."""
         self._unanswered = dict(enumerate(sent, 1))
         """The tasks of the current request that have no response line yet, by line number."""
         self._retryable: list[RejectedLineInfo] = []
+        """The response lines that reject a task only for now."""
         self._running: dict[str, list[Submission]] = {}
+        """The accepted submissions whose results may still follow in the response, by task ID."""
         body = b"\n".join([submission.body for submission in sent]) + b"\n"
         request = build_submission(body, sent[0].namespace, self.wait_s, NDJSON)._replace(deadline=deadline)
         response = await self.transport.send(request, is_streamed=self.wait_s > 0)
@@ -190,10 +205,13 @@ class Batch:
                 submission.settle()
         for submission in self._unanswered.values():
             submission.is_in_doubt = True
+        # Another peer may be able to accept the tasks, unless a quota or a limit has rejected them.
         if any(line.status != HTTPStatus.TOO_MANY_REQUESTS for line in self._retryable):
-            self.transport.router.route(request)[1].mark_failed(response.endpoint)
+            _, pool = self.transport.router.route(request)
+            pool.mark_failed(response.endpoint)
 
     def _on_lines(self, lines: list[bytes]) -> None:
+        """Handle response lines. There is first one for each submitted task, and then one for each result."""
         for line in lines:
             if self._unanswered:
                 if outcome := decode_submit_line(line):
@@ -206,6 +224,7 @@ class Batch:
                     submission.settle()
 
     def _on_outcome(self, line: AcceptedLineInfo | RejectedLineInfo) -> None:
+        """Record whether a task was accepted, permanently rejected, or has to be sent again."""
         submission = self._unanswered.pop(line.line, None)
         if submission is None or submission.is_settled:
             return
@@ -236,11 +255,16 @@ class _Lane:
         self.flusher: BackgroundTask | None = None
         """The background task that will send the next batch."""
         self.in_flight: dict[BackgroundTask, list[Submission]] = {}
+        """The batches that are being sent, by their background task."""
         self.unacknowledged: set[Submission] = set()
+        """The submissions that have been sent and not answered, and that therefore keep later ones queued."""
         self.held_until = 0.0
+        """When `unacknowledged` stops delaying the queue, unless the lane is ordered."""
         self.acknowledged = backend.signal()
+        """Wakes the flusher when `unacknowledged` shrinks."""
 
     def is_busy(self, now: float) -> bool:
+        """Return whether a new submission has to wait for the acknowledgement of earlier ones."""
         if self.is_ordered:
             return bool(self.unacknowledged)
         if now >= self.held_until:
@@ -249,12 +273,12 @@ class _Lane:
 
     def take_batch(self) -> list[Submission]:
         """Remove the next tasks from the queue."""
-        batch, size_bytes = list[Submission](), 0
+        batch = list[Submission]()
+        size_bytes = 0
         for submission in islice(self.queue, MAX_BATCH_TASKS):
             size_bytes += len(submission.body) + 1
-            if batch and (
-                size_bytes > tasks_api.SHORT_STREAM_BYTES or _goes_alone(batch[0]) or _goes_alone(submission)
-            ):
+            is_too_large = size_bytes > tasks_api.SHORT_STREAM_BYTES
+            if batch and (is_too_large or _goes_alone(batch[0]) or _goes_alone(submission)):
                 break
             batch.append(submission)
         for submission in batch:
@@ -292,22 +316,28 @@ class Sender:
         if submission.blobs:  # An upload can take long, and must not delay other calls.
             await self._send_alone(submission, LONG_POLL_S if mode == "run" else 0.0)
             return
-        lane, now = self._find_lane(submission, mode), self._backend.now()
-        is_alone = now >= self._shared_until and not lane.queue and not lane.is_busy(now)
-        if is_alone or self._backend.is_closed or not self._backend.can_delegate():
-            lane.unacknowledged.add(submission)
-            lane.held_until = now + HOLD_S
-            try:
-                await self._send_alone(submission, lane.wait_s)
-            finally:
-                self._acknowledge(lane, (submission,))
+        lane = self._find_lane(submission, mode)
+        now = self._backend.now()
+        is_idle = now >= self._shared_until and not lane.queue and not lane.is_busy(now)
+        if not is_idle and not self._backend.is_closed and self._backend.can_delegate():
+            await self._send_in_batch(lane, submission)
             return
+        lane.unacknowledged.add(submission)
+        lane.held_until = now + HOLD_S
+        try:
+            await self._send_alone(submission, lane.wait_s)
+        finally:
+            self._acknowledge(lane, (submission,))
+
+    async def _send_in_batch(self, lane: _Lane, submission: Submission) -> None:
+        """Queue a task for the lane's next batch, and wait for its outcome."""
         try:
             self._start_flusher(lane, submission)
             await self.wait(submission)
         except BaseException:
             lane.withdraw(submission)
             submission.settle()
+            # A request whose callers have all given up would otherwise be retried, and create their tasks much later.
             for task, batch in list(lane.in_flight.items()):
                 if all(other.is_settled for other in batch):
                     task.cancel()
@@ -331,7 +361,8 @@ class Sender:
 
     def close(self) -> None:
         """Settle the queued submissions, after the background tasks have been cancelled."""
-        lanes, self._lanes = self._lanes, {}
+        lanes = self._lanes
+        self._lanes = {}
         for lane in lanes.values():
             lane.fail_queue("the client was closed")
 
@@ -340,6 +371,7 @@ class Sender:
         return self._lanes.get(key) or self._lanes.setdefault(key, _Lane(*key, self._backend))
 
     def _start_flusher(self, lane: _Lane, *added: Submission) -> None:
+        """Queue the `added` submissions, and make sure that a flusher will send the queue."""
         for submission in added:
             lane.queue[submission] = None
         if lane.queue and lane.flusher is None:
@@ -347,11 +379,16 @@ class Sender:
             self._backend.on_task_done(flusher, partial(self._on_flusher_done, lane, flusher))
 
     def _on_flusher_done(self, lane: _Lane, flusher: BackgroundTask) -> None:
-        if lane.flusher is flusher and not self._backend.is_closed:  # An application may cancel all asyncio tasks.
+        """Fail the queue if its flusher was cancelled before it took a batch.
+
+        A shutdown handler that cancels `asyncio.all_tasks()` would otherwise leave the callers waiting forever.
+        """
+        if lane.flusher is flusher and not self._backend.is_closed:
             lane.flusher = None
             lane.fail_queue("the client's background task was cancelled")
 
     def _acknowledge(self, lane: _Lane, batch: Sequence[Submission]) -> None:
+        """Record that a peer has answered for some submissions. Wake the flusher, or discard an idle lane."""
         lane.unacknowledged.difference_update(batch)
         if len(batch) > 1 and not lane.is_ordered:
             self._shared_until = self._backend.now() + HOLD_S
@@ -364,14 +401,16 @@ class Sender:
         """Send the next batch of a lane as soon as it is its turn."""
         while lane.is_busy(now := self._backend.now()):
             lane.acknowledged.clear()
-            if not await self._backend.wait(lane.acknowledged, None if lane.is_ordered else lane.held_until - now):
+            hold_s = None if lane.is_ordered else lane.held_until - now
+            if not await self._backend.wait(lane.acknowledged, hold_s):
                 lane.unacknowledged.clear()
-        task, lane.flusher = lane.flusher, None
+        task = lane.flusher
+        lane.flusher = None
         assert task is not None
         batch = lane.in_flight[task] = lane.take_batch()
         lane.unacknowledged.update(batch)
         lane.held_until = self._backend.now() + HOLD_S
-        self._start_flusher(lane)
+        self._start_flusher(lane)  # A new flusher takes the rest of the queue.
         try:
             await self._send(lane, batch)
         except Exception as error:  # noqa: BLE001 - the callers raise it
@@ -382,12 +421,15 @@ class Sender:
             for submission in batch:
                 submission.is_in_doubt = True  # Only a cancellation leaves a submission unsettled.
                 submission.settle()
-            if lane.is_ordered and any(task.error and not is_permanent(task.error) for task in batch):
+            has_timed_out = any(submission.error and not is_permanent(submission.error) for submission in batch)
+            if lane.is_ordered and has_timed_out:  # Later tasks must not overtake these.
                 lane.fail_queue("the cluster did not accept the tasks before it in time")
             self._acknowledge(lane, batch)
 
     async def _send(self, lane: _Lane, batch: list[Submission]) -> None:
+        """Send a batch in one request if possible, and otherwise send its tasks one at a time."""
         if len(batch) > 1:
+            # An ordered lane continues only after the batch's retries, so `_flush` acknowledges it.
             acknowledge = (lambda: None) if lane.is_ordered else partial(self._acknowledge, lane, batch)
             try:
                 await Batch(self._transport, batch, lane.wait_s, acknowledge, is_bulk=lane.is_ordered).send()
@@ -409,6 +451,9 @@ class Sender:
 
     async def _send_alone(self, submission: Submission, wait_s: float) -> None:
         send = partial(self._transport.send, build_submission(submission.body, submission.namespace, wait_s))
-        response = await (send_with_blobs(self._transport, submission.blobs, send) if submission.blobs else send())
+        if submission.blobs:
+            response = await send_with_blobs(self._transport, submission.blobs, send)
+        else:
+            response = await send()
         submission.info = tasks_api.SUBMIT.decode(response.body)
         submission.id = submission.info.id

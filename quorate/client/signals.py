@@ -50,10 +50,12 @@ async def send_signal(
     **options: Unpack[RequestOptions],
 ) -> T:
     """Send the result of `build_signal`. The options need a key, because a missing blob repeats the request."""
-    body, blobs = {"value": signal["value"]}, PendingBlobs()
+    body = {"value": signal["value"]}
+    blobs = PendingBlobs()
     if len(encode_json(signal["value"])) > INLINE_BYTES:
         with suppress(RequestRejectedError):  # A caller that may not read the task sends the value inline.
-            body = blobs.pack_request(body, (await transport.call(tasks_api.GET, task)).namespace)
+            info = await transport.call(tasks_api.GET, task)
+            body = blobs.pack_request(body, info.namespace)  # A blob belongs to the namespace of its task.
     options["body"] = body
     return await send_with_blobs(transport, blobs, partial(transport.call, endpoint, (task, signal["name"]), **options))
 
@@ -120,13 +122,17 @@ class UpdateCall:
         return max(0.0, self._deadline - self._backend.now())
 
     async def _poll(self, *, is_first: bool) -> UpdateInfo:
-        remaining_s, options = self._remaining_s, self._build_poll(LONG_POLL_S)
+        """Poll once for the reply. The first poll is sent even if the caller has no time left."""
+        remaining_s = self._remaining_s
+        options = self._build_poll(LONG_POLL_S)
         if not remaining_s and not is_first:
             raise TimeoutError
         options["query"] = {"key": self._key}
-        async with self._backend.timeout(None if remaining_s == math.inf else remaining_s + RESPONSE_GRACE_S):
+        limit_s = None if remaining_s == math.inf else remaining_s + RESPONSE_GRACE_S
+        async with self._backend.timeout(limit_s):
             return await self._transport.call(REPLY, self._task, **options)
 
     def _build_poll(self, limit_s: float) -> RequestOptions:
+        """Return the options of a long poll that ends after `limit_s`, or earlier at the caller's deadline."""
         wait_s = math.ceil(min(limit_s, self._remaining_s) * 1000) / 1000
         return {"headers": {"Prefer": f"wait={wait_s:g}"}, "wait_s": wait_s}

@@ -90,7 +90,8 @@ class Standby:
         """
         with ExitStack() as stack:
             owner = self._require_outside(thread_owner())
-            leadership = stack.enter_context(retry_during_outage(stack.enter_context(self._election()).campaign))
+            election = stack.enter_context(self._election())
+            leadership = stack.enter_context(retry_during_outage(election.campaign))
             self._entered[owner] = stack.pop_all()
         return leadership
 
@@ -144,6 +145,7 @@ class Standby:
             yield election
 
     def _require_outside(self, owner: str) -> str:
+        """Return `owner`, or raise `RuntimeError` if that thread or asyncio task is already in the block."""
         if owner in self._entered:
             raise RuntimeError(f"{owner} has already entered this `quorate.standby(...)` block, which cannot be nested")
         return owner
@@ -170,7 +172,8 @@ class Standby:
             async def async_wrapper(*args: Any, **kwargs: Any) -> Any:
                 async with self._election_async() as election:
                     while True:
-                        with _suppress_loss(leadership := await _campaign_async(election)):
+                        leadership = await _campaign_async(election)
+                        with _suppress_loss(leadership):
                             async with leadership:
                                 with _cancel_before_expiry(leadership, self._settings):
                                     return await function(leadership, *args, **kwargs)
@@ -181,7 +184,8 @@ class Standby:
         def wrapper(*args: Any, **kwargs: Any) -> Any:
             with self._election() as election:
                 while True:
-                    with _suppress_loss(leadership := retry_during_outage(election.campaign)), leadership:
+                    leadership = retry_during_outage(election.campaign)
+                    with _suppress_loss(leadership), leadership:
                         return function(leadership, *args, **kwargs)
 
         return wrapper
@@ -200,9 +204,11 @@ def _suppress_loss(leadership: GrantBase) -> Iterator[None]:
 @contextmanager
 def _cancel_before_expiry(grant: AsyncLeadership, settings: StandbySettings) -> Iterator[None]:
     """Cancel the current asyncio task while it still has time to clean up, and then raise `LeaseLostError`."""
-    policy, body = settings.stop_policy(), asyncio.current_task()
+    policy = settings.stop_policy()
+    body = asyncio.current_task()
     assert body is not None, "`async with quorate.standby(...)` must be used from inside an asyncio task"
-    cleanup_s, cancelling = policy.grace_s + policy.margin_s, body.cancelling()
+    cleanup_s = policy.grace_s + policy.margin_s
+    earlier_cancellations = body.cancelling()
 
     async def watch() -> None:
         while not grant.has_ended and boottime_s() < grant.trusted_until - cleanup_s:  # noqa: ASYNC110  # a clock
@@ -213,9 +219,11 @@ def _cancel_before_expiry(grant: AsyncLeadership, settings: StandbySettings) -> 
     try:
         yield
     finally:
-        has_cancelled = not watcher.cancel() and not watcher.cancelled()
-        # A cancellation from another source must propagate.
-        if has_cancelled and body.uncancel() <= cancelling and isinstance(sys.exception(), asyncio.CancelledError):
+        has_fired = watcher.done() and not watcher.cancelled()
+        watcher.cancel()
+        # As in `asyncio.timeout`, a cancellation from another source must propagate.
+        is_only_cause = has_fired and body.uncancel() <= earlier_cancellations
+        if is_only_cause and isinstance(sys.exception(), asyncio.CancelledError):
             grant._acquisition.was_lost = True
             raise LeaseLostError(f"{grant!r} was not renewed in time, so the standby block was cancelled")
 

@@ -92,10 +92,10 @@ def follow(source: Future[T]) -> "asyncio.Future[T]":
             future.exception()  # The caller may have stopped waiting, which asyncio would log.
 
     def notify(done: Future[T]) -> None:
-        with contextlib.suppress(RuntimeError):
+        with contextlib.suppress(RuntimeError):  # The loop has been closed.
             loop.call_soon_threadsafe(copy, done)
 
-    future.add_done_callback(lambda _: source)
+    future.add_done_callback(lambda _: source)  # The callback does nothing, but holds a reference to `source`.
     # Unlike an application's callback, this one must not keep the client polling after the caller has stopped waiting.
     Future.add_done_callback(source, notify)
     return future

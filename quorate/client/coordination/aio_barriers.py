@@ -92,7 +92,8 @@ class AsyncBarrier(AsyncResource):
 
     async def __aenter__(self) -> GenerationInfo:
         party = self._party_name()
-        generation, self._entered[party] = await self._arrive(None)
+        generation, participation = await self._arrive(None)
+        self._entered[party] = participation
         return generation
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
@@ -113,7 +114,9 @@ class AsyncBarrier(AsyncResource):
         return self._party or f"{self._core.owner()} {self._backend.process_id()}-{self._suffix}"
 
     async def _arrive(self, timeout_s: float | None) -> tuple[GenerationInfo, SessionResource]:
-        party, ttl_s = self._party_name(), self._spec.ttl_s
+        """Wait at the barrier. Return the completed round, and a session resource that the caller must detach."""
+        party = self._party_name()
+        ttl_s = self._spec.ttl_s
         timeout_s = self._timeout_s if timeout_s is None else timeout_s
         get_session = partial(self._core.sessions.get, ttl_s, namespace=self._spec.namespace)
         session = await self._transport.outlast_outage(get_session, timeout_s)
@@ -121,15 +124,16 @@ class AsyncBarrier(AsyncResource):
         session.attach(participation)
         body = {"party": party, "session": session.id, **self._spec.options}
         try:
-            return await self._poll(barriers_api.ARRIVE, body, participation.key, timeout_s), participation
+            generation = await self._poll(barriers_api.ARRIVE, body, participation.key, timeout_s)
         except BaseException as error:
             participation.session.detach(participation)
             if isinstance(error, NotFoundError) and error.kind == "no_session":
                 session.mark_ended()
                 raise LeaseLostError(f"the session of party {party!r} expired: no keepalive for {ttl_s:g} s") from None
-            if not isinstance(error, RequestRejectedError):
+            if not isinstance(error, RequestRejectedError):  # The cluster may have counted the arrival.
                 session.run_in_background(partial(self._abandon, party))
             raise
+        return generation, participation
 
     async def _poll(
         self, endpoint: Endpoint[GenerationInfo], body: Mapping[str, Any], key: str, timeout_s: float | None
@@ -141,7 +145,7 @@ class AsyncBarrier(AsyncResource):
             wait_s = min(LONG_POLL_S, max(MIN_POLL_S, deadline - self._backend.now()))
             post = partial(self._post, endpoint, {**body, "timeout": timeout_s}, key, wait_s)
             response = await self._transport.outlast_outage(post, deadline - self._backend.now())
-            if response.status != HTTPStatus.ACCEPTED:
+            if response.status != HTTPStatus.ACCEPTED:  # That status means that the party is still waiting.
                 return endpoint.decode(response.body)
 
     async def _abandon(self, party: str) -> None:
@@ -167,6 +171,7 @@ class AsyncBarrier(AsyncResource):
         await self._transport.call(barriers_api.RELEASE, self._spec.name, body=body, query=self._query)
 
     async def _post(self, endpoint: Endpoint[Any], body: Mapping[str, Any], key: str, wait_s: float) -> ClientResponse:
+        """Send one request, whose response the peer may delay by up to `wait_s`."""
         headers = {"Prefer": f"wait={wait_s:.3f}", "Idempotency-Key": key}
         request = build_request(endpoint, self._spec.name, body=body, query=self._query, headers=headers, wait_s=wait_s)
         return await self._transport.send(request)

@@ -67,7 +67,8 @@ class AsyncLock(AsyncResource, Generic[G]):
         Raises:
             ConflictError: There is no matching holder.
         """
-        spec, body = self._spec, ForceReleaseRequest(fence=fence, reason=reason, immediate=immediate)
+        spec = self._spec
+        body = ForceReleaseRequest(fence=fence, reason=reason, immediate=immediate)
         revoked = await self._transport.call(locks_api.FORCE_RELEASE, spec.names[0], body=body, query=spec.query)
         return revoked.fences
 
@@ -78,14 +79,16 @@ class AsyncLock(AsyncResource, Generic[G]):
         await self._leave().__aexit__(kind)
 
     def _enter(self, grant: T) -> T:
+        """Record the grant of a `with` block that the caller is entering, and return it."""
         self._entered.setdefault(self._core.owner(), []).append(grant)
         return grant
 
     def _leave(self) -> Any:
-        """Return the grant of the caller's innermost `with` block."""
-        *outer, grant = self._entered.pop(self._core.owner())
+        """Remove and return the grant of the caller's innermost `with` block."""
+        owner = self._core.owner()
+        *outer, grant = self._entered.pop(owner)
         if outer:
-            self._entered[self._core.owner()] = outer
+            self._entered[owner] = outer
         return grant
 
     def __repr__(self) -> str:

@@ -126,7 +126,8 @@ class CoordinationFactories(Generic[LockT, ElectionT, BarrierT, MembershipT, Vot
             An object for campaigning in the election or observing it.
         """
         if region in prefer:
-            priority = min(MAX_PRIORITY, priority + len(prefer) - prefer.index(region))
+            region_bonus = len(prefer) - prefer.index(region)
+            priority = min(MAX_PRIORITY, priority + region_bonus)
         spec = lock_spec("election", [name], namespace, ttl, value=value, priority=priority)
         spec = spec._replace(renew_interval_s=to_seconds(heartbeat))
         return cast(ElectionT, self._adapt(AsyncElection(self._core, spec, to_seconds(wait))))
@@ -217,7 +218,7 @@ class CoordinationFactories(Generic[LockT, ElectionT, BarrierT, MembershipT, Vot
             An object for joining the group or observing it.
         """
         spec = lock_spec("membership", [name], namespace, ttl, value=value)
-        return cast(MembershipT, self._adapt(AsyncMembership(self._core, spec, 0, member)))
+        return cast(MembershipT, self._adapt(AsyncMembership(self._core, spec, wait=0, owner=member)))
 
     def vote(self, name: str, *, namespace: str = DEFAULT_NAMESPACE) -> VoteT:
         """Return a handle for a vote, in which named voters accept or reject a proposal (experimental).

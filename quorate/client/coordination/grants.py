@@ -97,7 +97,8 @@ class AsyncLeadership(AsyncGrant):
         Raises:
             ConflictError: The leadership or membership has ended.
         """
-        session, spec = self._acquisition.session, self._acquisition.spec
+        session = self._acquisition.session
+        spec = self._acquisition.spec
         if session.is_inherited:
             raise LeaseLostError(f"{self!r} belongs to the parent of this process; acquire it again after a fork")
         body = {"session": session.id, "owner": self._acquisition.owner, "fence": self.fence, "value": value}

@@ -45,15 +45,17 @@ async def watch_holders(
 
     Apply `select` to the list of current leaders or members, and yield its result at the start and after every change.
     """
-    endpoint, name = locks_api.GET, spec.names[0]
+    name = spec.names[0]
     filters = {"primitive": spec.kind, "name": name, "namespace": spec.namespace}
-    read_holders = partial(transport.send, build_request(endpoint, name, query=spec.query))
+    read_holders = partial(transport.send, build_request(locks_api.GET, name, query=spec.query))
     holders: Holders | None = None
     while True:
         response = await transport.outlast_outage(read_holders)
-        previous, holders = holders, tuple(endpoint.decode(response.body).holders)
+        previous = holders
+        holders = tuple(locks_api.GET.decode(response.body).holders)
         if previous is None or _summarize(holders) != _summarize(previous):
             yield select(holders)
+        # The stream continues after the last event of the log entry that the response reflects.
         after = f"{response.headers['Quorate-Index']}.{LAST_EVENT_OF_ENTRY}"
         async with contextlib.aclosing(transport.events(after, filters)) as events:
             async for event in events:
@@ -64,19 +66,22 @@ async def watch_holders(
                 change = events_api.STREAM.decode_as(msgspec.json.encode(event.data), LockEventInfo)
                 if change.fence and change.kind not in _KNOWN_CHANGES:
                     break  # Only the current state shows what this event has done to the holder.
-                previous, holders = holders, _apply_event(change, holders)
+                previous = holders
+                holders = _apply_event(change, holders)
                 if holders != previous:
                     yield select(holders)
 
 
 def _summarize(holders: Holders) -> dict[int | None, Any]:
+    """Return what a watcher compares: the fencing token and the published value of each holder."""
     return {holder.fence: holder.value for holder in holders}
 
 
 def _apply_event(event: LockEventInfo, holders: Holders) -> Holders:
+    """Return the holders after an event, which adds, updates or removes the holder with its fencing token."""
     others = [holder for holder in holders if holder.fence != event.fence]
     if event.kind not in ("granted", "proclaimed"):
         return tuple(others)
-    unknown: dict[str, Any] = {"permits": None, "priority": 0, "principal": ""}
-    updated = HolderInfo(event.session, event.owner, event.fence, since=event.at, value=event.data, **unknown)
+    not_in_event: dict[str, Any] = {"permits": None, "priority": 0, "principal": ""}
+    updated = HolderInfo(event.session, event.owner, event.fence, since=event.at, value=event.data, **not_in_event)
     return tuple(sorted([*others, updated], key=lambda holder: holder.fence or 0))

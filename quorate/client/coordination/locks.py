@@ -34,7 +34,8 @@ class Lock(BlockingWrapper[Any], Generic[G]):
         Raises:
             ConflictError: The wait timed out (`kind` is "held") or would deadlock (`kind` is "deadlock").
         """
-        return cast(G, self._grant_class(self._runner.run(lambda _: self._target._acquire(wait)), self._runner))
+        acquisition = self._runner.run(lambda _: self._target._acquire(wait))
+        return cast(G, self._grant_class(acquisition, self._runner))
 
     info = blocking(AsyncLock.info)
 

@@ -107,7 +107,7 @@ class AsyncVoteHandle(AsyncResource):
                 continue
             if vote.state != "open":
                 return vote
-            if not wait_s:
+            if not wait_s:  # This was the last read, made after the deadline.
                 count = f"{len(vote.ballots)} of {len(vote.voters)}"
                 raise TimeoutError(f"vote {self._name!r} is still open: {count} voters have voted")
 

@@ -67,10 +67,12 @@ def build_bulk_request(action: BulkAction, filters: Mapping[str, Any], **argumen
 
 
 def decode_bulk_line(line: bytes) -> BulkResultInfo | BulkSummaryInfo | None:
-    """Decode the result for one task, or the final summary. Return None for an unknown kind of line."""
+    """Decode the result for one task, or the final summary. Return None for a kind of line that a newer peer added."""
     try:
         return bulk_api.APPLY.decode(line)
     except QuorateError:
-        if not is_unknown_line(line, "id"):
+        if not is_unknown_line(line, "id"):  # The line is a task's result, but an invalid one.
             raise
-    return None if is_unknown_line(line, "summary") else bulk_api.APPLY.decode_as(line, BulkTrailerInfo).summary
+    if is_unknown_line(line, "summary"):
+        return None
+    return bulk_api.APPLY.decode_as(line, BulkTrailerInfo).summary

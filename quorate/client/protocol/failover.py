@@ -54,6 +54,7 @@ ACCESS_STATUSES = frozenset({401, 403, 413, 421, 431})
 WRONG_CLUSTER = "wrong_cluster"
 """The problem with which a peer of another cluster rejects a request, after it has taken over a discovered address."""
 UNKNOWN_STATUSES = frozenset({500, 504})
+"""HTTP statuses which leave open whether the request has taken effect."""
 PERMANENT_PROXY_STATUSES = frozenset({401, 403, 407, 413, 414, 431})
 """HTTP statuses with which a proxy rejects the credentials or the size of a request."""
 
@@ -75,10 +76,15 @@ def is_outage(error: QuorateError) -> bool:
     if not isinstance(error, RequestRejectedError):
         is_undecodable = isinstance(error, InvalidResponseError) and not isinstance(error, _ProxyPageError)
         return isinstance(error, ConnectError | OutcomeUnknownError) and not is_undecodable
-    if str(error.problem.get("type", "")).startswith(PROBLEM_TYPE_PREFIX):
-        is_unavailable = error.status in (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.SERVICE_UNAVAILABLE)
-        return is_unavailable or error.kind == WRONG_CLUSTER
-    return error.status not in PERMANENT_PROXY_STATUSES
+    if not is_from_peer(error):
+        return error.status not in PERMANENT_PROXY_STATUSES
+    is_unavailable = error.status in (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.SERVICE_UNAVAILABLE)
+    return is_unavailable or error.kind == WRONG_CLUSTER
+
+
+def is_from_peer(error: RequestRejectedError) -> bool:
+    """Return whether a rejection comes from a peer, as opposed to a proxy."""
+    return str(error.problem.get("type", "")).startswith(PROBLEM_TYPE_PREFIX)
 
 
 def ignores_earlier_attempts(error: RequestRejectedError) -> bool:
@@ -113,7 +119,9 @@ class EndpointPool:
         return self._configured + self._discovered
 
     def mark_healthy(self, endpoint: str) -> None:
-        if self.order[0] not in (endpoint, self._preferred) and endpoint in self.order:
+        """Move an endpoint to the front, unless the preferred endpoint is there."""
+        first = self.order[0]
+        if first not in (endpoint, self._preferred) and endpoint in self.order:
             self.order = (endpoint, *(other for other in self.order if other != endpoint))
 
     def prefer(self, endpoint: str) -> None:
@@ -122,6 +130,7 @@ class EndpointPool:
         self.mark_healthy(endpoint)
 
     def mark_failed(self, endpoint: str) -> None:
+        """Move an endpoint to the end, and stop preferring it."""
         if endpoint == self._preferred:
             self._preferred = ""
         if endpoint in self.order:
@@ -143,9 +152,10 @@ class EndpointPool:
         self._discovered = tuple(member for member in members if member not in self._configured)
         known = [endpoint for endpoint in self.order if endpoint in self._configured or endpoint in self._discovered]
         new = [member for member in self._discovered if member not in known]
-        first, others = known[:1], known[1:]
-        gone = [endpoint for endpoint in others if endpoint not in members]
-        self.order = (*first, *(endpoint for endpoint in others if endpoint in members), *new, *gone)
+        current = known[:1]
+        still_members = [endpoint for endpoint in known[1:] if endpoint in members]
+        non_members = [endpoint for endpoint in known[1:] if endpoint not in members]
+        self.order = (*current, *still_members, *new, *non_members)
 
 
 class RequestAttempt(NamedTuple):
@@ -177,10 +187,13 @@ class Failover:
     """The reason why an attempt may have taken effect without a response, if there is one."""
 
     _direct_until: float | None = None
+    """Until when only the peers of the request's shard are tried. See `DIRECT_RETRY_S`."""
     _sent_at = 0.0
+    """When the latest attempt began, or 0 before the first."""
     _retry_at: dict[str, float] = field(default_factory=dict)
+    """For each endpoint that has failed, the end of its backoff."""
     _failures: dict[str, int] = field(default_factory=dict)
-    _reached = False
+    _has_reached_peer = False
     _last_error: QuorateError | None = None
 
     @property
@@ -189,33 +202,44 @@ class Failover:
 
     def next_attempt(self, now: float) -> RequestAttempt:
         """Return which peer to try next and when, or raise an error if there is no time left to retry."""
-        order = self._candidates(now) if self.pool.direct else self.pool.order
-        # A powered-off host consumes a full connection timeout, so try every peer before applying `connect_by`.
-        keep_trying = self._reached or not self._failures.keys() >= set(order)
-        until = self.deadline if keep_trying else min(self.deadline, self.connect_by)
+        candidates = self._list_shard_candidates(now) if self.pool.direct else self.pool.order
         retry_at = self._retry_at
-        endpoint = min(order, key=lambda peer: max(now, retry_at.get(peer, now))) if retry_at else order[0]
+        if retry_at:  # Choose the first of the endpoints whose backoff ends soonest.
+            endpoint = min(candidates, key=lambda peer: max(now, retry_at.get(peer, now)))
+        else:
+            endpoint = candidates[0]
         pause_s = max(0.0, retry_at.get(endpoint, now) - now)
-        min_s = MIN_ATTEMPT_S if self._sent_at else 0.0
-        if now + pause_s + min_s >= until:
+
+        # A powered-off host consumes a full connection timeout, so try every peer before applying `connect_by`.
+        are_all_unreachable = not self._has_reached_peer and self._failures.keys() >= set(candidates)
+        give_up_at = min(self.deadline, self.connect_by) if are_all_unreachable else self.deadline
+        needed_s = MIN_ATTEMPT_S if self._sent_at else 0.0
+        if now + pause_s + needed_s >= give_up_at:
             raise self._final_error()
+
         self._sent_at = now + pause_s
-        # Double the timeout after each failure, because the whole cluster may be slow.
-        doubled = min(self._failures.get(endpoint, 0), 16)
-        timeout_s = min(PEER_TIMEOUT_S, (self.request.peer_timeout_s or PEER_TIMEOUT_S) * 2**doubled)
+        timeout_s = min(self._choose_timeout_s(endpoint), self.deadline - self._sent_at)
+        return RequestAttempt(endpoint, pause_s, timeout_s + self.request.wait_s)
+
+    def _choose_timeout_s(self, endpoint: str) -> float:
+        """Return how long an endpoint may take to receive and answer the request, apart from a long poll."""
+        # Double a short timeout after each failure, because the whole cluster may be slow.
+        doublings = min(self._failures.get(endpoint, 0), 16)
+        timeout_s: float = min(PEER_TIMEOUT_S, (self.request.peer_timeout_s or PEER_TIMEOUT_S) * 2**doublings)
+        # The transport allows separate time for large values.
         size_bytes = max(0, len(self.request.body) - self.request.transfer_bytes)
         timeout_s += size_bytes / MIN_UPLOAD_BYTES_PER_S
         if size_bytes > MIN_BATCH_BYTES_PER_S:
             timeout_s += min(MAX_BATCH_S, size_bytes / MIN_BATCH_BYTES_PER_S)
-        timeout_s = min(timeout_s, self.deadline - self._sent_at)
-        return RequestAttempt(endpoint, pause_s, timeout_s + self.request.wait_s)
+        return timeout_s
 
-    def _candidates(self, now: float) -> Sequence[str]:
-        order = self.pool.order
-        direct = [peer for peer in order if peer in self.pool.direct]
-        if self._direct_until is None or now >= self._direct_until:
-            direct = [peer for peer in direct if peer not in self._failures]
-        return direct or order
+    def _list_shard_candidates(self, now: float) -> Sequence[str]:
+        """Return the peers of the request's shard while they are worth trying, and otherwise all endpoints."""
+        candidates = [peer for peer in self.pool.order if peer in self.pool.direct]
+        stays_with_shard = self._direct_until is not None and now < self._direct_until
+        if not stays_with_shard:
+            candidates = [peer for peer in candidates if peer not in self._failures]
+        return candidates or self.pool.order
 
     def on_progress(self, duration_s: float) -> None:
         """Record time spent on a transfer, which extends the deadline unless the transfer keeps failing."""
@@ -224,16 +248,19 @@ class Failover:
 
     def on_unreachable(self, endpoint: str, reason: str, now: float) -> None:
         """Record a failure to connect. The request was definitely not sent."""
+        # Do not overwrite another peer's error response, which is more informative.
         if self._last_error is None or isinstance(self._last_error, ConnectError):
-            advice = CONFIGURATION_ADVICE if (known := self.pool.endpoints) == DEFAULT_ENDPOINTS else ""
+            known = self.pool.endpoints
+            advice = CONFIGURATION_ADVICE if known == DEFAULT_ENDPOINTS else ""
             detail = reason if len(known) == 1 else f"{endpoint}: {reason}"
             self._last_error = ConnectError(f"cannot connect to {', '.join(known)} ({detail}){advice}")
         self._back_off(endpoint, now, 0.0)
 
     def on_no_response(self, endpoint: str, reason: str, now: float) -> None:
         """Record that the request was sent, but the connection broke or timed out."""
-        self._reached = True
-        self.deadline += max(0.0, min(now - self._sent_at, self.request.wait_s))
+        self._has_reached_peer = True
+        polled_s = max(0.0, min(now - self._sent_at, self.request.wait_s))
+        self.deadline += polled_s  # The time for which the peer was asked to wait does not count as a delay.
         if self.request.retry is not RetrySafety.READ_ONLY:
             self.in_doubt = f"{endpoint}: {reason}"
         # Do not overwrite another peer's error response, which is more informative than a timeout.
@@ -246,14 +273,14 @@ class Failover:
 
         Raise an exception if the peer rejected the request and a retry would not help.
         """
-        self._reached = True
+        self._has_reached_peer = True
         if response.is_success:
             self.pool.mark_healthy(endpoint)
             return True
-        is_from_peer = response.is_peer_error
-        if is_from_peer and self._direct_until is None and endpoint in self.pool.direct:
+        is_peer_error = response.is_peer_error
+        if is_peer_error and self._direct_until is None and endpoint in self.pool.direct:
             self._direct_until = now + DIRECT_RETRY_S
-        if response.status in UNKNOWN_STATUSES or (response.status >= 500 and not is_from_peer):
+        if response.status in UNKNOWN_STATUSES or (response.status >= 500 and not is_peer_error):
             self.on_no_response(endpoint, response.to_error().detail, now)
             self._retry_at[endpoint] = max(self._retry_at[endpoint], now + response.retry_after_s)
             return False
@@ -261,17 +288,22 @@ class Failover:
             self._last_error = response.to_error()
             self._back_off(endpoint, now, response.retry_after_s)
             return False
-        if not is_from_peer:
+        if not is_peer_error:
             self.pool.mark_failed(endpoint)
             raise self._proxy_error(endpoint, response)
         self.pool.mark_healthy(endpoint)
-        # A successful attempt causes a conflict or, if it was a deletion, a missing object.
-        may_follow_success = response.status in {409, 412} or (response.status, self.request.method) == (404, "DELETE")
-        if may_follow_success and self.in_doubt and self.request.retry is RetrySafety.NOT_IDEMPOTENT:
-            raise self._rejected_retry_error(response)
-        if self.in_doubt and ignores_earlier_attempts(response.to_error()):
+        if self.in_doubt and self._may_hide_success(response):
             raise self._rejected_retry_error(response)
         raise response.to_error()
+
+    def _may_hide_success(self, response: ClientResponse) -> bool:
+        """Return whether a peer could reject this retry although an earlier, unanswered attempt has succeeded."""
+        # A write conflicts with its own first attempt, and a repeated deletion finds no object.
+        is_conflict = response.status in (HTTPStatus.CONFLICT, HTTPStatus.PRECONDITION_FAILED)
+        is_deleted = response.status == HTTPStatus.NOT_FOUND and self.request.method == "DELETE"
+        if (is_conflict or is_deleted) and self.request.retry is RetrySafety.NOT_IDEMPOTENT:
+            return True
+        return ignores_earlier_attempts(response.to_error())
 
     def closed_error(self) -> QuorateError:
         """Return the error for a request that was interrupted because the client was closed."""
@@ -301,6 +333,7 @@ class Failover:
         return response.to_error()
 
     def _back_off(self, endpoint: str, now: float, retry_after_s: float) -> None:
+        """Count a failure of an endpoint, and set the time before which it is not tried again."""
         self.pool.mark_failed(endpoint)
         failures = self._failures[endpoint] = self._failures.get(endpoint, 0) + 1
         pause_s = min(MAX_BACKOFF_S, INITIAL_BACKOFF_S * 2 ** min(failures - 1, 16))
@@ -310,6 +343,7 @@ class Failover:
         self._retry_at[endpoint] = now + max(retry_after_s, pause_s * (1 + jitter) / 2)
 
     def _final_error(self) -> QuorateError:
+        """Return the error for a request whose time has run out."""
         if self.in_doubt:
             return OutcomeUnknownError(
                 f"the request timed out and may have been applied ({self.in_doubt}); retrying with the "

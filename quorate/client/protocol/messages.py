@@ -22,7 +22,9 @@ from quorate.scheduling.model.addresses import parse_address
 Query = Mapping[str, str | int | None]
 MAX_BODY_BYTES = 4 * 1024 * 1024
 """The default size limit of a request. A peer accepts a larger one only if it contains large values."""
-_SUBJECT_PATH = re.compile(r"/v1/(?:namespaces/([^/]+)|(?:tasks|sessions)/(?!wait$|bulk$)([^/]+))")
+_SUBJECT_PATH = re.compile(
+    r"/v1/(?:namespaces/(?P<namespace>[^/]+)|(?:tasks|sessions)/(?!wait$|bulk$)(?P<identifier>[^/]+))"
+)
 
 
 class ClientRequest(NamedTuple):
@@ -53,12 +55,15 @@ class ClientRequest(NamedTuple):
         return f"<ClientRequest {self.method} {self.path}>"
 
     def find_subject(self) -> tuple[str, str]:
-        """Return the namespace and the task or session ID that determine the shard. Both may be empty."""
+        """Return the namespace and the task or session ID that determine the shard. At least one of them is empty."""
         if match := _SUBJECT_PATH.match(self.path):
-            address = parse_address(unquote(match[2] or ""))
-            return (match[1] or "", match[2] or "") if address is None else (address.namespace, "")
-        namespace = self.namespace or self.query.get("namespace", "")
-        return namespace, "" if namespace else self.identifier or self.query.get("parent", "")
+            identifier = match["identifier"] or ""
+            if (address := parse_address(unquote(identifier))) is not None:
+                return address.namespace, ""
+            return match["namespace"] or "", identifier
+        if namespace := self.namespace or self.query.get("namespace", ""):
+            return namespace, ""
+        return "", self.identifier or self.query.get("parent", "")
 
     @property
     def target(self) -> str:
@@ -110,9 +115,10 @@ def build_request(
         check_selector(parameter[0] if isinstance(parameter, tuple) else parameter)
     body = options.pop("body", b"{}" if endpoint.requests else b"")
     if endpoint.requests and not isinstance(body, bytes):
-        body = omit_defaults(type(body) if isinstance(body, msgspec.Struct) else endpoint.requests[0], body)
-    fields: dict[str, Any] = {"retry": endpoint.retry, **options}
-    fields["body"] = encoded = body if isinstance(body, bytes) else msgspec.json.encode(body)
+        schema = type(body) if isinstance(body, msgspec.Struct) else endpoint.requests[0]
+        body = omit_defaults(schema, body)  # An older peer would reject a newer field even if it has its default.
+    encoded = body if isinstance(body, bytes) else msgspec.json.encode(body)
+    fields: dict[str, Any] = {"retry": endpoint.retry, **options, "body": encoded}
     if "key" in fields:
         fields["headers"] = {**options.get("headers", {}), "Idempotency-Key": fields.pop("key")}
     if "query" in fields:

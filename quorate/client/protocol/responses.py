@@ -30,7 +30,7 @@ U = TypeVar("U")
 def task_error(task: TaskInfo) -> TaskFailedError | TaskCancelledError | None:
     """Return the exception for a failed or cancelled task, or None for any other state."""
     if task.state is State.FAILED:
-        for listener in FAILURE_LISTENERS:
+        for listener in FAILURE_LISTENERS:  # A test mode reports only the failures that the test has not seen.
             listener(task.id)
         return make_task_error(task.id, msgspec.to_builtins(task.error) if task.error else {})
     if task.state is State.CANCELLED:
@@ -81,6 +81,7 @@ def line_error(line: RejectedLineInfo, position: int | None) -> RequestRejectedE
 
     `position` is the task's index in the caller's input, or None if the caller submitted only this task.
     """
-    field = ".".join(filter(None, ["" if position is None else f"tasks[{position}]", line.field]))
+    prefix = "" if position is None else f"tasks[{position}]"
+    field = ".".join(filter(None, [prefix, line.field]))
     problem = {"status": line.status, "type": line.kind, "title": line.title, "detail": line.detail, "field": field}
     return make_rejection_error(line.status, problem | {"outcome": line.outcome})

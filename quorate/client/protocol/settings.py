@@ -94,7 +94,8 @@ def resolve_settings(
         endpoints, ca = _find_default_endpoints(environment)
         options["ca"] = options["ca"] or ca
     names = map(str.strip, endpoints.split(",") if isinstance(endpoints, str) else endpoints)
-    urls = dict.fromkeys(parse_endpoint(name, "https" if options["ca"] else "http") for name in names if name)
+    default_scheme = "https" if options["ca"] else "http"
+    urls = dict.fromkeys(parse_endpoint(name, default_scheme) for name in names if name)
     return ConnectionSettings(tuple(urls), **options)
 
 
@@ -102,7 +103,7 @@ def _find_default_endpoints(environment: Mapping[str, str]) -> tuple[str | Itera
     """Return the endpoints of a client that was given none, and the path of their CA certificate if it is known."""
     if endpoints := environment.get("QUORATE_ENDPOINTS"):
         return endpoints, ""
-    for peer in EMBEDDED_PEERS[-1:]:
+    for peer in EMBEDDED_PEERS[-1:]:  # The newest peer of this process, if there is one.
         return peer.endpoints, peer.ca or ""
     if data := environment.get("QUORATE_DATA"):
         return [unix.locate_peer(data)], ""
@@ -131,7 +132,9 @@ def parse_endpoint(name: str, scheme: str) -> str:
         has_extras = "@" in parts.netloc or parts.query or parts.fragment or len(url.split()) > 1
         if parts.scheme in ("http", "https") and parts.hostname and not has_extras:
             return f"{parts.scheme}://{parts.netloc}{quote(parts.path.rstrip('/'), safe='/%:@+=~')}"
-    shown = re.sub(r"(?<=[?#]).*", "***", re.sub(r"(://|^)[^/]*@", r"\1***@", name), flags=re.DOTALL)
+    # The user information and the query may contain a token, which must not appear in the error.
+    shown = re.sub(r"(://|^)[^/]*@", r"\1***@", name)
+    shown = re.sub(r"(?<=[?#]).*", "***", shown, flags=re.DOTALL)
     raise ValueError(f"endpoints: got {shown!r}, expected host:port or a URL such as http://127.0.0.1:8101")
 
 

@@ -44,7 +44,8 @@ class EventReader:
         return [event for block in blocks if (event := self._parse_event(block)) is not None]
 
     def _parse_event(self, block: bytes) -> Event | None:
-        kind, data = "message", []
+        kind = "message"
+        data = []
         for line in block.decode("utf-8", "replace").split("\n"):
             name, _, value = line.partition(":")
             value = value.removeprefix(" ")

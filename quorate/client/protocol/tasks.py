@@ -60,6 +60,7 @@ def build_signal(signal: TypedSignal[Any] | str, value: Any) -> dict[str, Any]:
 
 
 def build_update(update: TypedUpdate[Any, Any] | str, value: Any) -> dict[str, Any]:
+    """Like `build_signal`, but reject a `quorate.Signal`, which has no reply."""
     if not isinstance(update, str) and not hasattr(update, "decode_reply"):
         raise TypeError(f"got {update!r:.80}, expected a `quorate.Update` or its name")
     return build_signal(update, value)
@@ -211,7 +212,8 @@ def identify_handler(handler: object) -> tuple[str, Converter | None]:
     if isinstance(handler, str):
         return handler, None
     converter = get_converter(handler)
-    return "" if converter is None else converter.name, converter
+    name = "" if converter is None else converter.name
+    return name, converter
 
 
 def encode_tasks(tasks: Iterable[Mapping[str, Any]], blobs: PendingBlobs) -> list[bytes]:
@@ -220,26 +222,30 @@ def encode_tasks(tasks: Iterable[Mapping[str, Any]], blobs: PendingBlobs) -> lis
     A `TypeError` or `ValueError` identifies the task that cannot be encoded.
     """
     lines = []
-    for n, task in enumerate(tasks):
+    for position, task in enumerate(tasks):
         try:
-            line = _encode(request := convert_fields(task))
-            if has_marker(line, b"$result"):
-                line = _encode(request := link_references(request))
-            lines.append(
-                line if len(line) <= INLINE_BYTES else _encode(blobs.pack_request(request, namespace_of(task)))
-            )
+            request = convert_fields(task)
+            line = _encode(request)
+            if has_marker(line, b"$result"):  # An argument may refer to the result of another task.
+                request = link_references(request)
+                line = _encode(request)
+            if len(line) > INLINE_BYTES:
+                line = _encode(blobs.pack_request(request, namespace_of(task)))
         except ConversionError as error:
-            raise ConversionError(f"task {n} ({task.get('handler')}) cannot be sent as JSON: {error}") from None
+            raise ConversionError(f"task {position} ({task.get('handler')}) cannot be sent as JSON: {error}") from None
         except (TypeError, ValueError, OverflowError, RecursionError) as error:
             kind = TypeError if isinstance(error, TypeError) else ValueError
             problem = f"{_find_invalid_argument(task.get('args'))}{error}"
-            raise kind(f"task {n} ({task.get('handler')}) cannot be sent as JSON: {problem}") from error
+            raise kind(f"task {position} ({task.get('handler')}) cannot be sent as JSON: {problem}") from error
+        lines.append(line)
     return lines
 
 
 def _find_invalid_argument(args: object) -> str:
     """Return an error prefix that names the argument that JSON cannot encode, such as a string with a surrogate."""
-    for key, value in args.items() if isinstance(args, dict) else enumerate(args) if isinstance(args, list) else ():
+    if not isinstance(args, dict | list):
+        return ""
+    for key, value in args.items() if isinstance(args, dict) else enumerate(args):
         try:
             _encode(value)
         except (TypeError, ValueError, OverflowError, RecursionError):
@@ -265,7 +271,9 @@ def resolve_refs(body: bytes, ids: Mapping[str, str]) -> bytes:
     if not isinstance(after := task.get("after"), list):
         return body
     task["after"] = [ids.get(name, name) if isinstance(name, str) else name for name in after]
-    return _encode(task | {"args": rewrite_results(task["args"], ids)} if "args" in task else task)
+    if "args" in task:
+        task["args"] = rewrite_results(task["args"], ids)
+    return _encode(task)
 
 
 def ensure_key(request: Mapping[str, Any], make_key: Callable[[], str]) -> Mapping[str, Any]:

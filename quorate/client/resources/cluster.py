@@ -87,6 +87,7 @@ class AsyncClusterMethods(AsyncResource):
 
 
 def _paused_namespace(kind: PauseScope, name: str) -> str:
+    """Return the namespace whose shard stores a pause, or "" if the pause belongs to none."""
     return name.partition("/")[0] if kind in ("namespace", "queue") else ""
 
 
@@ -199,13 +200,12 @@ class AsyncOperations(AsyncResource):
     async def erasure(self) -> ErasureInfo:
         """Return which peers have completed the latest `erase`, in all shards."""
         parts = [await self._transport.call(cluster_api.ERASURE, shard=shard) for shard in await self._list_shards()]
-        erased, pending = (
-            [peer for part in parts for peer in part.erased],
-            [peer for part in parts for peer in part.pending],
-        )
+        erased = [peer for part in parts for peer in part.erased]
+        pending = [peer for part in parts for peer in part.pending]
         return ErasureInfo(erased, pending)
 
     async def _is_erasing(self, shard: str) -> bool:
+        """Return whether a connected peer of the shard has yet to complete the erasure."""
         pending = (await self._transport.call(cluster_api.ERASURE, shard=shard)).pending
         status = await self._transport.call(cluster_api.STATUS, query={"local": "true"}, shard=shard)
         return any(member.connected and member.id in pending for member in status.peers)
@@ -233,7 +233,8 @@ class AsyncOperations(AsyncResource):
         grace_period = to_seconds(grace_period)
         request = build_request(cluster_api.DRAIN, peer, body=DrainRequest(grace_period, reason))
         response = await self._transport.send(request)
-        drain, shard = cluster_api.DRAIN.decode(response.body), response.headers.get(SHARD_HEADER, "")
+        drain = cluster_api.DRAIN.decode(response.body)
+        shard = response.headers.get(SHARD_HEADER, "")
         deadline = self._backend.deadline_after(grace_period + self._transport.timeout_s)
         while drain.state != "drained":
             if self._backend.now() > deadline:

@@ -79,7 +79,8 @@ class AsyncKeyValues(AsyncResource):
         Returns:
             The new value.
         """
-        body, query = IncrementRequest(delta), {"namespace": namespace}
+        body = IncrementRequest(delta)
+        query = {"namespace": namespace}
         return (await self._transport.call(kv_api.INCREMENT, key, body=body, query=query)).value
 
     async def delete(self, key: str, *, expect: int | None = None, namespace: str = DEFAULT_NAMESPACE) -> None:
@@ -110,6 +111,7 @@ class AsyncKeyValues(AsyncResource):
 
 
 def _precondition(expect: int | None) -> dict[str, str]:
+    """Return the headers that make a write depend on the version of the key. 0 means that it must not exist."""
     if expect is None:
         return {}
     return {"If-Match": f'"{expect}"'} if expect else {"If-None-Match": "*"}

@@ -55,8 +55,10 @@ class AsyncOutboxEntries(AsyncResource):
             response = await send_with_blobs(self._transport, prepared.blobs, send, "local")
         if response.status == HTTPStatus.ACCEPTED:
             return tasks_api.SUBMIT.decode_as(response.body, OutboxEntryInfo)
+        # The cluster has accepted the task at once, so no entry exists. It is reported like a delivered one.
         info = tasks_api.SUBMIT.decode(response.body)
-        at, ids = info.submitted_at or datetime.now(UTC), [info.id]
+        at = info.submitted_at or datetime.now(UTC)
+        ids = [info.id]
         return OutboxEntryInfo(0, "", "delivered", accepted_at=at, settled_at=at, ids=ids, committed_ids=ids, reason="")
 
     async def list(self) -> Sequence[OutboxEntryInfo]:

@@ -39,6 +39,59 @@ HISTORY_BYTES = 1024 * 1024 * 1024
 _PREVIEW = replace(bulk_api.APPLY, retry=RetrySafety.READ_ONLY)
 
 
+class _BulkProgress:
+    """The results of a bulk action, summed over its requests. See `BulkReport` for the attributes."""
+
+    def __init__(self, cursor: str | None) -> None:
+        self.cursor = cursor
+        self.stopped = ""
+        self.is_finished = False
+        """Whether a peer has reported that no task is left, or that the limit was reached."""
+        self._outcomes = Counter[str]()
+        self._reasons = Counter[str]()
+        self._problems: list[BulkResultInfo] = []
+        self._descendants = 0
+
+    @property
+    def matched(self) -> int:
+        return self._outcomes.total()
+
+    def on_lines(self, lines: list[bytes]) -> None:
+        """Handle response lines: the result for each task, and then a summary."""
+        for line in filter(None, map(decode_bulk_line, lines)):
+            self.cursor = line.cursor
+            if isinstance(line, BulkSummaryInfo):
+                self.stopped = line.stopped
+                self.is_finished = line.cursor is None or line.stopped == "limit"
+            else:
+                self._count(line)
+
+    def _count(self, result: BulkResultInfo) -> None:
+        self._outcomes[result.outcome] += 1
+        self._descendants += result.descendants
+        if result.outcome == "refused":
+            self._reasons[result.reason] += 1
+        # The tasks that a concurrent action has retried would crowd out the real problems.
+        is_problem = result.outcome != "done" and result.reason != "already_retried"
+        if is_problem and len(self._problems) < MAX_PROBLEMS:
+            self._problems.append(result)
+
+    def to_report(self) -> BulkReport:
+        done = self._outcomes["done"]
+        refused = self._outcomes["refused"]
+        return BulkReport(
+            matched=self.matched,
+            done=done,
+            refused=refused,
+            unknown=self.matched - done - refused,
+            problems=tuple(self._problems),
+            cursor=self.cursor,
+            stopped=self.stopped,
+            reasons=dict(self._reasons),
+            descendants=self._descendants,
+        )
+
+
 class AsyncBulk(AsyncResource):
     """Bulk actions, available as `client.bulk`.
 
@@ -134,48 +187,29 @@ class AsyncBulk(AsyncResource):
         return await self._apply(build_bulk_request("purge", filters))
 
     async def _apply(self, body: Mapping[str, Any]) -> BulkReport:
-        """Run a bulk action and count its results, resuming after the last reported task if the connection breaks.
-
-        The client's timeout limits the time without progress, not the duration of the whole action.
-        """
-        counts, problems = Counter[str](), list[BulkResultInfo]()
-        limit, cursor, progress_at = int(body["limit"]), body.get("cursor"), self._backend.now()
-        stopped, is_finished = "", False
-        descendants, reasons = 0, Counter[str]()
-
-        def on_lines(lines: list[bytes]) -> None:
-            nonlocal cursor, stopped, is_finished, descendants
-            for line in filter(None, map(decode_bulk_line, lines)):
-                cursor = line.cursor
-                if isinstance(line, BulkSummaryInfo):
-                    stopped, is_finished = line.stopped, cursor is None or line.stopped == "limit"
-                    continue
-                counts[line.outcome] += 1
-                descendants += line.descendants
-                if line.outcome == "refused":
-                    reasons[line.reason] += 1
-                # The tasks that a concurrent action has retried would crowd out the real problems.
-                if line.outcome != "done" and line.reason != "already_retried" and len(problems) < MAX_PROBLEMS:
-                    problems.append(line)
-
-        while counts.total() < limit:
-            stopped, rest = "connection lost", {"limit": limit - counts.total(), "cursor": cursor or None}
-            request = _build_request(bulk_api.APPLY, {**body, **rest})._replace(peer_timeout_s=math.inf)
-            reported = counts.total()
-            await self._transport.long_poll(request, on_lines)
-            if counts.total() > reported:
+        """Run a bulk action and count its results, resuming after the last reported task if the connection breaks."""
+        limit = int(body["limit"])
+        progress = _BulkProgress(body.get("cursor"))
+        progress_at = self._backend.now()
+        while progress.matched < limit:
+            matched_before = progress.matched
+            remainder = {"limit": limit - progress.matched, "cursor": progress.cursor or None}
+            request = _build_request(bulk_api.APPLY, {**body, **remainder})._replace(peer_timeout_s=math.inf)
+            progress.stopped = "connection lost"  # The summary at the end of a complete response replaces this.
+            await self._transport.long_poll(request, progress.on_lines)
+            if progress.matched > matched_before:
                 progress_at = self._backend.now()  # The peer may have waited for a long time before it stopped.
-            if is_finished or self._backend.now() > progress_at + self._transport.timeout_s:
-                break
+            if progress.is_finished or self._backend.now() > progress_at + self._transport.timeout_s:
+                return progress.to_report()
             await self._backend.sleep(REOPEN_PAUSE_S)
-        else:
-            stopped = "limit"
-        outcomes = counts["done"], counts["refused"], counts.total() - counts["done"] - counts["refused"]
-        return BulkReport(counts.total(), *outcomes, tuple(problems), cursor, stopped, dict(reasons), descendants)
+        progress.stopped = "limit"
+        return progress.to_report()
 
 
 def _build_request(endpoint: Endpoint[Any], body: Mapping[str, Any]) -> ClientRequest:
-    namespace, parent = body["filter"].get("namespace", ""), body["filter"].get("parent", "")
+    """Build a bulk request for the shard that has the namespace or the parent in its filter."""
+    namespace = body["filter"].get("namespace", "")
+    parent = body["filter"].get("parent", "")
     return build_request(endpoint, body=body, namespace=namespace, identifier=parent)
 
 
@@ -238,25 +272,30 @@ class AsyncTaskMethods(AsyncResource):
         async def fetch(**query: int | None) -> TaskLogsInfo:
             return await self._transport.call(explain_api.LOGS, task, query={**query, "consistency": consistency})
 
-        positions: dict[int, int] = {}
-        statuses: dict[int, str] = {}
+        positions: dict[int, int] = {}  # The last line that was yielded, by attempt.
+        statuses: dict[int, str] = {}  # The last status that was seen, by attempt.
         latest = attempt or 1
         while True:
-            overview = await fetch(attempt=attempt, tail=0)
+            overview = await fetch(attempt=attempt, tail=0)  # This lists the attempts without their lines.
             summaries = {summary.attempt: summary for summary in overview.attempts}
-            previous, latest = latest, max(summaries, default=latest)
+            previous = latest
+            latest = max(summaries, default=latest)
             # A workflow logs each line only once, so the attempts that have left its timeline matter too.
-            for number in sorted({*summaries, *(range(previous, latest) if overview.is_workflow else ())}):
-                summary = part = summaries.get(number) or (await fetch(attempt=number, tail=0)).attempts[0]
+            unlisted = range(previous, latest) if overview.is_workflow else ()
+            for number in sorted({*summaries, *unlisted}):
+                summary = summaries.get(number) or (await fetch(attempt=number, tail=0)).attempts[0]
+                part = summary
                 while part.status == "available" and positions.get(number, 0) < summary.last_line:
                     (part,) = (await fetch(attempt=number, after_line=positions.get(number, 0))).attempts
                     if not part.lines:
                         break
                     positions[number] = part.lines[-1].number
                     yield part
-                if part.status == "empty" and ((part.running and follow) or (overview.is_workflow and not attempt)):
-                    continue  # The attempt may still log something, and most attempts of a workflow log nothing.
-                if part.status not in ("available", statuses.get(number)):
+                may_still_log = part.running and follow
+                is_usually_empty = overview.is_workflow and not attempt  # Most attempts of a workflow log nothing.
+                if part.status == "empty" and (may_still_log or is_usually_empty):
+                    continue
+                if part.status not in ("available", statuses.get(number)):  # Each explanation is yielded once.
                     yield part
                 statuses[number] = part.status
             if not follow or overview.has_ended or (attempt is not None and not overview.attempts[0].running):

@@ -34,6 +34,8 @@ began at its last unsuccessful poll. Frequent polls keep this assumption from wa
 """
 GRACE_S = 1.0
 """Extra seconds to wait after a lock request's timeout, so that the cluster's own response can still arrive."""
+REFUSAL_STATUSES = frozenset({400, 403, 404, 409, 413})
+"""The HTTP statuses which show that the cluster has neither granted nor queued a lock request."""
 
 
 class Acquisition(SessionResource):
@@ -53,8 +55,12 @@ class Acquisition(SessionResource):
         self._outcome: dict[str, int] | Exception | None = None
         self._has_outcome = self._backend.signal()
         self._deadline = 0.0
-        self._sent_at = self._not_held_at = self._backend.lease_time()
+        self._sent_at = self._backend.lease_time()
+        """When the latest poll was sent."""
+        self._not_held_at = self._sent_at
+        """The latest time at which the lock is known not to have been granted yet."""
         self._is_queued = False
+        """Whether a peer has confirmed that the request is in the lock's wait queue."""
         self._withdraw = partial(withdraw, session, spec, owner, self.key)
         self.has_ended = False
         """Whether the acquisition was released, abandoned or lost."""
@@ -65,11 +71,14 @@ class Acquisition(SessionResource):
         """Whether an operator has revoked the lock, and the cluster waits for this client to release it."""
 
     def end(self) -> None:
-        self.has_ended, self.awaits_release = True, False
+        self.has_ended = True
+        self.awaits_release = False
         self.settle(session_ended_error())
 
     def revoke(self) -> None:
-        self.has_ended = self.awaits_release = True
+        self.has_ended = True
+        self.awaits_release = True
+        # Later keepalives still extend the session's lease, but must not extend that of this lock.
         self.held_until = min(self.held_until, self.session.trusted_until)
         self.settle(self._revoked_error())
 
@@ -78,6 +87,7 @@ class Acquisition(SessionResource):
 
     @property
     def is_trusted(self) -> bool:
+        """Whether the holder can be certain that it still has the lock."""
         return not self.has_ended and self.session.is_trusted and self._backend.lease_time() < self.held_until
 
     @property
@@ -109,8 +119,9 @@ class Acquisition(SessionResource):
             raise
 
     def _abandon(self, error: BaseException) -> None:
+        """End the acquisition after an error, and withdraw its request if the cluster may still have it."""
         # After a transient error, an earlier try on another peer may have succeeded.
-        is_refused = isinstance(error, RequestRejectedError) and error.status in (400, 403, 404, 409, 413)
+        is_refused = isinstance(error, RequestRejectedError) and error.status in REFUSAL_STATUSES
         may_be_queued = self.awaits_release or not is_refused
         self.end()
         self.session.detach(self)
@@ -118,8 +129,9 @@ class Acquisition(SessionResource):
             self.session.run_in_background(self._withdraw)
 
     async def _wait_for_grant(self) -> dict[str, int]:
+        """Return the fencing tokens once the batcher reports them, or raise the error that ends the wait."""
         await self._backend.wait(self._has_outcome, self.remaining_s + GRACE_S)
-        # If no peer has responded yet, let the transport raise its own error instead.
+        # If no peer has responded yet, the lock may be free. The transport then reports the outage instead.
         if self._outcome is None and self._is_queued:
             self.settle(_conflict("held", f"timed out waiting for {self.spec}"))
             self.session.run_in_background(self._withdraw)
@@ -138,16 +150,20 @@ class Acquisition(SessionResource):
         spec = self.spec
         name, *also = spec.names
         wait_s = min(max(0.0, self._deadline - self._sent_at), MAX_QUEUE_WAIT_S)
-        fields = {"owner": self.owner, "wait": wait_s, **spec.options, **({"also": also} if also else {})}
+        fields = {"owner": self.owner, "wait": wait_s, **spec.options}
+        if also:
+            fields["also"] = also
         body = omit_defaults(locks_api.REQUEST_TYPES[spec.kind], fields)
         return BatchItemRequest(spec.kind, name, self.key, msgspec.Raw(msgspec.json.encode(body)), spec.namespace)
 
     def on_result(self, result: BatchItemInfo) -> None:
-        if self.has_ended:  # abandoned while the request was in flight
+        """Handle a peer's answer to the request: the lock is granted, still awaited, or refused."""
+        if self.has_ended:  # The caller gave up while the request was in flight, so nobody would release the lock.
             if result.status in (STATUS_HELD, STATUS_WAITING):
                 self.session.run_in_background(self._withdraw)
         elif result.status == STATUS_WAITING:
-            self._not_held_at, self._is_queued = self._sent_at, True
+            self._not_held_at = self._sent_at
+            self._is_queued = True
         elif result.status == STATUS_HELD:
             self.settle(result.fences)
         else:
@@ -168,16 +184,17 @@ class Acquisition(SessionResource):
         """
         self.was_lost |= not self.is_trusted
         self.was_released = True
-        is_gone: list[bool] = []
+        confirmations: list[bool] = []
         if not self.has_ended or self.awaits_release:
+            releases = [partial(self._release, name, fence) for name, fence in self.fences.items()]
             try:
-                is_gone = await self._backend.gather([partial(self._release, *item) for item in self.fences.items()])
+                confirmations = await self._backend.gather(releases)
             except BaseException as error:
                 self._abandon(error)
                 raise
         self.end()
         self.session.detach(self)
-        if not all(is_gone):
+        if not all(confirmations):
             self.session.unreleased.add(self.key)
 
     async def _release(self, name: str, fence: int) -> bool:
@@ -217,7 +234,7 @@ async def acquire(sessions: SessionPool, spec: LockSpec, owner: str, wait_s: flo
             else:
                 raise
             continue
-        if not acquisition.has_ended:
+        if not acquisition.has_ended:  # Otherwise, the lock was lost just after it was granted.
             return acquisition
 
 

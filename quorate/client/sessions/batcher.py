@@ -71,7 +71,10 @@ class AcquireBatcher:
         closed = ConnectError("the client was closed while waiting for a lock")
         for waiters in (self._queued, *self._requests.values()):
             _fail(waiters, closed)
-        requests, self._unanswered = {*self._requests, *filter(None, [self._unanswered])}, None
+        requests = set(self._requests)
+        if self._unanswered is not None:
+            requests.add(self._unanswered)
+            self._unanswered = None
         await self._transport.backend.cancel(requests)
 
     def disown(self) -> None:
@@ -79,6 +82,7 @@ class AcquireBatcher:
         self._is_inherited = True
 
     def _flush(self) -> None:
+        """Start sending the queued lock requests, unless the previous batch has no response yet."""
         if self._unanswered is None and self._queued and not self._is_inherited:
             self._unanswered = self._transport.backend.spawn(self._run)
 
@@ -92,9 +96,12 @@ class AcquireBatcher:
         def on_lines(lines: list[bytes]) -> None:
             self._on_response(request)
             for result in map(sessions_api.ACQUIRE.decode, lines):
-                take = waiters.get if result.status == STATUS_WAITING else waiters.pop
-                if waiter := take(result.key, None):
-                    waiter.on_result(result)
+                waiter = waiters.get(result.key)
+                if waiter is None:
+                    continue
+                if result.status != STATUS_WAITING:
+                    del waiters[result.key]
+                waiter.on_result(result)
 
         try:
             if waiters:
@@ -103,21 +110,24 @@ class AcquireBatcher:
             _fail(waiters, error)
         finally:
             del self._requests[request]
-            self._queued |= waiters
+            self._queued |= waiters  # Those that are still waiting join the next batch.
             self._on_response(request)
 
     async def _poll(self, waiters: Batch, on_lines: Callable[[list[bytes]], None]) -> None:
+        """Send one long poll. During an outage, fail only the waiters that have no time left."""
         try:
             await self._transport.long_poll(self._build_request(waiters), on_lines)
         except QuorateError as error:
             if not is_outage(error):
                 raise
-            for key in [key for key, waiter in waiters.items() if not waiter.remaining_s]:
+            timed_out = [key for key, waiter in waiters.items() if not waiter.remaining_s]
+            for key in timed_out:
                 waiters.pop(key).settle(error)
             if waiters:
                 await self._transport.tolerate_outage(error)
 
     def _on_response(self, request: BackgroundTask) -> None:
+        """Let the next batch start, because an HTTP request has begun to respond or has ended."""
         if self._unanswered is request:
             self._unanswered = None
         self._flush()
@@ -133,7 +143,7 @@ class AcquireBatcher:
         for key in batch:
             del self._queued[key]
         for request, waiters in sorted(self._requests.items(), key=lambda item: len(item[1])):
-            if len(waiters) <= len(batch) <= MAX_BATCH_SIZE - len(waiters):
+            if len(waiters) <= len(batch) and len(batch) + len(waiters) <= MAX_BATCH_SIZE:
                 request.cancel()
                 batch |= waiters
                 waiters.clear()

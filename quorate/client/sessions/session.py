@@ -100,6 +100,7 @@ class KeepaliveSession:
         self._requested: Counter[Slot] = Counter()
         """How many of this session's lock requests refer to each holder or waiter record (`Slot`) in the cluster."""
         self._held: Counter[Slot] = Counter()
+        """Like `_requested`, for the requests that have been granted."""
         self.unreleased: set[str] = set()
         """The keys of the locks whose release has failed.
 
@@ -112,6 +113,7 @@ class KeepaliveSession:
 
     @property
     def is_trusted(self) -> bool:
+        """Whether the lease is certain to be valid, according to the client's own clock."""
         return not self.has_ended and self._backend.lease_time() < self.trusted_until
 
     @property
@@ -124,35 +126,49 @@ class KeepaliveSession:
         """The `Backend.lease_time` after which the next keepalive closes the session because nothing uses it."""
         return math.inf if self._resources else self._idle_since + self.ttl_s * IDLE_TTLS
 
-    def serves(self, namespace: str, timing: tuple[float, float]) -> bool:
+    def serves(self, namespace: str, ttl_s: float, renew_interval_s: float) -> bool:
         """Return whether the session is live, is in the shard of `namespace`, and has this TTL and renewal interval."""
-        if self.has_ended or timing != (self.ttl_s, self._renew_interval_s) or namespace in self.foreign_namespaces:
+        has_same_timing = ttl_s == self.ttl_s and renew_interval_s == self._renew_interval_s
+        if self.has_ended or not has_same_timing or namespace in self.foreign_namespaces:
             return False
-        if namespace == self._namespace or self.transport.router.is_sharded is False:
+        router = self.transport.router
+        if namespace == self._namespace or router.is_sharded is False:
             return True
-        shard = self.transport.router.shard_of(namespace)
-        return bool(shard) and shard == self.transport.router.shard_of(self._namespace, self.id)
+        shard = router.shard_of(namespace)
+        return bool(shard) and shard == router.shard_of(self._namespace, self.id)
+
+    def holds_any(self, slots: Sequence[Slot]) -> bool:
+        return any(slot in self._held for slot in slots)
+
+    async def wait_for_response(self) -> None:
+        """Wait until the request that is opening or renewing the session, if there is one, has ended."""
+        async with self._renew_lock:
+            pass
 
     def agrees_with(self, acquisition_count: int) -> bool:
-        """Return whether the cluster's count of this session's locks and lock requests matches the client's list."""
+        """Return whether the cluster's count of this session's locks and lock requests matches the client's list.
+
+        A pending request may or may not have reached the cluster, so any count in that range is plausible.
+        """
         return len(self._held) <= acquisition_count <= len(self._requested)
 
     def attach(self, resource: SessionResource) -> None:
+        """Register a resource, which keeps the session open until it is detached."""
         self._resources[resource.key] = resource
         self._requested.update(resource.slots)
 
     def mark_held(self, resource: SessionResource) -> None:
+        """Count the locks of a resource as held, unless it was detached in the meantime."""
         if resource.key in self._resources:
             self._held.update(resource.slots)
 
     def detach(self, resource: SessionResource) -> None:
+        """Forget a resource, and undo what `attach` and `mark_held` have counted for it."""
         if self._resources.pop(resource.key, None) is None:
             return
-        for slots in (self._requested, self._held) if resource.fences else (self._requested,):
-            for slot in resource.slots:
-                slots[slot] -= 1
-                if not slots[slot]:
-                    del slots[slot]
+        _decrement(self._requested, resource.slots)
+        if resource.fences:
+            _decrement(self._held, resource.slots)
         if not self._resources:
             self._idle_since = self._backend.lease_time()
 
@@ -183,6 +199,7 @@ class KeepaliveSession:
             self._background_tasks.add(task)
 
     async def _open(self) -> None:
+        """Create the session in the cluster, and start its keepalives."""
         interval_s = self._renew_interval_s if 0 < self._renew_interval_s < self.ttl_s else None
         body = SessionRequest(self.ttl_s, self._backend.process_label(), interval_s)
         namespace = self._namespace
@@ -218,22 +235,24 @@ class KeepaliveSession:
     def mark_ended(self) -> None:
         """Record that the session has ended, and mark its locks and pending lock requests as lost."""
         self.has_ended = True
-        resources, self._resources = self._resources, {}
+        resources = self._resources
+        self._resources = {}
         self._requested.clear()
         self._held.clear()
         for resource in resources.values():
             resource.end()
 
     async def _close(self) -> None:
-        is_known = bool(self.id) and not self.has_ended
+        is_open = bool(self.id) and not self.has_ended
         self.mark_ended()
-        if is_known:
+        if is_open:
             # If this request fails, the session expires after its TTL.
             with contextlib.suppress(QuorateError, TimeoutError):
                 async with self._backend.timeout(CLOSE_TIMEOUT_S):
                     await self.transport.call(sessions_api.CLOSE, self.id)
 
     async def _keep_alive(self) -> None:
+        """Renew the session periodically, until it ends or has been idle for long enough to close."""
         while not self.has_ended:
             await self._backend.sleep(self._renew_interval_s)
             if self._backend.lease_time() > self.closes_at:
@@ -246,6 +265,11 @@ class KeepaliveSession:
                     await self.renew()
 
     async def _renew(self) -> None:
+        """Send one keepalive, and reconcile the locks if the cluster's count is unexpected.
+
+        After a failed keepalive, a read of the session (the probe) must succeed first. A client that can send but not
+        receive would otherwise keep a lease alive that it cannot use, and no standby could take over.
+        """
         probe = build_request(sessions_api.GET, self.id, peer_timeout_s=self._peer_timeout_s)
         try:
             if self._is_unconfirmed:
@@ -256,7 +280,8 @@ class KeepaliveSession:
         except NotFoundError:
             self.mark_ended()
             raise
-        if (unreleased := set(self.unreleased)) or not self.agrees_with(count):
+        unreleased = set(self.unreleased)  # A release that fails during `_reconcile` must stay listed.
+        if unreleased or not self.agrees_with(count):
             await self._reconcile()
             self.unreleased -= unreleased
 
@@ -280,13 +305,15 @@ class KeepaliveSession:
         Locks that only the client lists are marked as lost. Locks and requests that only the cluster lists are
         released.
         """
+        # Locks can be granted and released during the request, so both the earlier and the later list count.
         before = dict(self._resources)
         held = [resource for resource in before.values() if resource.fences]
         info = await self.transport.call(sessions_api.GET, self.id)
-        known = {key for entry in info.acquisitions for key in entry.keys}
-        if info.acquisition_count == len(info.acquisitions):
+        listed_keys = {key for entry in info.acquisitions for key in entry.keys}
+        is_list_complete = info.acquisition_count == len(info.acquisitions)  # A peer truncates a long list.
+        if is_list_complete:
             for resource in held:
-                if resource.key not in known and resource.key in self._resources:
+                if resource.key not in listed_keys and resource.key in self._resources:
                     self.detach(resource)
                     resource.end()
         for entry in info.acquisitions:
@@ -294,6 +321,14 @@ class KeepaliveSession:
                 if key not in before and key not in self._resources:
                     spec = LockSpec(cast(PrimitiveKind, entry.kind), (entry.name,), entry.namespace, self.ttl_s)
                     await withdraw(self, spec, entry.owner, key)
+
+
+def _decrement(counts: Counter[Slot], slots: Sequence[Slot]) -> None:
+    """Decrease the count of each slot, and remove it at zero so that `len` counts only the slots in use."""
+    for slot in slots:
+        counts[slot] -= 1
+        if not counts[slot]:
+            del counts[slot]
 
 
 def session_ended_error() -> NotFoundError:
@@ -330,25 +365,27 @@ class SessionPool:
         If a session already holds one of the requested locks (`slots`), return it even if its TTL differs, because a
         lock is reentrant only within one session.
         """
-        timing = ttl_s, ttl_s * RENEWAL_TTL_FRACTION if renew_interval_s is None else renew_interval_s
+        if renew_interval_s is None:
+            renew_interval_s = ttl_s * RENEWAL_TTL_FRACTION
         if self.transport.router.is_sharded is None and self._sessions:
-            # The wait is limited, because the shard of the first session may be unreachable.
+            # Only a response shows whether the cluster is sharded. Without this wait, concurrent first locks would open
+            # a session for each namespace. It is limited, because the shard of the first session may be unreachable.
             with contextlib.suppress(TimeoutError):
-                async with self.backend.timeout(FIRST_RESPONSE_S), self._sessions[-1]._renew_lock:
-                    pass
+                async with self.backend.timeout(FIRST_RESPONSE_S):
+                    await self._sessions[-1].wait_for_response()
         while True:
-            holders = (session for session in self._sessions if any(slot in session._held for slot in slots))
-            matching = (session for session in self._sessions if session.serves(namespace, timing))
+            holders = (session for session in self._sessions if session.holds_any(slots))
+            matching = (session for session in self._sessions if session.serves(namespace, ttl_s, renew_interval_s))
             session = next(holders, None) or next(matching, None)
             if session is None:
-                session = KeepaliveSession(self.transport, *timing, namespace)
+                session = KeepaliveSession(self.transport, ttl_s, renew_interval_s, namespace)
                 self._sessions = [*(other for other in self._sessions if not other.has_ended), session]
             try:
                 await session.ensure_trusted()
             except NotFoundError:
                 if not session.has_ended:
                     raise
-                continue
+                continue  # The session has expired, so the next iteration opens another.
             except RequestRejectedError:
                 if not session.id:  # The error may be specific to its namespace, so other callers need a new session.
                     session.mark_ended()

@@ -88,5 +88,6 @@ def task_owner() -> str:
 
 
 def _make_owner(name: str) -> str:
+    """Return a printable form of a name, with a number that makes it unique in this process."""
     printable = "".join(letter if letter.isprintable() else "?" for letter in name[:MAX_OWNER_LENGTH])
     return f"{printable} #{next(_numbers)}"

@@ -100,18 +100,26 @@ class Backlog:
         """Return the current metrics. `prometheus_client` calls this for each scrape."""
         from prometheus_client.core import GaugeMetricFamily
 
-        counts, age_ms = {"pending": 0, "rejected": 0}, 0
+        counts = {"pending": 0, "rejected": 0}
+        age_ms = 0
         if (relay := self._find_relay()) is not None:
             for state, (count, oldest_ms) in _find_table(relay).summarize().items():
                 counts[state] = count
                 if state == "pending":
                     age_ms = max(0, read_clock_ms(relay.find_runner()) - oldest_ms)
-        name = "quorate_transactional_submissions"
-        by_state = GaugeMetricFamily(name, "Transactional submissions that have not been delivered.", labels=["state"])
+        by_state = GaugeMetricFamily(
+            "quorate_transactional_submissions",
+            "Transactional submissions that have not been delivered.",
+            labels=["state"],
+        )
         for state, count in counts.items():
             by_state.add_metric([state], count)
-        name = "quorate_oldest_transactional_submission_seconds"
-        return by_state, GaugeMetricFamily(name, "Age of the oldest pending submission, or 0.", age_ms / 1000)
+        oldest = GaugeMetricFamily(
+            "quorate_oldest_transactional_submission_seconds",
+            "Age of the oldest pending submission, or 0.",
+            age_ms / 1000,
+        )
+        return by_state, oldest
 
 
 def _find_table(relay: Relay) -> SubmissionTable:

@@ -74,16 +74,21 @@ class Round:
         self.outage: QuorateError | None = None
         self._batch: list[_Outgoing] = []
         self._names_in_batch: set[str] = set()
+        """The IDs, streams and idempotency keys of the rows in `_batch`."""
         self._receipts: set[str] = set()
+        """The delivered rows that stay in the table, because the cluster does not know their tasks by these IDs."""
         self._failures = defaultdict[_Failure, list[str]](list)
         self._postponed_streams: set[str] = set()
+        """The streams in which a row will be retried, so that their later rows must wait."""
         self._rejected: set[str] = set()
 
     def deliver(self, ids: list[str]) -> None:
         """Claim and send the given rows. An exception leaves them to a later round, once the claim has expired."""
         halfway_ms = (self._claim.at_ms + self._claim.until_ms) // 2
         for number, row in enumerate(self._table.claim(ids, self._claim)):
-            if self.outage is not None or (number and self._now_ms() > halfway_ms):
+            # The rows that were started must finish before the claim expires. The first row is always tried.
+            is_out_of_time = number > 0 and self._now_ms() > halfway_ms
+            if self.outage is not None or is_out_of_time:
                 break
             try:
                 self._add(_Outgoing(row, decode_exact(row.body)))
@@ -93,35 +98,34 @@ class Round:
         self._record(ids)
 
     def _add(self, outgoing: _Outgoing) -> None:
+        """Add a row to the batch, or send it by itself. The batch is sent first if the row cannot join it."""
         row, request = outgoing
         names = {row.id, row.stream, request["key"]} - {""}
         goes_alone = bool(row.target) or row.size_bytes > INLINE_BYTES
         has_other_namespace = bool(self._batch) and namespace_of(self._batch[0].request) != namespace_of(request)
-        if (
-            goes_alone
-            or has_other_namespace
-            or not self._names_in_batch.isdisjoint([*names, *request.get("after", ())])
-        ):
+        depends_on_batch = not self._names_in_batch.isdisjoint([*names, *request.get("after", ())])
+        if goes_alone or has_other_namespace or depends_on_batch:
             self._send_batch()
         if self.outage is not None or row.stream in self._postponed_streams:
             return
         try:
-            if self._now_ms() - row.sent_ms > DOUBT_LIMIT_MS:
+            if self._now_ms() - row.sent_ms > DOUBT_LIMIT_MS:  # Sending it again could run the task twice.
                 self._succeed(outgoing, self._find_earlier_delivery(outgoing))
             elif row.target:
                 self._succeed(outgoing, self._send_signal(outgoing))
             else:
-                self._batch.append(_Outgoing(row, self._complete(outgoing)))
+                self._batch.append(_Outgoing(row, self._prepare_request(outgoing)))
                 self._names_in_batch |= names
         except SEND_ERRORS as error:
             self._fail(row, to_request_error(error))
         if goes_alone:
             self._send_batch()
 
-    def _complete(self, outgoing: _Outgoing) -> dict[str, Any]:
+    def _prepare_request(self, outgoing: _Outgoing) -> dict[str, Any]:
         """Return the request with the IDs of its dependencies, and without the time that it has already waited."""
         request = dict(outgoing.request)
-        if tasks := {name: self._resolve(name, "after") for name in filter(is_submission_id, request.get("after", ()))}:
+        submission_ids = filter(is_submission_id, request.get("after", ()))
+        if tasks := {name: self._resolve(name, "after") for name in submission_ids}:
             request["after"] = list(dict.fromkeys(tasks.get(name, name) for name in request["after"]))
             request["args"] = rewrite_results(request.get("args", {}), tasks)
         waited_s = max(0, self._now_ms() - outgoing.row.created_ms) / 1000
@@ -131,8 +135,9 @@ class Round:
         """Return the ID of the task that another transactional submission has created."""
         if self.tasks.get(submission_id):
             return self.tasks[submission_id]
+        # The table still shows a row that this round has delivered as pending.
         row = None if submission_id in self.tasks else self._table.find(submission_id)
-        if row is None:
+        if row is None:  # A delivered row is usually deleted, and the cluster knows the task by the submission ID.
             try:
                 return self._read(submission_id).id
             except NotFoundError:
@@ -141,10 +146,12 @@ class Round:
         state = "rejected" if submission_id in self._rejected else row.state
         if state == "delivered":
             return row.task
+        # The first status makes the dependent row wait for a retry, and the second rejects it.
         status = HTTPStatus.TOO_MANY_REQUESTS if state == "pending" else HTTPStatus.CONFLICT
         raise make_problem(status, f"dependency_{state}", field, f"the submission {submission_id} is {state}")
 
     def _send_signal(self, outgoing: _Outgoing) -> str:
+        """Send a row's signal, after checking the handler of its workflow. Return that workflow's ID or address."""
         row = outgoing.row
         task = self._resolve(row.target, "id") if is_submission_id(row.target) else trust_selector(row.target)
         if row.handler and self._read(task).handler != row.handler:
@@ -154,11 +161,14 @@ class Round:
         return task
 
     def _send_batch(self) -> None:
-        batch, self._batch, self._names_in_batch = self._batch, [], set()
+        batch = self._batch
+        self._batch = []
+        self._names_in_batch = set()
         if batch and self.outage is None:
             self._send_tasks(batch)
 
     def _send_tasks(self, batch: list[_Outgoing]) -> None:
+        """Send tasks in one request, and note the outcome of each."""
         try:
             answers = self._run(lambda core: requests.send_tasks(core, [each.request for each in batch]))
         except SEND_ERRORS as error:
@@ -170,14 +180,16 @@ class Round:
             answers = requests.Answers([problem] * len(batch))
         for outgoing, outcome in zip(batch, answers.outcomes, strict=True):
             try:
-                self._succeed(outgoing, outcome if isinstance(outcome, str) else self._find_original(outgoing, outcome))
+                task = outcome if isinstance(outcome, str) else self._find_original(outgoing, outcome)
+                self._succeed(outgoing, task)
             except SEND_ERRORS as error:
                 self._fail(outgoing.row, to_request_error(error), is_in_doubt=answers.is_in_doubt)
 
     def _find_original(self, outgoing: _Outgoing, error: QuorateError) -> str:
-        """Return the task if the cluster has only failed to recognize a repeated request. Otherwise, raise `error`.
+        """Return the ID of the task if `error` only rejects the repetition of a delivered row. Otherwise, raise it.
 
-        Two attempts differ in the time that is left of a delay.
+        The cluster rejects a known idempotency key with a different request as `key_reused`. Two attempts of one row do
+        differ if it has a delay, because each subtracts the time that the row has waited.
         """
         row, request = outgoing
         if not isinstance(error, RequestRejectedError) or error.kind != "key_reused":
@@ -191,6 +203,7 @@ class Round:
         raise error
 
     def _find_earlier_delivery(self, outgoing: _Outgoing) -> str:
+        """Return the task that an old attempt has created, or reject the row so that an operator decides."""
         row, request = outgoing
         if not row.target:
             try:
@@ -207,14 +220,17 @@ class Round:
         return self._run(lambda core: requests.read_task(core, task))
 
     def _succeed(self, outgoing: _Outgoing, task: str) -> None:
+        """Note that a row was delivered. `_record` writes this to the table."""
         row = outgoing.row
         self.tasks[row.id] = task
         if not row.target and outgoing.request["key"] != row.id:
             self._receipts.add(row.id)
 
     def _fail(self, row: Row, error: QuorateError, *, is_in_doubt: bool = False) -> None:
+        """Note that a row was not delivered, and decide whether and when it is retried."""
         retry_at_ms = plan_retry_ms(row, error, self._claim.at_ms)
-        failure = _Failure(encode_problem(error), retry_at_ms, is_in_doubt or isinstance(error, OutcomeUnknownError))
+        may_be_accepted = is_in_doubt or isinstance(error, OutcomeUnknownError)
+        failure = _Failure(encode_problem(error), retry_at_ms, may_be_accepted)
         self._failures[failure].append(row.id)
         self.errors[row.id] = error
         if retry_at_ms is None:
@@ -227,6 +243,7 @@ class Round:
             _log_failure(row, error, is_final=retry_at_ms is None)
 
     def _record(self, ids: list[str]) -> None:
+        """Write the outcomes of the round to the table, and release the claim on the rows that were not tried."""
         if delivered := [each for each in self.tasks if each not in self._receipts]:
             self._table.delete(delivered)
         for submission_id in sorted(self._receipts):
@@ -240,6 +257,7 @@ class Round:
 
 
 def _list_relative_times(request: Mapping[str, Any]) -> list[str]:
+    """Return the options of a request that are durations, as opposed to timestamps, which are strings."""
     return [name for name in RELATIVE_TIMES if request.get(name) and not isinstance(request[name], str)]
 
 

@@ -76,7 +76,8 @@ class _Polls:
         """Return the seconds until the next poll, or raise `TimeoutError`."""
         if (left_s := self._deadline - self._now()) <= 0:
             raise TimeoutError(f"the submission {self._submission_id} was not delivered within {self._limit_s:g} s")
-        pause_s, self._pause_s = self._pause_s, min(2 * self._pause_s, SLOWEST_POLL_S)
+        pause_s = self._pause_s
+        self._pause_s = min(2 * self._pause_s, SLOWEST_POLL_S)
         return min(pause_s, left_s)
 
 
@@ -101,6 +102,7 @@ class TransactionalHandle(CheckedHandle[T]):
     ) -> None:
         super().__init__(runner, "" if is_submission_id(task) else task, "", converter)
         self._public_id = task
+        """The ID that the caller sees, which never changes. `_id` is the task ID, and is empty until it is known."""
         self._implicit = implicit
         self._relay: Relay | None = None
         self._stream = ""
@@ -114,13 +116,17 @@ class TransactionalHandle(CheckedHandle[T]):
         implicit: ImplicitTransactions | None = None,
         middleware: Sequence[Hook] | None = None,
     ) -> "TransactionalHandle[Any]":
+        """Write a task's row in the transaction, and return its handle."""
         row, key = relay.write_task(transaction, request, middleware=middleware)
         handle = cls(relay.find_runner(), row.id, find_converter(request), implicit)
-        handle.key, handle._relay, handle._stream = key, relay, row.stream
+        handle.key = key
+        handle._relay = relay
+        handle._stream = row.stream
         return handle
 
     @classmethod
     def from_found(cls, found: Handle[T], implicit: ImplicitTransactions) -> "TransactionalHandle[T]":
+        """Return a handle for the same task as `found`, whose signals are transactional."""
         handle = cls(found._runner, found.id, found._converter, implicit)
         handle._address = found._address
         return handle
@@ -169,7 +175,9 @@ class TransactionalHandle(CheckedHandle[T]):
             raise ConnectError(f"the submission {self.id} was not delivered within {timeout_s:g} s") from None
 
     def _wait(self, timeout: float | None) -> TaskInfo:
-        return super()._wait(self._wait_for_submission(timeout))  # This timeout says that the delivery is late.
+        # The base class would report a late delivery as a task that did not finish, so this wait comes first.
+        remaining_s = self._wait_for_submission(timeout)
+        return super()._wait(remaining_s)
 
     def _wait_for_submission(self, timeout_s: float | None) -> float | None:
         return self._wait_for_delivery(timeout_s, self._runner.run)
@@ -195,7 +203,10 @@ class TransactionalHandle(CheckedHandle[T]):
         return polls.remaining_s
 
     async def _use_database(self, function: Callable[[], R]) -> R:
-        """Call a function that reads the row, unless the task is known. It must not wait for the cluster."""
+        """Call a function that may read the row, in a thread that is allowed to use the database.
+
+        If the task ID is known, the function reads nothing and is called directly. It must not wait for the cluster.
+        """
         if self._id:
             return function()
         has_started = False
@@ -246,7 +257,10 @@ class TransactionalHandle(CheckedHandle[T]):
 
     def _find_undelivered(self, *, with_body: bool = False) -> Row | None:
         """Return the pending or rejected row, if any. A delivered row provides the task ID."""
-        if self._id or not is_submission_id(self._public_id) or (row := self._find_row(with_body)) is None:
+        if self._id or not is_submission_id(self._public_id):
+            return None
+        row = self._find_row(with_body)
+        if row is None:
             return None
         check_handler(TaskInfo(row.id, State.SCHEDULED, handler=row.handler), self._converter)
         if row.state == "delivered":
@@ -254,6 +268,7 @@ class TransactionalHandle(CheckedHandle[T]):
         return None if self._id else row
 
     def _find_row(self, with_body: bool) -> Row | None:
+        """Look for the task's row in the open transactions and the table of each relay, and remember that relay."""
         for relay in list_relays() if self._relay is None else [self._relay]:
             table = relay.find_table(self._runner)
             row = relay.find_uncommitted(self.id) or table.find(self.id, with_body=with_body)
@@ -267,14 +282,18 @@ def write_signal(
     relay: Relay, transaction: Transaction, task: HasId | str, signal: Mapping[str, Any], key: str
 ) -> None:
     """Write the result of `build_signal` for the workflow of any handle or ID."""
-    task = task._handle if isinstance(task, ThreadedHandle) else task
-    target = task if isinstance(task, str) else getattr(task, "_address", "") or task.id
-    # The ID of a handle that has not submitted its task may come from a visitor.
-    converter = task._converter if isinstance(task, CheckedHandle) and not task.key else None
+    if isinstance(task, ThreadedHandle):
+        task = task._handle
+    target = task if isinstance(task, str) else (getattr(task, "_address", "") or task.id)
+    # The ID of a handle that has not submitted its task may come from a visitor, so the relay checks the handler.
+    required_handler = ""
+    if isinstance(task, CheckedHandle) and not task.key and task._converter is not None:
+        required_handler = task._converter.name
+    # The signal joins the stream of the workflow's unique key, so that it stays in order with signals with start.
     stream = task._stream if isinstance(task, TransactionalHandle) else ""
     if (address := parse_address(target)) is not None and address.handler:
         stream = name_stream(address.namespace, address.handler, address.key)
-    relay.write_signal(transaction, target, signal, key, "" if converter is None else converter.name, stream)
+    relay.write_signal(transaction, target, signal, key, required_handler, stream)
 
 
 async def _sleep(seconds: float, core: ClientCore) -> None:
@@ -296,7 +315,8 @@ def describe_row(row: Row) -> TaskInfo:
     )
     if row.state == "rejected":
         error = row.to_error()
-        info.state, info.reason = State.FAILED, "rejected"
+        info.state = State.FAILED
+        info.reason = "rejected"
         info.error = ErrorInfo(
             "RequestRejectedError", str(error), error.kind, classes=("quorate.errors:RequestRejectedError",)
         )

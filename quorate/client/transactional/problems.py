@@ -5,7 +5,7 @@ from http import HTTPStatus
 import msgspec
 
 from quorate.api.endpoint import PROBLEM_TYPE_PREFIX
-from quorate.client.protocol.failover import TRANSIENT_STATUSES, WRONG_CLUSTER
+from quorate.client.protocol.failover import TRANSIENT_STATUSES, WRONG_CLUSTER, is_from_peer
 from quorate.client.transactional.rows import Row
 from quorate.conversion.plain import encode_json
 from quorate.errors import ConnectError, OutcomeUnknownError, QuorateError, RequestRejectedError, make_rejection_error
@@ -50,9 +50,9 @@ def is_transient(error: QuorateError) -> bool:
     """Return whether the cluster, its credentials or a proxy must change, as opposed to the row."""
     if not isinstance(error, RequestRejectedError) or affects_all_rows(error):
         return True
-    is_from_peer = str(error.problem.get("type", "")).startswith(PROBLEM_TYPE_PREFIX)
-    is_from_proxy = not is_from_peer and error.status != HTTPStatus.REQUEST_ENTITY_TOO_LARGE
-    return is_from_proxy or error.status in TRANSIENT_STATUSES or error.status == HTTPStatus.FORBIDDEN
+    if not is_from_peer(error):  # Of a proxy's rejections, only that of the size concerns the row.
+        return error.status != HTTPStatus.REQUEST_ENTITY_TOO_LARGE
+    return error.status in TRANSIENT_STATUSES or error.status == HTTPStatus.FORBIDDEN
 
 
 def is_unknown_handler(error: RequestRejectedError) -> bool:
@@ -61,11 +61,12 @@ def is_unknown_handler(error: RequestRejectedError) -> bool:
 
 def plan_retry_ms(row: Row, error: QuorateError, now_ms: int) -> int | None:
     """Return the time of the next attempt, or None if the rejection is final."""
-    retry_at_ms = now_ms + min(FIRST_PAUSE_MS << min(row.attempts, 16), MAX_PAUSE_MS)
+    pause_ms: int = min(FIRST_PAUSE_MS * 2 ** min(row.attempts, 16), MAX_PAUSE_MS)
+    retry_at_ms = now_ms + pause_ms
     if not isinstance(error, RequestRejectedError) or is_transient(error):
         return retry_at_ms
     if is_unknown_handler(error):
-        return retry_at_ms  # No deploy of the peers is too slow for this.
+        return retry_at_ms  # The row waits, however long it takes to deploy the handler to the peers.
     # The caller has validated the request, so the peers have another version, or lack something that it refers to.
     if error.status == HTTPStatus.BAD_REQUEST and now_ms < row.created_ms + DEPLOY_GRACE_MS:
         return retry_at_ms

@@ -100,6 +100,7 @@ class Relay:
         """By process ID, because some servers fork without running Python's hooks."""
 
     def find_table(self, runner: BlockingRunner) -> SubmissionTable:
+        """Return the application's table, or a private one for a simulated cluster or an in-memory database."""
         if not (runner.is_simulated or self.database.is_in_memory()):
             return self._table
         if runner not in self._memory_tables:
@@ -148,6 +149,7 @@ class Relay:
         transaction.on_commit(self._insert(runner, transaction, row))
 
     def _insert(self, runner: BlockingRunner, transaction: Transaction, row: Row) -> Commit:
+        """Write a row, and return the callback that starts its delivery when the transaction commits."""
         table = self.find_table(runner)
         if table is self._table:
             table.insert(row, transaction.execute)
@@ -176,13 +178,16 @@ class Relay:
         if (table := self.find_table(runner)) is self._table:
             self._find_thread().wake()
             return
+        # An in-memory table has no thread, so the caller runs rounds for as long as they deliver something.
         while (finished := run_round(table, runner)) is not None and finished.tasks:
             pass
 
     def _find_thread(self) -> "_RelayThread":
+        """Return the thread of this process, and start it if there is none."""
         if (thread := self._threads.get(os.getpid())) is None:
             created = _RelayThread(self._table, self.find_runner)
-            if (thread := self._threads.setdefault(os.getpid(), created)) is created:
+            thread = self._threads.setdefault(os.getpid(), created)
+            if thread is created:  # Otherwise, a concurrent caller was first.
                 created.start()
                 atexit.unregister(self.stop)
                 atexit.register(self.stop)  # It runs before the exit handler of the client, which is older.
@@ -198,7 +203,7 @@ def create_id(runner: BlockingRunner, namespace: str) -> str:
 
 
 def read_clock_ms(runner: BlockingRunner) -> int:
-    """Return the Unix time, or the virtual time of a simulated cluster. It is never 0."""
+    """Return the Unix time, or the virtual time of a simulated cluster. It is never 0, which a row uses for "never"."""
     return int((runner.core.backend.now() if runner.is_simulated else time.time()) * 1000) + 1
 
 
@@ -211,7 +216,8 @@ def run_round(
         return None
     before_claim()
     at_ms = now_ms()
-    started = Round(table, runner.run, Claim(os.urandom(8).hex(), at_ms, at_ms + CLAIM_MS), now_ms)
+    claim = Claim(token=os.urandom(8).hex(), at_ms=at_ms, until_ms=at_ms + CLAIM_MS)
+    started = Round(table, runner.run, claim, now_ms)
     started.deliver(ids)
     return started
 
@@ -229,16 +235,22 @@ def _deliver_in_memory(table: SubmissionTable, runner: BlockingRunner, row: Row)
 
 
 class _RelayThread:
+    """The thread that runs rounds after each commit, and periodically for the rows of other processes."""
+
     def __init__(self, table: SubmissionTable, find_runner: Callable[[], BlockingRunner]) -> None:
         self._table = table
         self._find_runner = find_runner
         self._thread = threading.Thread(target=self._run, name="quorate-relay", daemon=True)
         self._condition = threading.Condition()
-        self._is_woken = self._is_stopping = False
+        self._is_woken = False
+        """Whether a commit or a waiting handle has asked for a round since the thread last checked."""
+        self._is_stopping = False
         self._is_available = False
         """Whether the cluster has answered the latest request."""
         self._failures = 0
+        """The number of consecutive failures of the cluster or the database."""
         self._recheck_s = POLL_S
+        """The longest next pause. It is below `POLL_S` while the row of a reported commit may not be visible yet."""
         self._cleanup_at_ms = 0
 
     def start(self) -> None:
@@ -253,6 +265,7 @@ class _RelayThread:
         )
 
     def wake(self, is_early: bool = False) -> None:
+        """Ask for a round. With `is_early`, the row may not be visible yet, so a few more rounds follow."""
         with self._condition:
             self._is_woken = True
             if is_early:
@@ -262,15 +275,17 @@ class _RelayThread:
     def stop(self) -> None:
         with self._condition:
             self._is_stopping = True
-            self._is_woken |= self._recheck_s < POLL_S
+            if self._recheck_s < POLL_S:  # The thread may not have seen the latest commit, so it must look once more.
+                self._is_woken = True
             self._condition.notify()
-        if self._thread.is_alive() and not self._failures:
+        if self._thread.is_alive() and not self._failures:  # An outage must not delay the exit.
             self._thread.join(EXIT_WAIT_S)
 
     def _run(self) -> None:
+        """Deliver the due rows whenever the thread is woken or its pause ends, until it is stopped."""
         IN_RELAY.set(True)
         pause_s = POLL_S
-        while self._wait(pause_s) or not self._is_stopping:
+        while self._wait(pause_s) or not self._is_stopping:  # A commit just before `stop` still gets its round.
             try:
                 has_worked, pause_s = self._deliver_due()
             except Exception as error:  # noqa: BLE001 - each database driver has its own exceptions
@@ -281,7 +296,8 @@ class _RelayThread:
                 logger.info("The relay of transactional submissions works again")
                 self._failures = 0
             with self._condition:
-                pause_s, self._recheck_s = min(pause_s, self._recheck_s), min(4 * self._recheck_s, POLL_S)
+                pause_s = min(pause_s, self._recheck_s)
+                self._recheck_s = min(4 * self._recheck_s, POLL_S)
             if pause_s == POLL_S and not has_worked:
                 self._close_connection()
         self._close_connection()
@@ -292,13 +308,15 @@ class _RelayThread:
         def is_over() -> bool:
             return self._is_stopping or (self._is_woken and not self._failures)
 
+        # The wait has two parts, so that a relay that stays idle for `LINGER_S` does not keep its connection.
         with self._condition:
             is_idle = not self._condition.wait_for(is_over, min(pause_s, LINGER_S))
         if is_idle and pause_s > LINGER_S:
             self._close_connection()
         with self._condition:
             self._condition.wait_for(is_over, max(0.0, pause_s - LINGER_S))
-            was_woken, self._is_woken = self._is_woken, False
+            was_woken = self._is_woken
+            self._is_woken = False
         return was_woken and not (self._is_stopping and self._failures)
 
     def _deliver_due(self) -> tuple[bool, float]:
@@ -312,12 +330,19 @@ class _RelayThread:
             if finished.outage is not None:
                 raise finished.outage
             now_ms = read_clock_ms(runner)
-        if now_ms >= self._cleanup_at_ms and not self._table.delete_expired(now_ms):
-            self._cleanup_at_ms = now_ms + CLEANUP_INTERVAL_MS
+        if now_ms >= self._cleanup_at_ms:
+            may_have_more = self._table.delete_expired(now_ms)
+            if not may_have_more:
+                self._cleanup_at_ms = now_ms + CLEANUP_INTERVAL_MS
         due_ms = self._table.find_next_due_ms(now_ms)
-        return has_worked, POLL_S if due_ms is None else min(POLL_S, (due_ms - now_ms) / 1000)
+        pause_s = POLL_S if due_ms is None else min(POLL_S, (due_ms - now_ms) / 1000)
+        return has_worked, pause_s
 
     def _require_cluster(self, runner: BlockingRunner) -> None:
+        """Raise an error unless the cluster is available. After a failure, this reads a task that does not exist.
+
+        A claim marks its rows as possibly sent, so the relay checks before it claims any.
+        """
         if self._is_available:
             return
         absent = create_id(runner, "default")
@@ -325,11 +350,12 @@ class _RelayThread:
         try:
             runner.run(lambda core: read_task(core, absent, timeout_s))
         except RequestRejectedError as error:
-            if affects_all_rows(error):
+            if affects_all_rows(error):  # "Not found" is the expected answer.
                 raise
         self._is_available = True
 
     def _report(self, error: Exception) -> None:
+        """Count a failure, and log it if it is the first in a row."""
         if not self._failures:
             logger.warning(
                 "The relay cannot deliver transactional submissions, and will keep trying: %s",

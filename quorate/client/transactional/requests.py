@@ -34,15 +34,18 @@ class Answers(NamedTuple):
 
 async def send_tasks(core: ClientCore, requests: Sequence[Mapping[str, Any]]) -> Answers:
     """Send tasks of one namespace in one request. Only a task that is sent alone may have large arguments."""
-    namespace, lines = namespace_of(requests[0]), list(map(encode_json, requests))
+    namespace = namespace_of(requests[0])
+    lines = list(map(encode_json, requests))
     if len(lines) == 1 and len(lines[0]) > INLINE_BYTES:
         blobs = PendingBlobs()
         large = build_submission(encode_json(blobs.pack_request(requests[0], namespace)), namespace, 0.0)
         response = await send_with_blobs(core.transport, blobs, lambda: core.transport.send(large))
         return Answers([tasks_api.SUBMIT.decode(response.body).id])
     response = await _send(core, build_submission(b"\n".join(lines) + b"\n", namespace, 0.0, NDJSON))
+    # A task keeps this outcome unless its response line accepts or clearly rejects it.
     outcomes: list[str | QuorateError] = [OutcomeUnknownError("the cluster did not confirm the task")] * len(lines)
-    for line in filter(None, map(decode_submit_line, filter(None, response.body.split(b"\n")))):
+    response_lines = [decode_submit_line(line) for line in response.body.split(b"\n") if line]
+    for line in filter(None, response_lines):
         if isinstance(line, AcceptedLineInfo):
             outcomes[line.line - 1] = line.id
         elif line.status not in UNKNOWN_STATUSES:
@@ -59,7 +62,8 @@ async def send_signal(core: ClientCore, task: str, signal: Mapping[str, Any]) ->
 
 
 async def read_task(core: ClientCore, task: str, timeout_s: float = REQUEST_TIMEOUT_S) -> TaskInfo:
-    return tasks_api.GET.decode((await _send(core, build_request(tasks_api.GET, task), timeout_s)).body)
+    response = await _send(core, build_request(tasks_api.GET, task), timeout_s)
+    return tasks_api.GET.decode(response.body)
 
 
 async def has_arguments(core: ClientCore, info: TaskInfo, request: Mapping[str, Any]) -> bool:

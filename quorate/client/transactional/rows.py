@@ -105,6 +105,7 @@ def build_signal_row(
 
 
 def _encode(subject: str, request: Mapping[str, Any], schema: type[msgspec.Struct]) -> bytes:
+    """Encode a request and validate it now, because the caller is gone by the time that the cluster sees it."""
     try:
         body = encode_json(request)
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
@@ -117,4 +118,5 @@ def _encode(subject: str, request: Mapping[str, Any], schema: type[msgspec.Struc
 
 
 def name_stream(*parts: str) -> str:
+    """Return a stream name of fixed length. Rows with the same `parts` are delivered in order."""
     return blake2b("\0".join(parts).encode(), digest_size=16).hexdigest()

@@ -35,6 +35,7 @@ _FIELDS = Row.__struct_fields__
 _COLUMNS = ", ".join(_FIELDS)
 _COLUMNS_WITHOUT_BODY = ", ".join("''" if name == "body" else name for name in _FIELDS)
 _UNCLAIM = "claim = '', sent_ms = CASE WHEN sent_ms = :unsent_ms THEN 0 ELSE sent_ms END"
+"""Ends a claim. With the claim's time as `unsent_ms`, it also resets a `sent_ms` that only this claim has set."""
 _TABLE_OID = "CAST(CAST(to_regclass(:table) AS oid) AS bigint)"
 """The table that the name stands for in the `search_path` of a PostgreSQL session."""
 
@@ -119,6 +120,7 @@ class SubmissionTable:
         self.database = database
         self._name = database.table_name
         self._checked_oid: int | None = None
+        """The PostgreSQL table that the relay is known to read."""
         self._update = f"UPDATE {self._name}"
         self._delete = f"DELETE FROM {self._name}"
         if database.vendor == "mysql":
@@ -130,6 +132,11 @@ class SubmissionTable:
     # --- The application ---
 
     def insert(self, row: Row, execute: Execute) -> None:
+        """Write a row with the caller's connection.
+
+        With a PostgreSQL schema for each tenant, `search_path` can select a copy of the table that no relay reads. The
+        task would never run, so this raises `RuntimeError` instead.
+        """
         values = ", ".join(f":{name}" for name in _FIELDS)
         statement = f"INSERT INTO {self._name} ({_COLUMNS}) VALUES ({values})"
         parameters = msgspec.structs.asdict(row)
@@ -176,8 +183,9 @@ class SubmissionTable:
         due = self._select_due(now_ms, MAX_ROUND_ROWS)
         if any(attempts > 1 for *_, attempts in due):
             due = [*self._select_due(now_ms, MAX_ROUND_ROWS // 2, skips_failing=True), *due]
-        sizes = {submission_id: size_bytes for submission_id, size_bytes, _ in due}
-        ids, total_bytes = list[str](), 0
+        sizes = {submission_id: size_bytes for submission_id, size_bytes, _ in due}  # This removes duplicates.
+        ids = list[str]()
+        total_bytes = 0
         for submission_id, size_bytes in sizes.items():
             total_bytes += size_bytes
             if len(ids) == MAX_ROUND_ROWS or (ids and total_bytes > MAX_ROUND_BYTES):
@@ -186,11 +194,16 @@ class SubmissionTable:
         return ids
 
     def _select_due(self, now_ms: int, limit: int, *, skips_failing: bool = False) -> Sequence[Sequence[Any]]:
-        is_ready = "{0}.due_ms <= :now_ms AND {0}.attempts <= 1" if skips_failing else "{0}.due_ms <= :now_ms"
-        is_in_order = self._is_in_order(f"NOT ({is_ready.format('e')})")
+        """Return the ID, size and number of attempts of the oldest due rows. Optionally skip repeated failures."""
+
+        def is_ready(row: str) -> str:
+            is_due = f"{row}.due_ms <= :now_ms"
+            return f"{is_due} AND {row}.attempts <= 1" if skips_failing else is_due
+
+        is_in_order = self._is_in_order(f"NOT ({is_ready('e')})")
         statement = (
             f"SELECT id, size_bytes, attempts FROM {self._name} t WHERE state = 'pending' "
-            f"AND {is_ready.format('t')} AND {is_in_order} ORDER BY ordinal LIMIT {limit}"
+            f"AND {is_ready('t')} AND {is_in_order} ORDER BY ordinal LIMIT {limit}"
         )
         return self._run(statement, now_ms=now_ms, token="").rows
 
@@ -211,7 +224,9 @@ class SubmissionTable:
         return list(map(_to_row, self._run(select, ids, **values).rows))
 
     def _is_in_order(self, is_held_back: str) -> str:
-        """Return the condition that the row `t` overtakes no earlier row `e`.
+        """Return the SQL condition that the row `t` overtakes no earlier row `e`.
+
+        `is_held_back` is the condition that `e` is not sent in the same round.
 
         A row in a stream also waits for the other streams that another round is sending, because a caller can name
         one workflow in several ways.
@@ -235,6 +250,7 @@ class SubmissionTable:
             self._run(f"{self._delete} WHERE id = :id", id=submission_id)
 
     def keep_receipt(self, submission_id: str, task: str, now_ms: int) -> None:
+        """Mark a row as delivered and drop its body. It stays only to map the submission ID to the task."""
         statement = (
             f"{self._update} SET state = 'delivered', task = :task, body = '', size_bytes = 0, claim = '', "
             "error = '', due_ms = :due_ms WHERE id = :id"
@@ -254,7 +270,8 @@ class SubmissionTable:
             f"{self._update} SET {_UNCLAIM}, state = :state, due_ms = :due_ms, error = :error, "
             "attempts = attempts + 1 WHERE id IN (:ids) AND claim = :token"
         )
-        state, unsent_ms = "rejected" if retry_at_ms is None else "pending", 0 if is_in_doubt else claim.at_ms
+        state = "rejected" if retry_at_ms is None else "pending"
+        unsent_ms = 0 if is_in_doubt else claim.at_ms  # A row that may have been accepted keeps its `sent_ms`.
         self._run(
             statement, ids, token=claim.token, unsent_ms=unsent_ms, state=state, due_ms=retry_at_ms or 0, error=error
         )
@@ -307,6 +324,7 @@ class SubmissionTable:
         return self._run(statement, id=submission_id).changed > 0
 
     def _run(self, statement: str, ids: Sequence[str] = (), /, **values: object) -> Result:
+        """Execute a statement, in which `:ids` stands for one placeholder for each of the `ids`."""
         numbered = {f"id{number}": submission_id for number, submission_id in enumerate(ids)}
         statement = statement.replace(":ids", ", ".join(f":{name}" for name in numbered))
         return self.database.execute(statement, numbered | values)

@@ -41,7 +41,8 @@ class AsyncioBackend(Backend):
 
     async def open(self, endpoint: str, request: ClientRequest) -> ResponseStream:
         socket_path = find_socket_path(endpoint)
-        pool = self._pool(0 if request.wait_s else MAX_CONNECTIONS, request.shard, socket_path)
+        max_connections = 0 if request.wait_s else MAX_CONNECTIONS  # Long polls have no limit.
+        pool = self._pool(max_connections, request.shard, socket_path)
         url = (SOCKET_URL if socket_path else endpoint) + request.target
         return await pool.open(request.method, url, request.headers, request.body, self._tls.current())
 
@@ -109,15 +110,19 @@ class AsyncioBackend(Backend):
             for stream in list(self._streams):
                 stream.close()
             await asyncio.sleep(0)  # A transport closes its socket in the next iteration of the loop.
-        opened, self._pools = self._pools, {}
+        opened = self._pools
+        self._pools = {}
         for pool in opened.values():
             await pool.aclose()
 
     def after_fork(self) -> None:
         _inherited.extend((*self._pools.values(), *self._streams, *self._tasks))
-        self._pools, self._streams, self._tasks = {}, set(), set()
+        self._pools = {}
+        self._streams = set()
+        self._tasks = set()
 
     def _check_usable(self) -> None:
+        """Raise an error if the client is closed, or if its connections belong to another event loop."""
         if self.is_closed:
             raise UnreachableError("the client is closed")
         loop = asyncio.get_running_loop()

@@ -83,14 +83,16 @@ def start_thread(function: Callable[[], None]) -> None:
     # Under gevent, a `threading.Thread` survives a fork and prints a traceback when it ends in the child.
     start = getattr(_unpatched, "start", _thread.start_new_thread)
     lock_class = getattr(_unpatched, "lock_class", threading.Lock)
-    if not isinstance(start, BuiltinFunctionType):
+    if not isinstance(start, BuiltinFunctionType):  # gevent has patched it to start a greenlet.
         start(function, ())
         return
 
     token = object()  # If `run` named itself instead, the reference cycle would keep the function's data.
 
     def run() -> None:
-        _unpatched.start, _unpatched.lock_class = start, lock_class
+        # If gevent patches the process later, this native thread keeps the primitives with which it was started.
+        _unpatched.start = start
+        _unpatched.lock_class = lock_class
         try:
             function()
         finally:
@@ -133,13 +135,14 @@ class _Task:
 
     def __init__(self) -> None:
         self.deadline = math.inf
+        """The earliest deadline of the `timeout` blocks that the coroutine is in."""
         self.expired: _Timeout | None = None
         """The `timeout` block that another task has ended early, until the coroutine has left it."""
         self.is_started = False
         self.is_nested = False
         """Whether the task has interrupted another one, whose thread therefore holds the backend's lock."""
         self.is_cancelled = False
-        self.is_helper = False
+        self.is_optional = False
         """Whether the operation that started the task can also finish without it."""
         self.exchange: Exchange | None = None
         """The HTTP exchange on which the task is blocked."""
@@ -148,11 +151,14 @@ class _Task:
         self.callbacks: deque[Callable[[], None]] = deque()
 
     def wake(self) -> None:
-        wakeup, self.wakeup = self.wakeup, None
+        """Resume the task if it is blocked in `_park`."""
+        wakeup = self.wakeup
+        self.wakeup = None
         if wakeup is not None:
             wakeup.release()
 
     def cancel(self) -> None:
+        """Mark the task as cancelled, and end the wait or the I/O on which it is blocked."""
         self.is_cancelled = True
         self.wake()
         if self.exchange is not None:
@@ -166,6 +172,7 @@ class Cancellation:
         self._task = _Task()
 
     async def run(self, backend: Backend, operation: Callable[[], Awaitable[T]]) -> T:
+        """Run the operation in the current task, which `cancel` then affects."""
         if self._task.is_cancelled:
             raise _Cancelled
         self._task = cast(BlockingBackend, backend)._current
@@ -177,6 +184,7 @@ class Cancellation:
 
 @types.coroutine
 def _block(function: Callable[[], T]) -> Generator[Callable[[], T], T, T]:
+    """Suspend the coroutine, so that `_drive` calls a blocking function without the backend's lock."""
     return (yield function)
 
 
@@ -189,7 +197,8 @@ class BlockingBackend(Backend):
 
             "".encode("idna")  # The first connection would import this codec.
 
-        self._create_pool, self._create_exchange = blocking.create_pool, blocking.Exchange
+        self._create_pool = blocking.create_pool
+        self._create_exchange = blocking.Exchange
         self._create_stream = blocking.SocketStream
         self._tls_files = ClientTls(settings, self.notify)
         self._tls = self._tls_files.current()
@@ -199,6 +208,7 @@ class BlockingBackend(Backend):
         self._reset()
 
     def _reset(self) -> None:
+        """Create the state that a forked child must not share with its parent."""
         # The lock is reentrant because a signal handler or a finalizer may use the client at any point.
         self._lock = threading.RLock()
         self._current = self._idle
@@ -206,6 +216,7 @@ class BlockingBackend(Backend):
         self._background: dict[_Task, threading.Lock] = {}
         """The background tasks, each with a lock that is held until the task's thread ends."""
         self._unstarted: dict[_Task, Callable[[], None]] = {}
+        """The background tasks that have no thread yet, each with the function that its thread will run."""
         self._exchanges: set[Exchange] = set()
         self._streams: set[SocketStream] = set()
         self._pools: dict[str, HTTPConnectionPool] = {}
@@ -229,6 +240,10 @@ class BlockingBackend(Backend):
                 running.release()
 
     def _drive(self, coroutine: Coroutine[Any, Any, T], task: _Task) -> T:
+        """Run a coroutine to its end, by alternately resuming it and performing the wait that it asks for.
+
+        An exception from a wait, such as `KeyboardInterrupt`, is thrown into the coroutine so that it can clean up.
+        """
         value: object = None
         error: BaseException | None = None
         try:
@@ -236,10 +251,12 @@ class BlockingBackend(Backend):
                 try:
                     function = self._resume(coroutine, task, value, error)
                     self._run_deferred(task)
-                    value, error = function(), None
+                    value = function()
+                    error = None
                 except BaseException as raised:
                     if coroutine.cr_frame is not None:  # type: ignore[attr-defined]  # it has not finished
-                        value, error = None, raised
+                        value = None
+                        error = raised
                     elif isinstance(raised, StopIteration):
                         return cast(T, raised.value)
                     elif isinstance(raised, _Interrupted):
@@ -255,12 +272,14 @@ class BlockingBackend(Backend):
     ) -> Any:
         """Run the coroutine up to its next wait, and return the function that performs that wait."""
         with self._lock:
-            outer, self._current = self._current, task
+            outer = self._current
+            self._current = task
             task.is_nested = outer is not self._idle
             try:
                 if task.is_cancelled:
                     error = _Cancelled()
                 elif isinstance(error, OSError) and self.now() >= task.deadline:
+                    # A socket's timeout or the watchdog has ended the I/O, on behalf of a `timeout` block.
                     error = _Expired()
                 return coroutine.send(value) if error is None else coroutine.throw(error)
             finally:
@@ -273,7 +292,7 @@ class BlockingBackend(Backend):
             try:
                 start_thread(function)
             except RuntimeError:  # Python 3.12 starts no threads in exit handlers
-                if not unstarted.is_helper:
+                if not unstarted.is_optional:
                     raise
                 self._background.pop(unstarted, None)
             self._unstarted.pop(unstarted, None)
@@ -293,37 +312,46 @@ class BlockingBackend(Backend):
 
     async def _park(self, until: float = math.inf) -> None:
         """Block the running task until it is woken or the time `until`. It may also resume earlier."""
-        task, now = self._current, self.now()
+        task = self._current
+        now = self.now()
         if now >= task.deadline:
             raise _Expired
         wakeup = task.wakeup = create_lock()
         wakeup.acquire()
-        timeout_s = min(until, task.deadline) - now
-        timeout_s = max(0.0, timeout_s) if timeout_s < threading.TIMEOUT_MAX else -1
+        timeout_s = max(0.0, min(until, task.deadline) - now)
+        if timeout_s >= threading.TIMEOUT_MAX:
+            timeout_s = -1  # `acquire` then has no timeout.
         try:
             await _block(partial(wakeup.acquire, timeout=timeout_s))
-        except TimeoutError as error:
+        except TimeoutError as error:  # `acquire` never raises this itself, so it comes from the application.
             raise _Interrupted(error) from None
 
     async def open(self, endpoint: str, request: ClientRequest) -> ResponseStream:
-        async with contextlib.nullcontext() if request.wait_s else self._request_slots[request.shard]:
-            self._expire_pools()
-            # A pool warns about connections beyond its size, and its lock is not reentrant.
-            if len(self._exchanges) >= MAX_CONNECTIONS or self._is_reentered():
-                pool = self._create_pool(endpoint, self._tls, 1)
-            else:
-                pool = self._pools.get(endpoint) or self._create_pool(endpoint, self._tls, MAX_CONNECTIONS)
-                self._pools[endpoint] = pool
+        # Long polls have no limit.
+        slot = contextlib.nullcontext() if request.wait_s else self._request_slots[request.shard]
+        async with slot:
+            pool = self._choose_pool(endpoint)
             exchange = self._create_exchange()
             try:
                 self._exchanges.add(exchange)
-                target = ("" if find_socket_path(endpoint) else urlsplit(endpoint).path) + request.target
+                path_prefix = "" if find_socket_path(endpoint) else urlsplit(endpoint).path
+                target = path_prefix + request.target
                 send = partial(exchange.send, pool, request.method, target, request.headers, request.body)
-                head = await self._use(exchange, send)
+                head = await self._perform_io(exchange, send)
             except BaseException:
-                self._end(exchange)
+                self._close_exchange(exchange)
                 raise
             return _Response(self, exchange, head)
+
+    def _choose_pool(self, endpoint: str) -> "HTTPConnectionPool":
+        """Return the endpoint's shared connection pool, or a pool for one request if the shared one is unsuitable."""
+        self._expire_pools()
+        # A pool warns about connections beyond its size, and its lock is not reentrant.
+        if len(self._exchanges) >= MAX_CONNECTIONS or self._is_reentered():
+            return self._create_pool(endpoint, self._tls, 1)
+        pool = self._pools.get(endpoint) or self._create_pool(endpoint, self._tls, MAX_CONNECTIONS)
+        self._pools[endpoint] = pool
+        return pool
 
     async def connect(self, endpoint: str) -> ByteStream:
         self._expire_pools()
@@ -331,7 +359,9 @@ class BlockingBackend(Backend):
         stream = _Stream(self, socket_stream)
         try:
             self._streams.add(socket_stream)
-            await self._use(socket_stream, partial(socket_stream.connect, self._create_pool(endpoint, self._tls, 1)))
+            await self._perform_io(
+                socket_stream, partial(socket_stream.connect, self._create_pool(endpoint, self._tls, 1))
+            )
         except BaseException:
             stream.close()
             raise
@@ -342,15 +372,21 @@ class BlockingBackend(Backend):
 
     def _expire_pools(self) -> None:
         """Discard the pools if they may have been idle for too long, or predate the TLS files or gevent's patches."""
-        if self._tls is not None and type(self._tls) is not ssl.SSLContext:
-            self._tls_files = ClientTls(self._tls_files.settings, self.notify)
-        if self._tls is not None and (tls := self._tls_files.current()) is not self._tls:
-            self._tls, self._pools = tls, {}
-        if self._socket_class is not socket.socket and (gevent := sys.modules.get("gevent")):
+        if self._tls is not None:
+            if type(self._tls) is not ssl.SSLContext:  # gevent has replaced the class since the context was created.
+                self._tls_files = ClientTls(self._tls_files.settings, self.notify)
+            tls = self._tls_files.current()
+            if tls is not self._tls:
+                self._tls = tls
+                self._pools = {}
+        is_newly_patched = self._socket_class is not socket.socket
+        if is_newly_patched and (gevent := sys.modules.get("gevent")):
             # Import these under the lock. gevent raises `LoopExit` if two native threads import them at the same time.
             _ = gevent.config.loop, gevent.config.resolver, gevent.config.threadpool
-        if self.now() >= self._pools_expire_at or self._socket_class is not socket.socket:
-            self._pools, self._pools_expire_at, self._socket_class = {}, self.now() + IDLE_CONNECTION_S, socket.socket
+        if is_newly_patched or self.now() >= self._pools_expire_at:
+            self._pools = {}
+            self._pools_expire_at = self.now() + IDLE_CONNECTION_S
+            self._socket_class = socket.socket
 
     def can_delegate(self) -> bool:
         monkey = sys.modules.get("gevent.monkey")
@@ -363,10 +399,12 @@ class BlockingBackend(Backend):
         """Return whether the caller, such as a signal handler, has interrupted urllib3, which may hold a lock."""
         return bool(self._exchanges) and threading.get_ident() in [other.thread for other in list(self._exchanges)]
 
-    async def _use(self, exchange: "Exchange", operation: Callable[[], T]) -> T:
+    async def _perform_io(self, exchange: "Exchange", operation: Callable[[], T]) -> T:
         """Run a blocking operation with the task's deadline, in a way that cancellation can interrupt."""
         task = self._current
-        task.exchange, exchange.deadline, exchange.thread = exchange, task.deadline, threading.get_ident()
+        exchange.thread = threading.get_ident()
+        exchange.deadline = task.deadline
+        task.exchange = exchange
         if self.is_closed or task.is_cancelled:
             exchange.interrupt()
         elif exchange in self._exchanges and (self._watchdog.is_cancelled or self._watchdog not in self._background):
@@ -380,7 +418,9 @@ class BlockingBackend(Backend):
                 raise _Interrupted(error) from None
             raise
         finally:
-            task.exchange, exchange.deadline, exchange.thread = None, math.inf, 0
+            task.exchange = None
+            exchange.deadline = math.inf
+            exchange.thread = 0
 
     async def _enforce_deadlines(self) -> None:
         """Interrupt overdue exchanges. A socket's timeout does not expire while data keeps arriving."""
@@ -389,10 +429,10 @@ class BlockingBackend(Backend):
             for exchange in list(self._exchanges):
                 if self.now() >= exchange.deadline:
                     exchange.interrupt()
-            if not self._exchanges:
+            if not self._exchanges:  # The next exchange starts a new watchdog.
                 self._current.cancel()
 
-    def _end(self, exchange: "Exchange") -> None:
+    def _close_exchange(self, exchange: "Exchange") -> None:
         with self._lock:  # The garbage collector may finalize an abandoned stream in any thread.
             self._exchanges.discard(exchange)
             exchange.close()
@@ -419,12 +459,15 @@ class BlockingBackend(Backend):
         return _Semaphore(self, 1)
 
     def spawn(self, operation: Callable[[], Coroutine[Any, Any, None]]) -> _Task:
-        task, running = _Task(), create_lock()
+        """Register a task. Its thread starts in `_run_deferred`, after the caller has released the backend's lock."""
+        task = _Task()
+        running = create_lock()
 
         def run() -> None:
             with self._lock:
-                was_started, task.is_started = task.is_started, True
-            if was_started:
+                was_started = task.is_started
+                task.is_started = True
+            if was_started:  # `_run_deferred` can start a task twice, after an interruption or from two threads.
                 return
             try:
                 with contextlib.suppress(_Cancelled):
@@ -440,7 +483,7 @@ class BlockingBackend(Backend):
 
     def spawn_optional(self, operation: Callable[[], Coroutine[Any, Any, None]]) -> _Task:
         task = self.spawn(operation)
-        task.is_helper = True
+        task.is_optional = True
         return task
 
     async def cancel(self, tasks: Iterable[BackgroundTask]) -> None:
@@ -448,6 +491,7 @@ class BlockingBackend(Backend):
             task.cancel()
 
     async def gather(self, operations: Sequence[Callable[[], Awaitable[T]]]) -> list[T]:
+        """Run the operations in the calling thread and a few helper threads, which take them from one queue."""
         pending = deque(enumerate(operations))
         results: dict[int, T] = {}
         errors: list[Exception] = []
@@ -464,6 +508,7 @@ class BlockingBackend(Backend):
             if errors or len(results) == len(operations):
                 finished.set()
 
+        # The caller takes part, so the operations finish even if no helper thread can start.
         helpers = [self.spawn_optional(work) for _ in range(min(len(operations), MAX_GATHER_THREADS) - 1)]
         try:
             await work()
@@ -475,23 +520,25 @@ class BlockingBackend(Backend):
         return [results[position] for position in range(len(operations))]
 
     async def shield(self, operation: Coroutine[Any, Any, T]) -> T:
-        return await operation
+        return await operation  # The application cannot cancel a blocking call as it can an asyncio task.
 
     async def close(self) -> None:
-        # Cancelling a helper would leave its caller waiting forever. Its requests fail as the caller's own do.
-        await self.cancel(task for task in list(self._background) if not task.is_helper)
+        # Cancelling a helper of `gather` would leave its caller waiting forever. Its requests fail instead.
+        await self.cancel(task for task in list(self._background) if not task.is_optional)
         self._watchdog.cancel()
         for exchange in list(self._exchanges):
             exchange.interrupt()
         self._close_streams(lambda stream: stream.interrupt())
-        pools, self._pools = self._pools, {}
-        if not self._is_reentered():
+        pools = self._pools
+        self._pools = {}
+        if not self._is_reentered():  # The interrupted code may hold the lock of a pool.
             for pool in pools.values():
                 pool.close()
 
     def _close_streams(self, abort: Callable[["SocketStream"], None]) -> None:
         """Close the idle streams, and pass those on which a thread is blocked to `abort`. That thread closes them."""
-        streams, self._streams = self._streams, set()
+        streams = self._streams
+        self._streams = set()
         for stream in streams:
             if stream.thread:
                 abort(stream)
@@ -508,25 +555,33 @@ class BlockingBackend(Backend):
 
 
 class _Response:
+    """A `ResponseStream` whose reads block the calling thread."""
+
     def __init__(self, backend: BlockingBackend, exchange: "Exchange", head: "BaseHTTPResponse") -> None:
-        self._backend, self._exchange, self._head = backend, exchange, head
-        self.status, self.headers = head.status, head.headers
+        self._backend = backend
+        self._exchange = exchange
+        self._head = head
+        self.status = head.status
+        self.headers = head.headers
 
     async def read(self) -> bytes:
-        return b"" if self._head.closed else await self._backend._use(self._exchange, self._exchange.read)
+        return b"" if self._head.closed else await self._backend._perform_io(self._exchange, self._exchange.read)
 
     def close(self) -> None:
-        self._backend._end(self._exchange)
+        self._backend._close_exchange(self._exchange)
 
 
 class _Stream:
+    """A `ByteStream` whose operations block the calling thread."""
+
     def __init__(self, backend: BlockingBackend, stream: "SocketStream") -> None:
-        self._backend, self._stream = backend, stream
+        self._backend = backend
+        self._stream = stream
         self.poll = stream.poll
 
     async def exchange(self, data: bytes) -> bytes:
         try:
-            return await self._backend._use(self._stream, partial(self._stream.exchange, data))
+            return await self._backend._perform_io(self._stream, partial(self._stream.exchange, data))
         finally:
             if self._stream not in self._backend._streams:  # The backend was closed during the operation.
                 self._stream.close()
@@ -537,6 +592,8 @@ class _Stream:
 
 
 class _Timeout:
+    """The counterpart of `asyncio.timeout`. It shortens the deadline of the current task for one block."""
+
     def __init__(self, backend: BlockingBackend, deadline: float) -> None:
         self._task = backend._current
         self._deadline = deadline
@@ -552,11 +609,14 @@ class _Timeout:
         elif self._task.expired is not None:  # An enclosing block has expired since this one was entered.
             self._outer = self._task.expired._deadline
         self._task.deadline = self._outer
+        # If the deadline belongs to an enclosing block, `_Expired` must continue to that block.
         if kind is _Expired and self._deadline < self._outer:
             raise TimeoutError from None
 
 
 class _Signal:
+    """The counterpart of `asyncio.Event`."""
+
     def __init__(self, backend: BlockingBackend) -> None:
         self._backend = backend
         self._is_set = False

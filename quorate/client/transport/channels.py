@@ -59,10 +59,12 @@ def _import_channel_class() -> "type[Channel]":
 class _EndpointState:
     idle: list["Channel"] = field(default_factory=list)
     busy: int = 0
+    """The number of callers that are using or opening a channel."""
     is_opening: bool = False
     http_responses: int = 0
     """The number of successful HTTP responses since a channel last failed."""
     pause_s: float = 0.0
+    """The current backoff after new channels have failed. No channel is opened before `paused_until`."""
     paused_until: float = float("-inf")
 
     def take(self, channel: "Channel") -> bool:
@@ -110,8 +112,9 @@ class ChannelPool:
         if state.http_responses < MIN_HTTP_RESPONSES or not self._backend.has_channels:
             return None
         body = msgspec.Raw(request.body) if request.body else ABSENT
-        is_watched = request.watch or (request.path == SUBMIT.path and not request.wait_s)
-        message = _encode(ChannelRequest(request.method, request.target, headers, body, is_watched))
+        # A submission that waits gets its result in the response, and needs no push.
+        wants_push = request.watch or (request.path == SUBMIT.path and not request.wait_s)
+        message = _encode(ChannelRequest(request.method, request.target, headers, body, wants_push))
         if len(message) > MAX_REQUEST_BYTES:
             return None
         state.busy += 1
@@ -144,6 +147,7 @@ class ChannelPool:
         return result
 
     async def _receive_pushed(self, state: _EndpointState, channel: "Channel", task: str, *, may_wait: bool) -> None:
+        """Borrow an idle channel to read the results that have arrived, and with `may_wait` to await that of `task`."""
         if not state.take(channel):
             return
         state.busy += 1
@@ -154,10 +158,10 @@ class ChannelPool:
                     async with self._backend.timeout(PUSH_WAIT_S):
                         await channel.receive_pushed(task)
                 except TimeoutError:
-                    channel.is_silent = True
+                    channel.is_silent = True  # Later callers do not wait on it until a message has arrived.
         except BaseException as error:
             channel.close()
-            if not isinstance(error, OSError):
+            if not isinstance(error, OSError):  # After a broken channel, the caller requests the task instead.
                 raise
         else:
             channel.watched.discard(task)  # The caller now requests the task, and needs no second copy.
@@ -166,14 +170,18 @@ class ChannelPool:
             state.busy -= 1
 
     def _store_result(self, task: str, result: bytes) -> None:
+        """Keep a pushed result until a caller takes it, and discard the oldest ones beyond the limits."""
         self._results_bytes += len(result) - len(self._results.pop(task, b""))
         self._results[task] = result
         while self._results and (len(self._results) > MAX_RESULTS or self._results_bytes > MAX_RESULTS_BYTES):
-            self._results_bytes -= len(self._results.popitem(last=False)[1])
+            _, oldest = self._results.popitem(last=False)
+            self._results_bytes -= len(oldest)
 
     def _take_idle(self, state: _EndpointState) -> "Channel | None":
+        """Return an idle channel that is still usable, if any. Close those that have broken or expired."""
         while state.idle:
-            channel, is_open = state.idle.pop(), False
+            channel = state.idle.pop()
+            is_open = False
             try:
                 with suppress(OSError):
                     channel.poll()
@@ -189,10 +197,12 @@ class ChannelPool:
         return self._backend.now() >= channel.expires_at
 
     async def _open(self, endpoint: str, state: _EndpointState, timeout_s: float) -> "Channel | None":
+        """Open a channel, or return None if that fails or is not allowed now. The request then uses HTTP."""
         if state.is_opening or state.busy > MAX_CHANNELS or self._backend.now() < state.paused_until:
             return None
         self._close_expired()
-        state.is_opening, channel = True, None
+        state.is_opening = True
+        channel = None
         try:
             channel_class = await self._backend.call(_import_channel_class)
             async with self._backend.timeout(min(CONNECT_S, timeout_s / 2)):
@@ -219,8 +229,14 @@ class ChannelPool:
                     channel.close()
 
     def _on_failure(self, state: _EndpointState, *, is_new: bool) -> None:
-        """Return to HTTP. The endpoint's other channels have probably failed too, and each could cost a timeout."""
-        idle, state.idle, state.http_responses = state.idle, [], 0
+        """Return to HTTP. The endpoint's other channels have probably failed too, and each could cost a timeout.
+
+        `is_new` means that the channel has never worked, as with a proxy that refuses the upgrade. Further channels
+        then wait for a backoff.
+        """
+        idle = state.idle
+        state.idle = []
+        state.http_responses = 0
         for other in idle:
             other.close()
         if is_new:

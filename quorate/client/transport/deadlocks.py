@@ -56,7 +56,7 @@ class DeadlockGuard:
             self._foreign_caller = task
             return False
         except RequestRejectedError as error:
-            if error.status != HTTPStatus.FORBIDDEN:
+            if error.status != HTTPStatus.FORBIDDEN:  # Without permission to read it, assume that it exists.
                 raise
         return True
 
@@ -70,10 +70,11 @@ class DeadlockGuard:
         caller = find_calling_task()
         info = await self._transport.call(tasks_api.GET, task, query={"consistency": consistency})
         since, reads = self._polled.pop((caller, task), (self._now(), 0))
+        reads += 1
         if caller and info.state in (State.READY, State.BLOCKED):
             if len(self._polled) >= POLLED_MAX:
                 self._polled.clear()
-            self._polled[caller, task] = since, reads + 1
-            if reads + 1 >= POLL_LIMIT_READS and self._now() - since >= POLL_LIMIT_S:
+            self._polled[caller, task] = since, reads
+            if reads >= POLL_LIMIT_READS and self._now() - since >= POLL_LIMIT_S:
                 await self.check()
         return info

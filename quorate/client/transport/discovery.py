@@ -44,6 +44,7 @@ class EndpointDiscovery:
     """Keeps the client's list of peer addresses up to date with the cluster's membership. Not thread-safe."""
 
     is_first_refresh_urgent = False
+    """Whether the first refresh starts without the delay of `DEBOUNCE_S`."""
 
     def __init__(self, backend: Backend, settings: ConnectionSettings, pool: EndpointPool, send: SendToPeer) -> None:
         self._settings = settings
@@ -69,7 +70,8 @@ class EndpointDiscovery:
             self._task = self._backend.spawn(self._run)
 
     async def close(self) -> None:
-        task, self._task = self._task, None
+        task = self._task
+        self._task = None
         if task is not None:
             await self._backend.cancel([task])
 
@@ -81,12 +83,14 @@ class EndpointDiscovery:
         return not await self._is_proxy(endpoint, view)
 
     async def _run(self) -> None:
+        """Refresh periodically and on request. An incomplete refresh is repeated with exponential backoff."""
         pause_s = DEBOUNCE_S
         if not self.is_first_refresh_urgent:
             await self._backend.sleep(DEBOUNCE_S)
         while not self._backend.is_abandoned:
             self._refresh_requested.clear()
-            pause_s = REFRESH_INTERVAL_S if await self._refresh() else min(2 * pause_s, REFRESH_INTERVAL_S)
+            is_complete = await self._refresh()
+            pause_s = REFRESH_INTERVAL_S if is_complete else min(2 * pause_s, REFRESH_INTERVAL_S)
             await self._backend.wait(self._refresh_requested, pause_s)
             await self._backend.sleep(DEBOUNCE_S)
 
@@ -116,14 +120,19 @@ class EndpointDiscovery:
         used = urlsplit(endpoint)
         try:
             own = urlsplit(parse_endpoint(announced, used.scheme))
-            if own.port != used.port or own.hostname == used.hostname:
-                return own.port != used.port
-            addresses = [await self._backend.resolve(url.hostname or "") for url in (own, used)]
+            if own.port != used.port:
+                return True
+            if own.hostname == used.hostname:
+                return False
+            # Two names, such as "localhost" and "127.0.0.1", may stand for the same host.
+            own_addresses = await self._backend.resolve(own.hostname or "")
+            used_addresses = await self._backend.resolve(used.hostname or "")
         except (ValueError, OSError):
-            return True
-        return not set.intersection(*addresses)
+            return True  # In case of doubt, the client must not bypass a proxy.
+        return own_addresses.isdisjoint(used_addresses)
 
     async def _verify_members(self, view: PeerListInfo, source: str) -> list[str]:
+        """Return the URL of each member, or "" for one that could not be verified. `source` has sent the list."""
         members = view.peers[:MAX_DISCOVERED]
         found = await self._backend.gather([partial(self._verify_member, member, source) for member in members])
         self.pool.peer_addresses = frozenset(filter(None, found))
@@ -145,6 +154,7 @@ class EndpointDiscovery:
         return endpoint if identity == (self.pool.cluster, member.id, member.incarnation) else ""
 
     async def _fetch_members(self, endpoint: str) -> PeerListInfo | None:
+        """Return the member list as one peer sees it, or None if that peer gives no usable response."""
         try:
             response = await self._send(endpoint, MEMBERS, PEER_TIMEOUT_S)
             return cluster_api.PEERS.decode(response.body) if self._accepts(endpoint, response) else None
@@ -177,11 +187,14 @@ class ShardDiscovery(EndpointDiscovery):
     def update(self, info: ShardMapInfo, *, is_proxied: bool) -> None:
         """Adopt a new map. If it came through a proxy, its addresses only identify configured endpoints."""
         configured = self._settings.endpoints
-        self.pool.cluster, self._listed, self._foreign = info.cluster, {}, set()
+        scheme = configured[0].partition(":")[0]
+        self.pool.cluster = info.cluster
+        self._listed = {}
+        self._foreign = set()
         for entry in info.shards:
             for peer in entry.peers:
                 with contextlib.suppress(ValueError):
-                    url = parse_endpoint(peer.http, configured[0].partition(":")[0])
+                    url = parse_endpoint(peer.http, scheme)
                     if entry.name != self._shard:
                         self._foreign.add(url)
                     elif url in configured or not (is_proxied or self._settings.learned_address_risk(url)):
@@ -190,6 +203,10 @@ class ShardDiscovery(EndpointDiscovery):
         self.request_refresh()
 
     async def _refresh(self) -> bool:
+        """Probe the shard's known addresses, and add the members that a ready peer lists.
+
+        Return whether there was such a list, and all its members were verified.
+        """
         urls = [url for url in dict.fromkeys([*self._listed, *self.pool.endpoints]) if url not in self._foreign]
         views = await self._backend.gather([partial(self._probe, url) for url in urls[:MAX_PROBES]])
         responding = {url: view for url, view in zip(urls, views, strict=False) if view is not None}
@@ -198,8 +215,12 @@ class ShardDiscovery(EndpointDiscovery):
             if view.ready and not await self._is_proxy(url, view):
                 members = await self._verify_members(view, url)
                 break
-        # Without a member list, a silent peer is kept, because it may only be restarting.
-        self.pool.set_direct([*responding, *filter(None, members or self.pool.direct)] if responding else [])
+        if responding:
+            # Without a member list, a silent peer is kept, because it may only be restarting.
+            others = filter(None, members or self.pool.direct)
+            self.pool.set_direct([*responding, *others])
+        else:
+            self.pool.set_direct([])
         self._on_change()
         return bool(members) and all(members)
 
@@ -214,7 +235,10 @@ class ShardDiscovery(EndpointDiscovery):
         return view
 
     def _accepts(self, endpoint: str, response: ClientResponse) -> bool:
-        is_own = response.headers.get(SHARD_HEADER) == self._shard
-        if response.status == 200 and not is_own and endpoint in self._settings.endpoints:
+        """Accept only a member list from this shard, and remember the configured endpoints of other shards."""
+        if response.status != 200:
+            return False
+        is_same_shard = response.headers.get(SHARD_HEADER) == self._shard
+        if not is_same_shard and endpoint in self._settings.endpoints:
             self._foreign.add(endpoint)
-        return response.status == 200 and is_own
+        return is_same_shard

@@ -20,47 +20,59 @@ PROBE_S = 1.0
 
 
 class FrozenPeerDetector:
-    """Probes the peers on which requests wait. Not thread-safe.
-
-    Attributes:
-        waits: The `Backend.timeout` of each wait in progress, with its endpoint and the pool that has alternatives.
-        task: The background task, which a caller starts after it has added a wait.
-    """
+    """Probes the peers on which requests wait. Not thread-safe."""
 
     def __init__(self, backend: Backend, send: SendToPeer) -> None:
         self._backend = backend
         self._send = send
-        self.waits: dict[object, tuple[str, EndpointPool]] = {}
-        self.task: BackgroundTask | None = None
+        self._waits: dict[object, tuple[str, EndpointPool]] = {}
+        """The `Backend.timeout` of each wait in progress, with its endpoint and the pool that has alternatives."""
+        self._task: BackgroundTask | None = None
 
-    def start(self) -> None:
-        self.task = self._backend.spawn_optional(self._run)
+    def watch(self, timeout: object, endpoint: str, pool: EndpointPool) -> None:
+        """Expire a `Backend.timeout` early if its endpoint freezes and the pool has another one to try."""
+        if len(pool.order) > 1:
+            self._waits[timeout] = endpoint, pool
+            if self._task is None:
+                self._task = self._backend.spawn_optional(self._run)
+
+    def unwatch(self, timeout: object) -> None:
+        self._waits.pop(timeout, None)
 
     async def close(self) -> None:
-        if self.task is not None:
-            await self._backend.cancel([self.task])
+        if self._task is not None:
+            await self._backend.cancel([self._task])
 
     async def _run(self) -> None:
+        """Probe the endpoints of the waits that have lasted for a whole interval, until no wait is left."""
         try:
             while True:  # The first pause is unconditional, or each quick request could start another thread.
-                earlier = list(self.waits)
+                earlier = list(self._waits)
                 await self._backend.sleep(PROBE_S)
-                for endpoint, pool in dict(self.waits[wait] for wait in earlier if wait in self.waits).items():
+                slow_endpoints = dict(self._waits[timeout] for timeout in earlier if timeout in self._waits)
+                for endpoint, pool in slow_endpoints.items():
                     if await self._is_frozen(endpoint, pool):
                         pool.mark_failed(endpoint)
-                        for wait in [wait for wait, (waited, _) in self.waits.items() if waited == endpoint]:
-                            self._backend.expire(wait)
-                if not self.waits:
+                        self._expire_waits(endpoint)
+                if not self._waits:
                     return
         finally:
-            self.task = None
+            self._task = None
+
+    def _expire_waits(self, frozen: str) -> None:
+        for timeout, (endpoint, _) in list(self._waits.items()):
+            if endpoint == frozen:
+                self._backend.expire(timeout)
 
     async def _is_frozen(self, endpoint: str, pool: EndpointPool) -> bool:
+        """Return whether an endpoint ignores a probe, although one of the next two endpoints is ready."""
         with suppress(QuorateError, OSError):
             await self._send(endpoint, build_request(LIVEZ), PROBE_S)
             return False
-        for other in [other for other in pool.direct or pool.order if other != endpoint][:2]:
+        others = [other for other in pool.direct or pool.order if other != endpoint]
+        for other in others[:2]:
             with suppress(QuorateError, OSError):
-                if (await self._send(other, build_request(READYZ), PROBE_S / 2)).is_success:
+                response = await self._send(other, build_request(READYZ), PROBE_S / 2)
+                if response.is_success:
                     return True
         return False

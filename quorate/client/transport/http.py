@@ -115,7 +115,8 @@ class HttpTransport:
         """
         if "Idempotency-Key" in endpoint.headers and not options.get("key"):
             options["key"] = self.backend.new_key()
-        return endpoint.decode((await self.send(build_request(endpoint, parameter, **options))).body)
+        response = await self.send(build_request(endpoint, parameter, **options))
+        return endpoint.decode(response.body)
 
     async def tolerate_outage(self, error: QuorateError) -> None:
         """Pause before a wait repeats its failed poll, or raise the error unless it means that the cluster is down.
@@ -147,16 +148,18 @@ class HttpTransport:
         self, endpoint: Endpoint[PageT], items: Callable[[PageT], Sequence[T]], query: Query, parameter: str = ""
     ) -> AsyncGenerator[T, None]:
         """Iterate over the `items` of every page of a list endpoint. No connection is held between pages."""
-        shard, cursor, reported = "", None, set[str]()
+        shard = ""
+        cursor: str | None = None
+        reported_shards: set[str] = set()
         while True:
             request = build_request(endpoint, parameter, query={**query, "cursor": cursor}, shard=shard)
             response = await self.send(request)
             page = endpoint.decode(response.body)
             unreachable = getattr(page, "unreachable_shards", None)
-            if not isinstance(unreachable, dict):  # The cursor is valid in one shard.
+            if not isinstance(unreachable, dict):  # The list does not span shards, so only this one knows the cursor.
                 shard = response.headers.get(SHARD_HEADER, "")
-            elif unreachable.keys() - reported:
-                reported.update(unreachable)
+            elif unreachable.keys() - reported_shards:
+                reported_shards.update(unreachable)
                 warnings.warn(IncompleteListWarning(unreachable), stacklevel=1)
             for item in items(page):
                 yield item
@@ -191,18 +194,19 @@ class HttpTransport:
     ) -> AsyncGenerator[bytes, None]:
         """Yield the chunks of a streamed response, and close it. Raise `OSError` if it breaks off or times out."""
         assert head.stream is not None
-        deadline, detector, pool = self.backend.now() + limit_s, self.router.detector, self.router.route(request)[1]
+        deadline = self.backend.now() + limit_s
+        detector = self.router.detector
+        _, pool = self.router.route(request)
+        is_waiting_for_tasks = request.wait_s and request.path.startswith(SUBMIT.path)
         try:
             while True:
-                async with self.backend.timeout(min(STREAM_READ_TIMEOUT_S, deadline - self.backend.now())) as wait:
+                async with self.backend.timeout(min(STREAM_READ_TIMEOUT_S, deadline - self.backend.now())) as timeout:
                     try:
-                        if request.wait_s and len(pool.order) > 1 and request.path.startswith(SUBMIT.path):
-                            detector.waits[wait] = head.endpoint, pool
-                            if detector.task is None:
-                                detector.start()
+                        if is_waiting_for_tasks:
+                            detector.watch(timeout, head.endpoint, pool)
                         chunk = await head.stream.read()
                     finally:
-                        detector.waits.pop(wait, None)
+                        detector.unwatch(timeout)
                 if not chunk:
                     return
                 yield chunk
@@ -227,12 +231,14 @@ class HttpTransport:
             except QuorateError as error:
                 await self.tolerate_outage(error)
                 continue
-            previous, shard = shard, head.headers.get(SHARD_HEADER, "")
-            if previous and shard and shard != previous:
+            previous_shard = shard
+            shard = head.headers.get(SHARD_HEADER, "")
+            if previous_shard and shard and shard != previous_shard:
                 # The namespace has moved, and the position means nothing in the log of its new shard.
                 cast(ResponseStream, head.stream).close()
                 after = START_OF_LOG
                 continue
+            # Without the peer's start position, a stream that breaks before its first event would skip events.
             reader = EventReader(head.headers.get(events_api.START_HEADER, after))
             try:
                 async with aclosing(self.read(request, head)) as chunks:
@@ -240,7 +246,7 @@ class HttpTransport:
                         for event in reader.feed(chunk):
                             yield event
             except OSError:
-                pass
+                pass  # The stream has broken, and resumes below.
             except (msgspec.DecodeError, ValueError) as error:
                 raise events_api.STREAM.invalid_response(error) from error
             after = reader.last_id
@@ -251,52 +257,67 @@ class HttpTransport:
 
         With `is_streamed`, the body has not been read yet, and the caller must pass the response to `read`.
         """
-        now, router = self.backend.now, self.router
-        closed_by: set[str] = set()  # A peer that crashes closes one connection, and then refuses the next.
-        selected, started_at = request.shard or self._settings.shard, now()
-        deadline, may_search = min(started_at + self.timeout_s, request.deadline), True
+        now = self.backend.now
+        router = self.router
+        started_at = now()
+        deadline = min(started_at + self.timeout_s, request.deadline)
         failover = Failover(request, router.pool, deadline, started_at + self._connect_s, self.backend.jitter)
-        if selected:
-            request = request._replace(headers={**request.headers, SHARD_HEADER: selected})
+        if selected_shard := request.shard or self._settings.shard:
+            request = request._replace(headers={**request.headers, SHARD_HEADER: selected_shard})
+        unanswered_by: set[str] = set()
+        has_searched = False
         while not self.backend.is_closed:
-            shard, failover.pool = router.route(request)
+            shard, failover.pool = router.route(request)  # The shard map may have changed since the last attempt.
             endpoint, pause_s, timeout_s = failover.next_attempt(now())
             if pause_s > 0:
                 await self.backend.sleep(pause_s)
-            routed, sent_at = request._replace(shard=shard) if shard else request, now()
-            attempt = partial(self._send_to, endpoint, routed, timeout_s, is_streamed, failover.pool)
-            if request.probe is not None and failover.is_retrying:
-                attempt = partial(self._send_after_probe, endpoint, request.probe, routed, timeout_s)
-            if request.transfer_bytes:
-                probe = partial(self._send_to, endpoint, build_request(LIVEZ))
-                patience_s = timeout_s - request.wait_s
-                attempt = partial(watch_transfer, self.backend, attempt, probe, patience_s, failover.on_progress)
+            routed = request._replace(shard=shard) if shard else request
+            sent_at = now()
             try:
-                result = await attempt()
+                response = await self._start_attempt(endpoint, routed, timeout_s, is_streamed, failover)
             except OSError as error:
                 request = request._replace(fits_channel=False)  # Another channel could fail for the same reason.
+                waited_s = min(timeout_s, now() - sent_at)
                 if isinstance(error, UnreachableError):
                     failover.on_unreachable(endpoint, str(error), now())
                 else:
-                    reason = self._explain_silence(error, min(timeout_s, now() - sent_at), endpoint in closed_by)
-                    closed_by.add(endpoint)
+                    reason = self._explain_silence(error, waited_s, is_repeated=endpoint in unanswered_by)
+                    unanswered_by.add(endpoint)
                     self._retire_connections(endpoint)
                     failover.on_no_response(endpoint, reason, now())
-                if may_search and now() - sent_at >= min(SILENT_S, timeout_s):
-                    may_search = not await router.skip_silent_peers(failover.pool, endpoint, deadline - now())
+                if not has_searched and waited_s >= min(SILENT_S, timeout_s):
+                    has_searched = await router.skip_silent_peers(failover.pool, endpoint, deadline - now())
             else:
-                router.on_response(request, shard, endpoint, result)
-                self.island = tuple(filter(None, result.headers.get("Quorate-Island", "").split(",")))
-                if failover.on_response(endpoint, result, now()):
+                router.on_response(request, shard, endpoint, response)
+                self.island = tuple(filter(None, response.headers.get("Quorate-Island", "").split(",")))
+                if failover.on_response(endpoint, response, now()):
                     self._has_succeeded = True
-                    return result._replace(follows_unanswered=True) if failover.in_doubt else result
-                if result.status >= HTTPStatus.INTERNAL_SERVER_ERROR and endpoint not in failover.pool.peer_addresses:
+                    return response._replace(follows_unanswered=True) if failover.in_doubt else response
+                may_be_load_balancer = endpoint not in failover.pool.peer_addresses
+                if response.status >= HTTPStatus.INTERNAL_SERVER_ERROR and may_be_load_balancer:
                     self._retire_connections(endpoint)
             router.on_failure(shard, endpoint)
         raise failover.closed_error()
 
-    def _explain_silence(self, error: OSError, waited_s: float, is_repeated: bool) -> str:
-        """Describe an attempt without a response. A peer that keeps closing connections may reject the certificate."""
+    def _start_attempt(
+        self, endpoint: str, request: ClientRequest, timeout_s: float, is_streamed: bool, failover: Failover
+    ) -> Awaitable[ClientResponse]:
+        """Return one attempt of a request, together with the probes that a retry or a large transfer needs."""
+        if request.probe is not None and failover.is_retrying:
+            attempt = partial(self._send_after_probe, endpoint, request.probe, request, timeout_s)
+        else:
+            attempt = partial(self._send_to, endpoint, request, timeout_s, is_streamed, failover.pool)
+        if not request.transfer_bytes:
+            return attempt()
+        check_liveness = partial(self._send_to, endpoint, build_request(LIVEZ))
+        return watch_transfer(self.backend, attempt, check_liveness, timeout_s - request.wait_s, failover.on_progress)
+
+    def _explain_silence(self, error: OSError, waited_s: float, *, is_repeated: bool) -> str:
+        """Describe an attempt without a response.
+
+        A peer that crashes closes one connection, and then refuses the next. One that repeatedly closes connections may
+        instead be rejecting the client's certificate.
+        """
         reason = str(error) or f"timed out after {waited_s:.1f} s"
         if self._settings.cert and is_repeated and not isinstance(error, TimeoutError):
             reason += f"; {explain_rejected_client(self._settings.cert)}"
@@ -322,22 +343,20 @@ class HttpTransport:
         is_streamed: bool = False,
         pool: EndpointPool | None = None,
     ) -> ClientResponse:
-        """Send a request once, to one peer. Raise `OSError` if no response arrives."""
+        """Send a request once, to one peer. Raise `OSError` if no response arrives.
+
+        If `pool` has other endpoints, a submission or a wait for a task times out early when the peer is frozen.
+        """
         margin_s = min(RESPONSE_MARGIN_S, timeout_s * 0.3)
         headers = {**request.headers, "Quorate-Timeout": f"{max(0.01, timeout_s - margin_s):.3f}"}
-        if endpoint not in self._settings.endpoints:
+        if endpoint not in self._settings.endpoints:  # Another cluster may have taken over a discovered address.
             headers[CLUSTER_HEADER] = self.router.cluster
         fits_channel = request.fits_channel and not is_streamed
-        # A lock request has a timeout of its own, and a large request may keep a healthy peer busy.
-        is_task_call = request.path.startswith(SUBMIT.path) if request.wait_s else request.path == SUBMIT.path
-        is_watched = is_task_call and not request.transfer_bytes and len(request.body) <= SHORT_STREAM_BYTES
         detector = self.router.detector
-        async with self.backend.timeout(timeout_s + request.transfer_bytes / MIN_TRANSFER_BYTES_PER_S) as wait:
+        async with self.backend.timeout(timeout_s + request.transfer_bytes / MIN_TRANSFER_BYTES_PER_S) as timeout:
             try:
-                if is_watched and pool is not None and len(pool.order) > 1:
-                    detector.waits[wait] = endpoint, pool
-                    if detector.task is None:
-                        detector.start()
+                if pool is not None and _is_small_task_call(request):
+                    detector.watch(timeout, endpoint, pool)
                 if fits_channel and (response := await self.channels.send(endpoint, request, headers, timeout_s)):
                     return response
                 response = await self._send_http(endpoint, request, headers, is_streamed)
@@ -345,17 +364,21 @@ class HttpTransport:
                     self.channels.on_http_success(endpoint)
                 return response
             finally:
-                detector.waits.pop(wait, None)
+                detector.unwatch(timeout)
 
     async def _send_http(
         self, endpoint: str, request: ClientRequest, headers: dict[str, str], is_streamed: bool
     ) -> ClientResponse:
+        """Send a request over HTTP, and read the body unless it belongs to a successful streamed response."""
         headers |= self._headers
         if request.method != "GET":
             headers["Content-Type"] = request.content_type
-        stream, body = await self.backend.open(endpoint, request._replace(headers=headers)), bytearray()
-        if is_streamed and (head := ClientResponse(stream.status, stream.headers, b"", endpoint)).is_success:
-            return head._replace(stream=stream)
+        stream = await self.backend.open(endpoint, request._replace(headers=headers))
+        if is_streamed:
+            head = ClientResponse(stream.status, stream.headers, b"", endpoint, stream=stream)
+            if head.is_success:
+                return head
+        body = bytearray()
         try:
             while chunk := await stream.read():
                 body += chunk
@@ -364,6 +387,15 @@ class HttpTransport:
         finally:
             stream.close()
         return ClientResponse(stream.status, stream.headers, bytes(body), endpoint)
+
+
+def _is_small_task_call(request: ClientRequest) -> bool:
+    """Return whether a request is a small submission or a wait for tasks, which should leave a frozen peer early.
+
+    A lock request has a timeout of its own, and a large request may keep a healthy peer busy.
+    """
+    is_task_call = request.path.startswith(SUBMIT.path) if request.wait_s else request.path == SUBMIT.path
+    return is_task_call and not request.transfer_bytes and len(request.body) <= SHORT_STREAM_BYTES
 
 
 def _oversized_error(what: str, endpoint: str, limit_bytes: int) -> InvalidResponseError:

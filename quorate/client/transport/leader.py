@@ -42,16 +42,20 @@ class LeaderSearch:
     def on_referral(self, pool: EndpointPool, follower: str, leader: str) -> None:
         """Look for the peer `leader`, which the peer at the endpoint `follower` has named."""
         self._submissions += 1
-        now, is_same = self._backend.now(), leader == self._leader
-        if self._submissions < MIN_SUBMISSIONS or now < self._started_at + (self._pause_s if is_same else MIN_PAUSE_S):
+        now = self._backend.now()
+        is_same_leader = leader == self._leader
+        next_search_at = self._started_at + (self._pause_s if is_same_leader else MIN_PAUSE_S)
+        if self._submissions < MIN_SUBMISSIONS or now < next_search_at:
             return
-        self._leader, self._started_at = leader, now
-        self._pause_s = min(2 * self._pause_s, MAX_PAUSE_S) if is_same else MIN_PAUSE_S
+        self._leader = leader
+        self._started_at = now
+        self._pause_s = min(2 * self._pause_s, MAX_PAUSE_S) if is_same_leader else MIN_PAUSE_S
         for endpoint in (pool.direct or pool.order)[:MAX_DISCOVERED]:
             if endpoint != follower:
                 self._backend.spawn(partial(self._probe, pool, endpoint, leader))
 
     async def _probe(self, pool: EndpointPool, endpoint: str, leader: str) -> None:
+        """Prefer an endpoint if the leader responds there, unless another leader has been named in the meantime."""
         with contextlib.suppress(QuorateError, OSError):
             response = await self._send(endpoint, PROBE, PEER_TIMEOUT_S)
             if response.is_success and response.headers.get("Quorate-Peer") == leader == self._leader:

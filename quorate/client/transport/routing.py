@@ -14,6 +14,7 @@ import contextlib
 from collections import defaultdict
 from functools import partial
 from http import HTTPStatus
+from typing import NamedTuple
 
 from quorate.api import reconciliation as reconciliation_api
 from quorate.api import shards as shards_api
@@ -41,6 +42,14 @@ MAP_INTERVAL_S = 1.0
 """The minimum time between two requests for the map, which matters while peers have different maps."""
 
 
+class _Search(NamedTuple):
+    """A search for a responsive endpoint. `awaited` has the endpoints that can still be the first to respond."""
+
+    awaited: set[str]
+    ends_at: float
+    finished: Signal
+
+
 class ShardRouter:
     """Chooses the endpoints for each request, and keeps them and the shard map up to date. Not thread-safe."""
 
@@ -62,7 +71,7 @@ class ShardRouter:
         """Forget the background tasks, after they were cancelled or the process has forked."""
         self._discovery = EndpointDiscovery(self._backend, self._settings, self.pool, self._send)
         self._shards: dict[str, ShardDiscovery] = {}
-        self._searches: dict[EndpointPool, tuple[float, Signal]] = {}
+        self._searches: dict[EndpointPool, _Search] = {}
         self._leaders = defaultdict[str, LeaderSearch](partial(LeaderSearch, self._backend, self._send))
         self._next_fetch_at = 0.0
         self.detector = FrozenPeerDetector(self._backend, self._send)
@@ -81,7 +90,9 @@ class ShardRouter:
         """Return the shard of a task or session ID, or else of a namespace. Return "" if it is unknown."""
         if self._map is None:
             return ""
-        return self._map.shard_of_id(identifier) or "" if identifier else self._map.shard_of(namespace)
+        if identifier:
+            return self._map.shard_of_id(identifier) or ""
+        return self._map.shard_of(namespace)
 
     def route(self, request: ClientRequest) -> tuple[str, EndpointPool]:
         """Return the shard of a request, or "" if it is unknown, and the endpoints to try."""
@@ -89,28 +100,37 @@ class ShardRouter:
             return "", self._outbox_pool
         if self._map is None:
             return "", self.pool
-        subject = request.find_subject()
-        shard = self.shard_of(*subject) if any(subject) else request.shard or self._settings.shard
+        namespace, identifier = request.find_subject()
+        if namespace or identifier:
+            shard = self.shard_of(namespace, identifier)
+        else:
+            shard = request.shard or self._settings.shard
         if shard not in self._map.names:
             return "", self.pool
-        return shard, self.pool if len(self._settings.endpoints) == 1 else self._discover(shard).pool
+        if len(self._settings.endpoints) == 1:  # A client with one endpoint uses only that peer.
+            return shard, self.pool
+        return shard, self._discover(shard).pool
 
     def on_response(self, request: ClientRequest, shard: str, endpoint: str, response: ClientResponse) -> None:
         """Refresh the map, the member list or the leader's endpoint if a response shows that it has changed."""
-        version = response.headers.get(SHARD_MAP_HEADER, "")
-        if version or response.is_success:  # An error may come from a proxy, which adds no headers.
-            self.is_sharded = bool(version) or self._map is not None
-            if version != self._info.version and self._backend.now() >= self._next_fetch_at:
+        map_version = response.headers.get(SHARD_MAP_HEADER, "")
+        if map_version or response.is_success:  # An error may come from a proxy, which adds no headers.
+            self.is_sharded = bool(map_version) or self._map is not None
+            if map_version != self._info.version and self._backend.now() >= self._next_fetch_at:
                 self._next_fetch_at = self._backend.now() + MAP_INTERVAL_S
                 self._backend.spawn(partial(self._fetch_map, endpoint))
-        members, leader = response.headers.get("Quorate-Members", ""), response.headers.get(PREFERRED_PEER_HEADER)
-        discovery = self._shards.get(shard) if self.is_sharded else self._discovery
-        if self.is_sharded and response.status == HTTPStatus.ACCEPTED and "accept" in request.query:
+
+        is_in_outbox = response.status == HTTPStatus.ACCEPTED and "accept" in request.query
+        if self.is_sharded and is_in_outbox:  # Only this peer can answer later reads of the entry.
             self._outbox_pool = EndpointPool((endpoint,))
-        elif discovery and (not self.is_sharded or endpoint in discovery.pool.direct):
-            discovery.on_members_version(members)
-            if leader:
-                self._leaders[shard].on_referral(discovery.pool, endpoint, leader)
+            return
+
+        discovery = self._shards.get(shard) if self.is_sharded else self._discovery
+        if discovery is None or (self.is_sharded and endpoint not in discovery.pool.direct):
+            return  # The endpoint is not known to be a peer of the request's shard.
+        discovery.on_members_version(response.headers.get("Quorate-Members", ""))
+        if leader := response.headers.get(PREFERRED_PEER_HEADER):
+            self._leaders[shard].on_referral(discovery.pool, endpoint, leader)
 
     def on_failure(self, shard: str, endpoint: str) -> None:
         """Refresh the addresses of a shard's peers, because an attempt has failed."""
@@ -129,29 +149,29 @@ class ShardRouter:
         """
         others = [endpoint for endpoint in pool.order if endpoint != silent][:MAX_PROBES]
         # Before the first response, three endpoints are most likely the peers of an unsharded cluster.
-        if self.is_sharded is False or silent in pool.direct or len(others) < (2 if self.is_sharded else 3):
+        min_others = 2 if self.is_sharded else 3
+        if self.is_sharded is False or silent in pool.direct or len(others) < min_others:
             return False
         now = self._backend.now()
-        until, finished = self._searches.get(pool) or (now, self._backend.signal())
-
-        async def probe(endpoint: str) -> None:
-            with contextlib.suppress(QuorateError, OSError):
-                response = await self._send(endpoint, MAP, CONNECT_S)
-                if response.is_success and others:
-                    others.clear()
-                    pool.mark_healthy(endpoint)
-                    self.on_response(MAP, "", endpoint, response)
-            if endpoint in others:
-                others.remove(endpoint)
-            if not others:
-                finished.set()
-
-        if until <= now:  # Concurrent requests share one search.
-            until, finished = self._searches[pool] = now + CONNECT_S, self._backend.signal()
+        search = self._searches.get(pool)
+        if search is None or search.ends_at <= now:  # Concurrent requests share one search.
+            search = self._searches[pool] = _Search(set(others), now + CONNECT_S, self._backend.signal())
             for endpoint in others:
-                self._backend.spawn(partial(probe, endpoint))
-        await self._backend.wait(finished, max(0.0, min(timeout_s, until - now)))
+                self._backend.spawn(partial(self._probe, pool, endpoint, search))
+        await self._backend.wait(search.finished, max(0.0, min(timeout_s, search.ends_at - now)))
         return True
+
+    async def _probe(self, pool: EndpointPool, endpoint: str, search: _Search) -> None:
+        """Contact one endpoint. The search ends with the first success, or when all its probes have failed."""
+        with contextlib.suppress(QuorateError, OSError):
+            response = await self._send(endpoint, MAP, CONNECT_S)
+            if response.is_success and search.awaited:
+                search.awaited.clear()
+                pool.mark_healthy(endpoint)
+                self.on_response(MAP, "", endpoint, response)
+        search.awaited.discard(endpoint)
+        if not search.awaited:
+            search.finished.set()
 
     async def _fetch_map(self, endpoint: str) -> None:
         """Adopt the map of a peer. If that fails, a later response causes another attempt."""
@@ -163,18 +183,21 @@ class ShardRouter:
         except (QuorateError, OSError):
             return
         if self._info.cluster not in ("", info.cluster):
-            return
+            return  # The endpoint now belongs to another cluster.
         is_direct = self.pool.discovery_enabled and await self._discovery.is_direct(endpoint)
         if is_direct is None:
             info.version = "unverified"  # A later response causes another check.
-        self._info, self._map, self._is_proxied = info, info.to_map(), not is_direct
+        self._map = info.to_map()
+        self._info = info
+        self._is_proxied = not is_direct
         names = {shard.name for shard in info.shards}
         unused = [self._shards.pop(name) for name in self._shards.keys() - names]
         for discovery in self._shards.values():
             discovery.update(info, is_proxied=self._is_proxied)
         if info.shard and self.pool.discovery_enabled:
             self._discover(info.shard)
-        for outdated in [self._discovery, *unused]:  # Each shard has its own members.
+        # Each shard discovers its own members from now on, so the discovery for an unsharded cluster ends too.
+        for outdated in [self._discovery, *unused]:
             await outdated.close()
 
     def _discover(self, shard: str) -> ShardDiscovery:
@@ -185,4 +208,5 @@ class ShardRouter:
         return self._shards[shard]
 
     def _share_members(self) -> None:
+        """Let the requests without a shard use the discovered peers of all shards."""
         self.pool.update_members(url for discovery in self._shards.values() for url in discovery.pool.direct)

@@ -26,7 +26,9 @@ async def watch_transfer(
     """
     results: list[ClientResponse] = []
     errors: list[Exception] = []
-    ended, answered_at, interval_s = backend.signal(), backend.now(), min(PROBE_INTERVAL_S, timeout_s / 4)
+    ended = backend.signal()
+    answered_at = backend.now()
+    interval_s = min(PROBE_INTERVAL_S, timeout_s / 4)
 
     async def run() -> None:
         try:
@@ -46,6 +48,7 @@ async def watch_transfer(
                 on_progress(backend.now() - answered_at)
                 answered_at = backend.now()
     except BaseException:
+        # A streamed response may have arrived during a probe, and the interrupted caller will never read it.
         if results and results[0].stream is not None:
             results[0].stream.close()
         raise

@@ -38,7 +38,7 @@ class CompletionListener(Protocol):
         ...
 
     @property
-    def is_own(self) -> bool:
+    def is_submitter(self) -> bool:
         """Whether the caller has submitted the task, and therefore accepts a result that is not linearizable."""
         ...
 
@@ -56,7 +56,9 @@ class TaskWaiter:
         self._transport = transport
         self._listeners: dict[str, list[CompletionListener]] = {}
         self._pending: list[str] = []
+        """The tasks for which no stream polls yet."""
         self._streams: dict[BackgroundTask, dict[str, None]] = {}
+        """The background tasks that poll, each with the ordered set of its unfinished task IDs."""
         self._next_stream: BackgroundTask | None = None
         """The stream that will take the pending tasks when it starts."""
 
@@ -68,26 +70,27 @@ class TaskWaiter:
 
     async def close(self) -> None:
         streams = [*self._streams, *filter(None, [self._next_stream])]
-        self._pending, self._next_stream = [], None
+        self._pending = []
+        self._next_stream = None
         await self._transport.backend.cancel(streams)
         self._notify(self._listeners, ConnectError("the client was closed while waiting for this task"))
 
     def _flush(self) -> None:
+        """Start a stream for the pending tasks, unless one is about to start."""
         if self._pending and self._next_stream is None:
             self._next_stream = self._transport.backend.spawn(self._run)
 
     async def _run(self) -> None:
-        stream, self._next_stream = self._next_stream, None
+        """Take the pending tasks, and poll for them until each has finished or is no longer awaited."""
+        stream = self._next_stream
+        self._next_stream = None
         if stream is None:
             return  # Ctrl-C interrupted the `_flush` call that started this task
         ids = dict.fromkeys(self._pending[:MAX_IDS])
         del self._pending[:MAX_IDS]
         self._flush()
         if len(self._streams) >= MAX_STREAMS:
-            smallest = min(self._streams, key=lambda other: len(self._streams[other]))
-            if len(self._streams[smallest]) + len(ids) <= MAX_IDS:
-                ids = self._streams.pop(smallest) | ids
-                smallest.cancel()
+            ids = self._merge_smallest_stream(ids)
         self._streams[stream] = ids
         try:
             if self._guard is None:
@@ -98,23 +101,36 @@ class TaskWaiter:
         finally:
             self._streams.pop(stream, None)
 
+    def _merge_smallest_stream(self, ids: dict[str, None]) -> dict[str, None]:
+        """Cancel the stream with the fewest tasks and add them to `ids`, if they fit in one request."""
+        smallest = min(self._streams, key=lambda stream: len(self._streams[stream]))
+        if len(self._streams[smallest]) + len(ids) > MAX_IDS:
+            return ids
+        merged = self._streams.pop(smallest) | ids
+        smallest.cancel()
+        return merged
+
     async def _take_pushed(self, ids: dict[str, None]) -> None:
         """Report the tasks whose results a peer has pushed."""
         may_wait = len(ids) == 1  # Waiting for one of several tasks would delay the others.
         for task in list(ids):
-            if not self._is_own(task):
+            if not self._accepts_pushed(task):
                 continue
             pushed = await self._transport.channels.take_result(task, may_wait=may_wait)
             info = None if pushed is None else tasks_api.GET.decode(pushed)
-            # A listener needs the arguments, which a peer omits if they are large. Another one may have just joined.
-            if info is not None and info.args is not None and self._is_own(task):
+            # A listener needs the arguments, which a peer omits if they are large. A listener that needs a linearizable
+            # result may also have joined during the wait.
+            if info is not None and info.args is not None and self._accepts_pushed(task):
                 del ids[task]
                 self._notify([task], info)
 
-    def _is_own(self, task: str) -> bool:
-        return all(listener.is_own for listener in self._listeners.get(task, ()))
+    def _accepts_pushed(self, task: str) -> bool:
+        """Return whether every listener of a task accepts a result that is not linearizable."""
+        return all(listener.is_submitter for listener in self._listeners.get(task, ()))
 
     async def _poll(self, ids: dict[str, None]) -> None:
+        """Repeat long polls for the tasks in `ids`, and remove each task when its listeners have been notified."""
+
         def on_lines(lines: list[bytes]) -> None:
             for outcome in filter(None, map(decode_wait_line, lines)):
                 if isinstance(outcome, TaskInfo) and not outcome.has_ended:
@@ -124,18 +140,20 @@ class TaskWaiter:
                 self._notify([task], outcome)
 
         while self._drop_inactive(ids):
-            wait_s = 0 if self._guard is not None and await self._guard.is_own_cluster() else LONG_POLL_S
+            # A handler must not wait for its own cluster, so it gets one poll for the tasks that have finished.
+            could_deadlock = self._guard is not None and await self._guard.is_own_cluster()
+            wait_s = 0 if could_deadlock else LONG_POLL_S
             body = WaitRequest(list(ids), wait_s)
             request = build_request(tasks_api.WAIT, body=body, wait_s=wait_s, identifier=body.ids[0])
             try:
                 await self._transport.long_poll(request, on_lines)
             except QuorateError as error:
-                if not wait_s:
+                if could_deadlock:
                     raise
                 await self._transport.tolerate_outage(error)
-            if not wait_s:
+            if could_deadlock:
                 raise WaitInHandlerError
-            if len(ids) == len(body.ids):
+            if len(ids) == len(body.ids):  # A response that ends at once must not cause a busy loop.
                 await self._transport.backend.sleep(NO_PROGRESS_PAUSE_S)
 
     def _drop_inactive(self, ids: dict[str, None]) -> bool:

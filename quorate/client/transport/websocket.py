@@ -41,12 +41,14 @@ class Channel:
     ) -> None:
         self.watched: set[str] = set()
         self.expires_at = expires_at
-        self.has_responded = self.is_silent = self._has_pong = False
+        self.has_responded = False
+        self.is_silent = False
+        self._has_pong = False
         self._stream = stream
         self._on_result = on_result
-        self._url = (
-            "ws://localhost" if find_socket_path(endpoint) else f"ws{endpoint.removeprefix('http')}"
-        ) + OPEN.path
+        # The scheme `http` becomes `ws`, and `https` becomes `wss`.
+        base_url = "ws://localhost" if find_socket_path(endpoint) else f"ws{endpoint.removeprefix('http')}"
+        self._url = base_url + OPEN.path
         self._fragments: list[bytes] = []
         self._response: ChannelResponse | None = None
 
@@ -89,13 +91,17 @@ class Channel:
         self._stream.close()
 
     def _take_response(self) -> ChannelResponse | None:
-        response, self._response = self._response, None
+        response = self._response
+        self._response = None
         return response
 
     async def _exchange(self) -> None:
-        self._feed(await self._stream.exchange(b"".join(self._protocol.data_to_send())))
+        """Send the pending frames, wait until some bytes arrive, and process them."""
+        outgoing = b"".join(self._protocol.data_to_send())
+        self._feed(await self._stream.exchange(outgoing))
 
     def _feed(self, data: bytes) -> None:
+        """Parse received bytes, and handle each complete message. Raise `OSError` if the channel has ended."""
         protocol = self._protocol
         protocol.receive_data(data)
         for frame in protocol.events_received():
@@ -106,7 +112,8 @@ class Channel:
             elif frame.opcode in (Opcode.TEXT, Opcode.BINARY, Opcode.CONT):
                 self._fragments.append(bytes(frame.data))
                 if frame.fin:
-                    message, self._fragments = b"".join(self._fragments), []
+                    message = b"".join(self._fragments)
+                    self._fragments = []
                     self._on_message(message)
         if protocol.handshake_exc is not None:
             raise ConnectionError(f"the upgrade was refused: {protocol.handshake_exc}")
@@ -115,16 +122,18 @@ class Channel:
             raise ConnectionResetError("the peer closed the channel")
 
     def _on_message(self, data: bytes) -> None:
+        """Handle the response to the current request, or a pushed result."""
         try:
             message = _decode(data)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
             raise ConnectionError(f"invalid message on the channel: {error!s:.200}") from None
         self.is_silent = False
         if isinstance(message, ChannelResponse):
-            self._response, self.has_responded = message, True
+            self._response = message
+            self.has_responded = True
             if message.watching:
                 self.watched.add(message.watching)
         elif message.id in self.watched:
             self.watched.remove(message.id)
-            if message.task:
+            if message.task:  # A peer can also end a watch without a result.
                 self._on_result(message.id, bytes(message.task))

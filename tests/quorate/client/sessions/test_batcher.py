@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
-from typing import Any
+from typing import cast
 
 import msgspec
 import pytest
@@ -10,24 +10,18 @@ import pytest
 from quorate.api.sessions import BatchItemInfo, BatchItemRequest
 from quorate.client.protocol.messages import ClientRequest
 from quorate.client.protocol.settings import resolve_settings
-from quorate.client.sessions.acquisition import Acquisition
 from quorate.client.sessions.batcher import AcquireBatcher
-from quorate.client.sessions.session import KeepaliveSession
 from quorate.client.transport.asyncio_backend import AsyncioBackend
+from quorate.client.transport.http import HttpTransport
 from quorate.errors import ConnectError
 
 OnLines = Callable[[list[bytes]], None]
 
 
-class FakeSession(KeepaliveSession):
-    """A session and transport whose responses the test controls."""
-
-    id = "s"
-    ttl_s = 10.0
-    is_inherited = False
+class FakeTransport:
+    """A transport whose responses the test controls."""
 
     def __init__(self) -> None:
-        self.transport: Any = self
         self.backend = AsyncioBackend(resolve_settings())
         self.requests: list[list[str]] = []
         """For each request sent, the keys of the lock acquisitions that it contained."""
@@ -55,7 +49,7 @@ class FakeSession(KeepaliveSession):
         await run_pending_callbacks()
 
 
-class FakeWaiter(Acquisition):
+class FakeWaiter:
     poll_interval_s = float("inf")
     remaining_s = 0.0
 
@@ -70,7 +64,7 @@ class FakeWaiter(Acquisition):
     def on_result(self, result: BatchItemInfo) -> None:
         self.results.append(result.status)
 
-    def settle(self, outcome: dict[str, int] | Exception) -> None:
+    def settle(self, outcome: Exception) -> None:
         self.results.append(str(outcome))
 
 
@@ -79,60 +73,68 @@ async def run_pending_callbacks() -> None:
         await asyncio.sleep(0)
 
 
+def create_batcher(transport: FakeTransport) -> AcquireBatcher:
+    return AcquireBatcher(cast(HttpTransport, transport), 10.0, lambda: "s")
+
+
 @pytest.fixture
-def session() -> FakeSession:
-    return FakeSession()
+def transport() -> FakeTransport:
+    return FakeTransport()
 
 
-async def test_lock_acquisitions_made_while_a_request_is_in_flight_join_the_next_batch(session: FakeSession) -> None:
-    batcher, waiters = AcquireBatcher(session), [FakeWaiter(key) for key in "abcd"]
+async def test_lock_acquisitions_made_while_a_request_is_in_flight_join_the_next_batch(
+    transport: FakeTransport,
+) -> None:
+    batcher, waiters = create_batcher(transport), [FakeWaiter(key) for key in "abcd"]
     batcher.add(waiters[0])
     await run_pending_callbacks()
     for waiter in waiters[1:]:
         batcher.add(waiter)
         await run_pending_callbacks()
-    assert session.requests == [["a"]]
-    session.respond(0, 202, "a")
+    assert transport.requests == [["a"]]
+    transport.respond(0, 202, "a")
     await run_pending_callbacks()
-    assert session.requests[1][:3] == ["b", "c", "d"]
+    assert transport.requests[1][:3] == ["b", "c", "d"]
     await batcher.close()
 
 
-async def test_open_requests_grow_logarithmically_with_number_of_lock_waiters(session: FakeSession) -> None:
-    batcher = AcquireBatcher(session)
+async def test_open_requests_grow_logarithmically_with_number_of_lock_waiters(transport: FakeTransport) -> None:
+    batcher = create_batcher(transport)
     for number in range(200):
         batcher.add(FakeWaiter(str(number)))
         await run_pending_callbacks()
-        session.respond(number, 202, str(number))
-    assert len(session.open) <= 8
-    assert sum(map(len, session.requests)) < 200 * 9, "each acquisition is resent only a few times"
-    assert {key for number in session.open for key in session.requests[number]} == set(map(str, range(200)))
+        transport.respond(number, 202, str(number))
+    assert len(transport.open) <= 8
+    assert sum(map(len, transport.requests)) < 200 * 9, "each acquisition is resent only a few times"
+    assert {key for number in transport.open for key in transport.requests[number]} == set(map(str, range(200)))
     await batcher.close()
 
 
-async def test_pending_lock_acquisition_is_resent_until_granted_or_rejected(session: FakeSession) -> None:
-    batcher, first, second, abandoned = AcquireBatcher(session), FakeWaiter("a"), FakeWaiter("b"), FakeWaiter("c")
+async def test_pending_lock_acquisition_is_resent_until_granted_or_rejected(transport: FakeTransport) -> None:
+    batcher, first, second, abandoned = create_batcher(transport), FakeWaiter("a"), FakeWaiter("b"), FakeWaiter("c")
     for waiter in (first, second, abandoned):
         batcher.add(waiter)
     await run_pending_callbacks()
-    session.respond(0, 202, "a", "b", "c")
-    session.respond(0, 200, "a")
+    transport.respond(0, 202, "a", "b", "c")
+    transport.respond(0, 200, "a")
     abandoned.has_ended = True
-    await session.end(0)
-    assert session.requests == [["a", "b", "c"], ["b"]]
-    session.respond(1, 409, "b")
-    await session.end(1)
-    assert (first.results, second.results, session.open) == ([202, 200], [202, 409], {})
+    await transport.end(0)
+    assert transport.requests == [["a", "b", "c"], ["b"]]
+    transport.respond(1, 409, "b")
+    await transport.end(1)
+    assert (first.results, second.results, transport.open) == ([202, 200], [202, 409], {})
 
 
-async def test_failure_of_batched_request_is_raised_by_every_acquire_call_in_the_batch(session: FakeSession) -> None:
-    batcher, first, second = AcquireBatcher(session), FakeWaiter("a"), FakeWaiter("b")
+async def test_failure_of_batched_request_is_raised_by_every_acquire_call_in_the_batch(
+    transport: FakeTransport,
+) -> None:
+    batcher, first, second = create_batcher(transport), FakeWaiter("a"), FakeWaiter("b")
     batcher.add(first)
     await run_pending_callbacks()
-    await session.end(0, ConnectError("no peer is reachable"))
+    await transport.end(0, ConnectError("no peer is reachable"))
     batcher.add(second)
     await run_pending_callbacks()
     await batcher.close()
     assert first.results == ["no peer is reachable"]
     assert second.results == ["the client was closed while waiting for a lock"]
-    assert not session.open
+    assert not transport.open
