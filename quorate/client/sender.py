@@ -450,6 +450,7 @@ class Sender:
             submission.settle()
 
     async def _send_alone(self, submission: Submission, wait_s: float) -> None:
+        """Send one task in a request of its own, which also waits up to `wait_s` for the result."""
         send = partial(self._transport.send, build_submission(submission.body, submission.namespace, wait_s))
         if submission.blobs:
             response = await send_with_blobs(self._transport, submission.blobs, send)

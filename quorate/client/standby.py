@@ -56,6 +56,7 @@ def retry_during_outage(campaign: Callable[[], T], report: Callable[[str], objec
 
 
 async def _campaign_async(election: AsyncElection) -> AsyncLeadership:
+    """Wait for the leadership, and retry for as long as the cluster is unavailable."""
     while True:
         try:
             return await election.campaign()

@@ -139,6 +139,7 @@ def parse_endpoint(name: str, scheme: str) -> str:
 
 
 def _parse_socket(name: str) -> str:
+    """Normalize `/path`, `unix:/path` or `unix:///path`."""
     path = name.removeprefix(unix.SCHEME).removeprefix("//")
     if not path or "\0" in path:
         raise ValueError(f"endpoints: got {name!r}, expected a socket such as unix:/run/quorate/quorate.sock")

@@ -68,6 +68,7 @@ class AcquireBatcher:
         self._flush()
 
     async def close(self) -> None:
+        """Fail all waiters, and cancel the HTTP requests."""
         closed = ConnectError("the client was closed while waiting for a lock")
         for waiters in (self._queued, *self._requests.values()):
             _fail(waiters, closed)
@@ -150,6 +151,7 @@ class AcquireBatcher:
         return {key: waiter for key, waiter in batch.items() if not waiter.has_ended}
 
     def _build_request(self, waiters: Batch) -> ClientRequest:
+        """Build the long poll for a batch. It is short enough for the session's TTL and for every waiter."""
         peer_timeout_s = min(PEER_TIMEOUT_S, self._ttl_s * POLL_TTL_FRACTION)
         wait_s = min(LONG_POLL_S, peer_timeout_s, *[waiter.poll_interval_s for waiter in waiters.values()])
         body = BatchAcquireRequest([waiter.build_request() for waiter in waiters.values()], wait_s)

@@ -54,6 +54,7 @@ async def send_tasks(core: ClientCore, requests: Sequence[Mapping[str, Any]]) ->
 
 
 async def send_signal(core: ClientCore, task: str, signal: Mapping[str, Any]) -> None:
+    """Send a signal. A large value needs an upload, so only a small one has the short timeout of `_send`."""
     body = encode_json({"value": signal["value"]})
     if len(body) > INLINE_BYTES:
         await signals.send_signal(core.transport, SIGNAL, task, signal, key=signal["key"])

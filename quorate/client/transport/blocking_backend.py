@@ -445,6 +445,7 @@ class BlockingBackend(Backend):
         return _Timeout(self, math.inf if seconds is None else self.now() + seconds)
 
     def expire(self, timeout: "_Timeout") -> None:
+        """Move the block's deadline to the present, and end the wait or the I/O on which its task is blocked."""
         task = timeout._task
         task.deadline = timeout._deadline = min(task.deadline, self.now())
         task.expired = timeout

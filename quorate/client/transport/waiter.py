@@ -69,6 +69,7 @@ class TaskWaiter:
         self._flush()
 
     async def close(self) -> None:
+        """Cancel the polls, and pass an error to all listeners."""
         streams = [*self._streams, *filter(None, [self._next_stream])]
         self._pending = []
         self._next_stream = None
