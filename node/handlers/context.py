@@ -300,7 +300,7 @@ class Context:
         Returns:
             A timezone-aware time in UTC with millisecond precision. It never decreases during an attempt.
         """
-        return to_datetime(self.cluster_time_ms() if self.workflow is None else self.workflow.replay.now_ms)
+        return to_datetime(self.cluster_time_ms() if self.workflow is None else self.workflow.replay.timers.now_ms)
 
     @property
     def random(self) -> Random:

@@ -33,7 +33,7 @@ from quorate.scheduling.policy.graph import (
     ResultReference,
     fill_results,
 )
-from quorate.scheduling.workflows.replay import DivergenceError
+from quorate.scheduling.workflows.divergence import DivergenceError
 
 RESULT_MARKER = b"$result"
 """Bytes that show whether JSON arguments may contain a `$result` reference or an escaped key.

@@ -70,3 +70,15 @@ class Call(Trigger):
     @property
     def id(self) -> TaskId:
         return self.record.call
+
+
+def describe_call(record: Called) -> str:
+    """Describe a call for an operator, as in `task shop.charge({"cents":5}) at shop.py:12`."""
+    if record.kind == "timer":
+        subject = "a timer"
+    elif record.kind == "signal":
+        subject = f"a wait for the signal {record.name}"
+    else:
+        kind = "task" if record.kind == "detached" else record.kind
+        subject = f"{kind} {record.name}({record.arguments})"
+    return f"{subject} at {record.line}" if record.line else subject

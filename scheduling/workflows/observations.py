@@ -24,7 +24,7 @@ class Observations:
 
     def __init__(self, write: Callable[[Record], None]) -> None:
         self.skipped_signals: set[int] = set()
-        """The positions of the signals whose values did not convert."""
+        """The positions of the signals whose values did not convert, or whose sender a retry has discarded."""
         self.accepted_names: set[str] = set()
         """The steps and tasks whose other arguments an operator has accepted since the last recorded call."""
         self.has_progress = False
@@ -64,6 +64,10 @@ class Observations:
         known = self._records.setdefault((observed.kind, observed.name), [])
         if observed not in known:  # An attempt reads its own records back.
             known.append(observed)
+
+    def ignore_signal(self, position: int) -> None:
+        """Skip a signal without a record, because every replay makes the same decision."""
+        self.skipped_signals.add(position)
 
     def skip_signal(self, position: int, problem: str) -> None:
         self.skipped_signals.add(position)

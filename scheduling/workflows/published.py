@@ -26,7 +26,7 @@ class Publications:
     def __init__(self) -> None:
         self.pending: dict[str, Publication] = {}
         """The latest value of each name, if it has yet to be committed."""
-        self.corrections = 0
+        self._corrections = 0
         """The number of retries after an error in the body itself. The corrected code may set another value there."""
         self._committed: dict[str, Moment] = {}
         self._names: set[str] = set()
@@ -56,7 +56,7 @@ class Publications:
             self._event = event
             self._counts.clear()
         self._counts[name] += 1
-        moment = (*event, self._counts[name], self.corrections)
+        moment = (*event, self._counts[name], self._corrections)
         if moment > self._committed.get(name, BEFORE_START):
             self.pending[name] = Publication(value, moment)
 
@@ -67,6 +67,10 @@ class Publications:
         if obsolete := earlier - self._names:
             return ObsoleteNamesError(f"{problem} that it set before a deploy, such as {min(obsolete)}; reuse them")
         return ValueError(f"{problem} from before a restart; combine several values in a dataclass or a dictionary")
+
+    def count_correction(self) -> None:
+        """Note a retry after an error in the body itself."""
+        self._corrections += 1
 
     def on_committed(self, moments: Mapping[str, Moment]) -> None:
         """Take note of the moments of committed values."""

@@ -12,9 +12,11 @@ failure. The *point* is the start of the first saga that has compensated since t
 Invariant: the result depends only on what the code does, so every replay agrees on it.
 """
 
+from collections import Counter
 from collections.abc import Collection, Mapping, Sequence, Set
 from dataclasses import dataclass, field
 from itertools import zip_longest
+from typing import NamedTuple
 
 from quorate.scheduling.model.journal import Raised
 from quorate.scheduling.model.retries import RetryPoint, select_names
@@ -62,6 +64,44 @@ class SagaBlock:
         return [undo for undo, call in pairs if call is None or call.id not in may_have_effect]
 
 
+class Sagas:
+    """The saga blocks that the code has entered, and the random seed that a retry can change at the start of one."""
+
+    def __init__(self) -> None:
+        self.random_seed = b""
+        self.compensated: list[SagaBlock] = []
+        """The blocks that have begun to run their compensations."""
+        self._entered = 0
+        self._reseedings: Counter[int] = Counter()
+        """How many retries have given each block new random values, by `SagaBlock.number`."""
+
+    def on_started(self, seed: bytes) -> None:
+        self.random_seed = seed
+
+    def rewind(self, raised: Raised) -> None:
+        if raised.reseeded_saga:
+            self._reseedings[raised.reseeded_saga] += 1
+
+    def enter(self, request_count: int) -> SagaBlock:
+        """Begin a block. This changes `random_seed` if a retry has asked for that."""
+        self._entered += 1
+        if retries := self._reseedings[self._entered]:
+            self.random_seed += b"/%d.%d" % (self._entered, retries)
+        return SagaBlock(self._entered, request_count)
+
+    def begin_compensation(self, block: SagaBlock, request_count: int) -> None:
+        block.compensated_at = request_count
+        self.compensated.append(block)
+
+
+class Answer(NamedTuple):
+    """An update that the code has answered."""
+
+    number: int
+    """The request count that includes the answer."""
+    name: str
+
+
 @dataclass(frozen=True, slots=True)
 class FailedRun:
     """What a workflow's code had done when it ended with an exception."""
@@ -71,8 +111,8 @@ class FailedRun:
     succeeded: Set[TaskId]
     may_have_effect: Set[TaskId]
     """The calls that have succeeded, that still run, or that have failed after a successful call of their own."""
-    replies: Mapping[int, tuple[int, str]]
-    """The moment and the name of each answered update, by its position in the journal."""
+    answers: Mapping[int, Answer]
+    """The answered updates, by their positions in the journal."""
     compensated: Sequence[SagaBlock]
     """The blocks that have run a compensation."""
     causes: Collection[TaskId]
@@ -99,7 +139,7 @@ def plan_rewind(run: FailedRun) -> Raised:
         repeated=tuple([call.id for call in run.calls if call not in discarded and _must_repeat(call, run)]),
         discarded=tuple([call.id for call in run.calls if call in discarded]),
         unordered=tuple([call.id for call in later]),
-        replies=tuple([position for position, (moment, _) in run.replies.items() if moment > point]),
+        replies=tuple([position for position, answer in run.answers.items() if answer.number > point]),
         reseeded_saga=first_saga.number if first_saga is not None and needs_new_values else 0,
         point=_summarize(run, sagas, at_risk),
     )
@@ -131,7 +171,7 @@ def _summarize(run: FailedRun, sagas: Sequence[SagaBlock], at_risk: Set[Call]) -
     undone = {call for block in run.compensated for call in block.list_undone(run.succeeded)}
     completed = [call for call in calls if call.id in run.may_have_effect and call not in undone]
     after_error = [call.record.name for call in calls if call.number > run.error_at]
-    after_error += [name for moment, name in run.replies.values() if moment > run.error_at]
+    after_error += [answer.name for answer in run.answers.values() if answer.number > run.error_at]
     in_sagas = {call for block in sagas for call in block.calls}
     failed = [call for call in calls if call in in_sagas or call.id in run.causes]
     first_calls = failed or [call for call in run.calls if _must_repeat(call, run)]

@@ -23,8 +23,11 @@ from quorate.node.security import tokens
 from quorate.node.transport import frames
 from quorate.scheduling.cron import calendar
 from quorate.scheduling.model import effects, failures, rollout, shards
+from quorate.scheduling.workflows.messages import Messages
 from quorate.scheduling.workflows.published import Publications
 from quorate.scheduling.workflows.replay import Replay
+from quorate.scheduling.workflows.requested_calls import RequestedCalls
+from quorate.scheduling.workflows.timers import Timers
 from quorate.selftest import digests
 from tests.planting import plant
 
@@ -50,24 +53,19 @@ CHANGES: list[tuple[str, Callable[..., Any], str, str]] = [
     ("schedules", calendar.jitter_ms, '"big"', '"little"'),
     ("schedules", calendar.next_ms, "after_ms // 1000, zone", "after_ms // 1000, None"),
     ("rollouts and retry delays", rollout.select_variant, "task.key or task.id", "task.id"),
-    ("buffered signals and updates", Replay._deliver, ".append((position", ".appendleft((position"),
-    ("buffered signals and updates", Replay.find_arrival, "else position", "else -position"),
+    ("buffered signals and updates", Messages.deliver, ".append(position", ".appendleft(position"),
+    ("buffered signals and updates", Messages.find_arrival, "else position", "else -position"),
     ("buffered signals and updates", Publications.set, "if moment > ", "if name not in self.pending and moment > "),
     ("signals before the start", Replay.start, "self._deliver(position)", "pass"),
-    ("backlog of signals", Replay.load, "self._backlog_counts[event.name], (", "0, ("),
-    ("backlog of signals", Replay.find_arrival, "number - BACKLOG_NUMBER_LIMIT", "-number"),
+    ("backlog of signals", Messages.load_from_backlog, "insert(self._backlog_counts[name],", "insert(0,"),
+    ("backlog of signals", Messages.find_arrival, "number - BACKLOG_NUMBER_LIMIT", "-number"),
     ("cancellation among signals", Replay._deliver, "self.cancellation.fire(self.cursor)", "pass"),
     ("cancellation before the start", Replay.advance, "_postponed.popleft()", "_postponed.pop()"),
-    ("order of completions", Replay._end, "call.fire(self.cursor)", "call.fire(call.number)"),
-    ("simultaneous events", Replay._add, "next(self._timer_numbers)", "-next(self._timer_numbers)"),
-    (
-        "simultaneous events",
-        Replay.advance,
-        "due_ms <= self.now_ms",
-        "due_ms <= self.now_ms and isinstance(entry.event, Tick)",
-    ),
-    ("signals after a retry", Replay._rewind, "self.withdrawn.update(event.positions)", "pass"),
-    ("signals after a retry", Replay._void_calls, "record.due_ms + paused_ms", "record.due_ms"),
+    ("order of completions", RequestedCalls.end, "call.fire(position)", "call.fire(call.number)"),
+    ("simultaneous events", Timers.schedule, "next(self._numbers)", "-next(self._numbers)"),
+    ("simultaneous events", Replay.advance, "if self.timers.", "if isinstance(entry.event, Tick) and self.timers."),
+    ("signals after a retry", Messages.rewind, "self._withdrawn.update(event.positions)", "pass"),
+    ("signals after a retry", Timers.resume, "record.due_ms + paused_ms", "record.due_ms"),
 ]
 
 

@@ -19,7 +19,7 @@ from quorate import patterns
 from quorate.cli import main
 from quorate.cli.common.connection import CliConnection
 from quorate.errors import InvalidResponseError
-from quorate.scheduling.workflows.replay import Replay
+from quorate.scheduling.workflows.messages import Messages
 from quorate.testing import Cluster, JournalError, ReplayError, ReplayWarning, replay_journals, save_journal
 from quorate.testing.journals import download
 from tests.planting import plant
@@ -635,7 +635,7 @@ def test_published_value_that_a_changed_runtime_computes_differently_is_reported
     report_build(app, monkeypatch, "0.0.1+earlier")
     code, output = app.replay("--id", handle.id, "--save", app.journals)
     assert (code, "Warning" in output) == (0, False)
-    plant(monkeypatch, Replay._deliver, "self.signals[event.name].append(", "self.signals[event.name].appendleft(")
+    plant(monkeypatch, Messages.deliver, ".append(", ".appendleft(")
     for options in (("--id", handle.id), ("--from", app.journals)):
         code, output = app.replay(*options)
         assert code == 7

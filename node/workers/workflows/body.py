@@ -60,7 +60,6 @@ from quorate.scheduling.model.journal import (
     CallKind,
     Observed,
     Raised,
-    Released,
     Replied,
     Suspend,
 )
@@ -68,14 +67,14 @@ from quorate.scheduling.model.outcomes import Cancelled, RestartRequested
 from quorate.scheduling.model.task import NO_ROOM, AttemptOutcome
 from quorate.scheduling.model.types import TaskError, TaskId
 from quorate.scheduling.workflows.arguments import CallArguments
-from quorate.scheduling.workflows.calls import Call, Trigger
+from quorate.scheduling.workflows.calls import Call, Trigger, describe_call
+from quorate.scheduling.workflows.divergence import DivergenceError
 from quorate.scheduling.workflows.published import ObsoleteNamesError
-from quorate.scheduling.workflows.replay import DivergenceError, describe_call
 
 POLLS_MAX = 100_000
 """How often a body may poll one thing without waiting in between."""
 _HANDLED_AT = "_quorate_handled_at"
-"""The attribute in which an exception has the value of `Replay.requests` at which the code first handled it."""
+"""The attribute in which an exception has the request count at which the code first handled it."""
 
 
 class _HandleInBody(HasOutput[Any]):
@@ -138,7 +137,7 @@ class ChildHandle(_HandleInBody):
 
     def done(self) -> bool:
         if self._call.has_fired:
-            self._workflow.replay.observe(self._call)
+            self._workflow.replay.calls.observe(self._call)
         else:
             self._workflow.count_poll(self.id)
         return self._call.has_fired
@@ -148,7 +147,7 @@ class ChildHandle(_HandleInBody):
 
     def cancel(self, reason: str = "") -> bool:  # noqa: ARG002 - the signature of `Handle.cancel`
         self._workflow.check_active()
-        self._workflow.replay.cancel(self._call)
+        self._workflow.replay.calls.cancel(self._call)
         return not self._call.has_fired or self.cancelled()
 
     def exception(self, timeout: Duration | None = None) -> QuorateError | None:
@@ -156,7 +155,7 @@ class ChildHandle(_HandleInBody):
             self._workflow.require_sync("`handle.result()`", "`await handle`")
             with self._workflow.timeout(timeout, f"task {self.id} did not finish") as wait:
                 wait(self._call)
-        self._workflow.replay.observe(self._call)
+        self._workflow.replay.calls.observe(self._call)
         self._call.is_read = True
         outcome = self._call.outcome
         assert outcome is not None
@@ -423,14 +422,14 @@ class Body:
     def block(self, *triggers: Trigger, is_shielded: bool = False) -> None:
         """Block until one of the triggers has fired. Unless the wait is shielded, raise `Cancelled` once."""
         self.check_active()
-        self.replay.watched.append(triggers)
+        self.replay.calls.watch(triggers)
         try:
             while not any(trigger.has_fired for trigger in triggers):
                 if not is_shielded:
                     self._check_cancellation()
                 self.advance(is_blocking=True)
         finally:
-            self.replay.watched.remove(triggers)
+            self.replay.calls.unwatch(triggers)
 
     def _check_cancellation(self) -> None:
         is_due = self.replay.cancellation.has_fired and not self.has_seen_cancellation
@@ -444,7 +443,7 @@ class Body:
         A function that never waits still reads the signals that precede the cancellation, up to a limit.
         """
         request = self.replay.early_cancellation
-        if request is not None and (not self.replay.signals_read or request.restarts >= MAX_CANCELLED_RESTARTS):
+        if request is not None and (not self.replay.messages.read_counts or request.restarts >= MAX_CANCELLED_RESTARTS):
             self.block(self.replay.cancellation, is_shielded=True)
             self._check_cancellation()
         raise RestartRequested(arguments)
@@ -475,11 +474,11 @@ class Body:
     def timeout(self, timeout: Duration | None, problem: str) -> Iterator[Callable[[Trigger], None]]:
         """Yield a function that waits for a trigger. All its calls share one timer, which starts when one blocks."""
         seconds = None if timeout is None else _to_seconds(timeout)
-        due_ms = None if seconds in (None, math.inf) else self.replay.now_ms + math.ceil((seconds or 0) * 1000)
+        due_ms = None if seconds in (None, math.inf) else self.replay.timers.now_ms + math.ceil((seconds or 0) * 1000)
         timers: list[Call] = []
 
         def wait(trigger: Trigger) -> None:
-            if not trigger.has_fired and not timers and due_ms is not None and due_ms > self.replay.now_ms:
+            if not trigger.has_fired and not timers and due_ms is not None and due_ms > self.replay.timers.now_ms:
                 timers.append(self._start_timer(due_ms))
             if timers or due_ms is None:
                 self.block(trigger, *timers)
@@ -491,13 +490,13 @@ class Body:
             yield wait
         finally:
             if timers and self.is_active:
-                self.replay.cancel(timers[0])
+                self.replay.calls.cancel(timers[0])
 
     def _start_timer(self, due_ms: int) -> Call:
         self.check_active()
         self.check_awaited()
         self._note_handled_error()
-        timer = self.replay.start_timer(due_ms, find_source_line())
+        timer = self.replay.calls.start_timer(due_ms, find_source_line())
         for saga in SAGAS.get():
             saga.block.add(timer)
         return timer
@@ -564,7 +563,7 @@ class Body:
         if self.loop is not None and not compensates:
             self.loop.branches.check_due()
         try:
-            call = self.replay.request(kind, name, arguments, line, compensates=compensates)
+            call = self.replay.calls.request(kind, name, arguments, line, compensates=compensates)
         except msgspec.DecodeError as error:  # The fingerprint of a recorded call has another format.
             self.execution.unwind(describe_runtime_error(error))
         call.origin = None if self.branch is None else self.branch.origin
@@ -583,18 +582,18 @@ class Body:
         error = sys.exception()
         if error is not None:
             # The note is in the exception, because a reference to it would keep its frames for the whole workflow.
-            vars(error).setdefault(_HANDLED_AT, self.replay.requests)
+            vars(error).setdefault(_HANDLED_AT, self.replay.calls.request_count)
         return error is not None
 
     def describe_failure(self, exception: BaseException | None) -> Raised:
         """Describe for the journal how the function has ended, and what a retry does with each call."""
         chain = [] if exception is None else list(_walk_errors(exception, set()))
-        causes = [cause for error in chain for cause in _find_causes(error, self.replay.last_expired)]
+        causes = [cause for error in chain for cause in _find_causes(error, self.replay.timers.last_expired)]
         handled_at = [vars(error)[_HANDLED_AT] for error in chain if _HANDLED_AT in vars(error)]
         raised = self.replay.describe_failure(set(causes), handled_at, self._read_random_marks())
         # Parallel calls may have failed too, although only the first error has reached the function.
         failed = [*causes, *raised.repeated] if causes else []
-        return msgspec.structs.replace(raised, failed_calls=self.replay.list_failed_calls(failed))
+        return msgspec.structs.replace(raised, failed_calls=self.replay.calls.list_failed(failed))
 
     def submit_async(self, request: Mapping[str, Any]) -> Any:
         return AsyncChildHandle(self.prepare(request)())
@@ -728,13 +727,13 @@ class Body:
         """Return whether the journal has an unread value of a signal, without converting it."""
         self.check_active()
         if signal._is_update:
-            self.replay.update_names.add(signal.name)
+            self.replay.messages.note_update(signal.name)
         if signal not in self.handler.declared_signals:
             self.execution.report.undeclared_signals[signal.name] = None
         if self.execution.driver.journal.needs_backlog(signal.name):
             with self.outside_body():
                 self.execution.load_backlog(signal.name)
-        return bool(self.replay.signals[signal.name])
+        return self.replay.messages.peek(signal.name) is not None
 
     def _find_signal(self, signal: SignalDefinition) -> list[Any]:
         """Return a list with the next value of a signal, or an empty one. Skip the values that do not convert."""
@@ -747,23 +746,25 @@ class Body:
         self.require_sync("`signal.get()`", "`await signal`, inside `asyncio.timeout` if needed")
         with self.timeout(timeout, f"the signal {signal.name} did not arrive") as wait:
             while not (found := self._find_signal(signal)):
-                with listening(arrival := self.replay.wait_for_signal(signal.name, find_source_line()), lambda: None):
+                with listening(
+                    arrival := self.replay.messages.begin_wait(signal.name, find_source_line()), lambda: None
+                ):
                     wait(arrival)
         return self._read_signal(signal, found[0])
 
     async def await_signal(self, signal: SignalDefinition) -> Any:
         self.check_awaited()
         while not (found := self._find_signal(signal)):
-            await self.until(self.replay.wait_for_signal(signal.name, find_source_line()))
+            await self.until(self.replay.messages.begin_wait(signal.name, find_source_line()))
         return self._read_signal(signal, found[0])
 
     def _read_signal(self, signal: SignalDefinition, value: Any) -> Any:
-        return signal._receive(self, self.replay.take_signal(signal.name), value)
+        return signal._receive(self, self.replay.messages.take(signal.name), value)
 
     def reply(self, position: int, converter: Converter, value: Any) -> None:
         """Reply to the update at a position of the journal."""
         self.check_active()
-        recorded = self.replay.replies.get(position)
+        recorded = self.replay.messages.find_recorded_reply(position)
         was_accepted = recorded is not None and recorded.rejection is None
         with restoring(is_exact=False) if was_accepted else contextlib.nullcontext():
             data = converter.encode_result(value, trusts_records=True)
@@ -777,13 +778,13 @@ class Body:
         self.check_active()
         self._note_handled_error()
         try:
-            self.replay.reply(answer)
+            self.replay.messages.reply(answer)
         except DivergenceError as error:
             self.diverge(error)
 
     def publish(self, name: str, value: bytes) -> None:
         try:
-            self.replay.publish(name, value)
+            self.replay.publications.set(name, value, self.replay.moment)
         except ObsoleteNamesError as error:
             self.diverge(DivergenceError(str(error)))
 
@@ -814,7 +815,7 @@ class Body:
         """Like `as_completed`, but also yield futures, and the branch of each coroutine."""
         self.check_active()
         self.check_awaited()
-        deadline = None if timeout is None else self.replay.now_ms / 1000 + _to_seconds(timeout)
+        deadline = None if timeout is None else self.replay.timers.now_ms / 1000 + _to_seconds(timeout)
         items = [asyncio.create_task(item) if asyncio.iscoroutine(item) else item for item in dict.fromkeys(items)]
         race = self._start_race(items)
         for _ in items:
@@ -847,7 +848,7 @@ class Body:
     def enter_saga(self) -> OpenSaga:
         """Begin to collect the calls and tasks which the current asyncio task and its children start."""
         self.check_active()
-        block = self.replay.enter_saga()
+        block = self.replay.sagas.enter(self.replay.calls.request_count)
         for stream in self._streams.values():
             stream.follow_seed()
         block.random_marks = self._read_random_marks()
@@ -863,23 +864,23 @@ class Body:
         if raised is None or not self.is_active or find_restart(raised):
             return
         self.check_error(raised)
-        vars(raised).setdefault(_HANDLED_AT, self.replay.requests)
+        vars(raised).setdefault(_HANDLED_AT, self.replay.calls.request_count)
         started = saga.started
         if self.loop is not None:
             yield self.loop.branches.end(started, (each for each in started if isinstance(each, Call)))
         for call in (calls := [each for each in started if isinstance(each, Call)]):
-            self.replay.cancel(call)
-            self.replay.observe(call)  # If the code goes on after the saga, a retry must not repeat this call.
+            self.replay.calls.cancel(call)
+            self.replay.calls.observe(call)  # If the code goes on after the saga, a retry must not repeat this call.
             call.is_read = True
         yield from calls
         if starts:
-            self.replay.begin_compensation(saga.block)
+            self.replay.sagas.begin_compensation(saga.block, self.replay.calls.request_count)
         interventions = self.execution.report.interventions
         for start in reversed(starts):
             call = start()._call
             saga.block.add(call)
             saga.block.compensations.insert(0, call)
-            if not self.replay.is_recorded(call):
+            if not self.replay.recorded.has_current_round(call):
                 described = pass_on_error(raised)
                 call.cause = f"{described.type}: {described.message}" if described.message else described.type
             yield call
@@ -890,10 +891,9 @@ class Body:
                 interventions.append(problem := f"the compensation {describe_call(call.record)} {cause}")
                 yield (release := self.replay.release)
                 interventions.remove(problem)
-                event = self.replay.entries[release.position - 1].event
-                if is_named and isinstance(event, Released) and event.skip:
+                if is_named and self.replay.is_skip(release):
                     break
-                call = self.replay.repeat(call)
+                call = self.replay.calls.repeat(call)
                 for each in (*SAGAS.get(), saga):
                     each.block.add(call)
                 yield call
@@ -930,7 +930,7 @@ def _walk_errors(error: BaseException, seen: set[int]) -> Iterator[BaseException
     """Yield an exception and those that have led to it, as far as the errors of calls."""
     seen.add(id(error))
     yield error
-    if _find_causes(error, []):
+    if _find_causes(error, None):
         return  # Its context is an error that the code had handled by making this call, such as a fallback.
     members = error.exceptions if isinstance(error, BaseExceptionGroup) else ()
     for cause in (*members, error.__cause__ or error.__context__):
@@ -938,9 +938,9 @@ def _walk_errors(error: BaseException, seen: set[int]) -> Iterator[BaseException
             yield from _walk_errors(cause, seen)
 
 
-def _find_causes(error: BaseException, expired: list[TaskId]) -> list[TaskId]:
+def _find_causes(error: BaseException, expired: TaskId | None) -> list[TaskId]:
     """Return the call that has raised an exception, if any. A timeout results from the `expired` timer."""
     origin = error if isinstance(error, TaskCancelledError) else find_origin(error)
     if origin is not None:
         return [TaskId(origin.task)]
-    return expired if isinstance(error, TimeoutError) else []
+    return [expired] if isinstance(error, TimeoutError) and expired is not None else []

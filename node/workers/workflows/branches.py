@@ -34,7 +34,7 @@ class Branch(asyncio.Task[Any]):
         self.rank = 0
         """How many branches had ended before this one."""
         creator = branches.current
-        self.origin: Origin = Origin(None if creator is None else creator.origin, branches.replay.requests)
+        self.origin: Origin = Origin(None if creator is None else creator.origin, branches.replay.calls.request_count)
         self.is_due = False
         """Whether an ending will cancel the branch as soon as its cleanup is over."""
         self.is_stopped = False
@@ -124,7 +124,7 @@ class Branch(asyncio.Task[Any]):
             return
         self._is_unwanted = True
         for call in self._spared:
-            self._branches.replay.cancel(call)
+            self._branches.replay.calls.cancel(call)
         for branch in self._dependents:
             branch.cancel_spared()
 
@@ -245,7 +245,7 @@ class Branches:
         protected = _find_cleanup_work(branches)
         for call in ending.calls:
             if call.record.kind in ("task", "step") and not call.record.compensates and call not in protected:
-                self.replay.cancel(call)
+                self.replay.calls.cancel(call)
         branches = [branch for branch in branches if branch not in protected]
         for branch in branches:
             branch.is_due = True
@@ -309,6 +309,4 @@ def _find_cleanup_work(branches: Iterable[Branch]) -> set[Branch | Call]:
 
 def _can_wake(replay: Replay) -> bool:
     """Return whether the body waits for anything that the journal can deliver."""
-    calls = (call for call in reversed(replay.calls.values()) if call.record.kind != "timer" or not call.is_cancelled)
-    triggers = (replay.release, *replay.arrivals.values())
-    return any(trigger.callbacks for trigger in triggers) or any(call.callbacks for call in calls)
+    return bool(replay.release.callbacks or replay.messages.list_awaited()) or replay.calls.is_any_awaited

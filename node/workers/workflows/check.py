@@ -31,7 +31,9 @@ from quorate.node.workers.workflows.values import RecordedValues
 from quorate.scheduling.model.handler import BadArguments, Handler, SignalDefinition
 from quorate.scheduling.model.journal import CallCancelled, JournalEntry, Signalled, SignalSkipped, Suspend
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, Returned, Succeeded
-from quorate.scheduling.workflows.replay import DivergenceError, Replay, describe_call
+from quorate.scheduling.workflows.calls import describe_call
+from quorate.scheduling.workflows.divergence import DivergenceError
+from quorate.scheduling.workflows.replay import Replay
 
 _BLOCKED = Returned("the journal has no further entry")
 
@@ -159,28 +161,16 @@ def dry_run(handler: Handler, context: Context, entries: Sequence[JournalEntry],
         raise KeyboardInterrupt  # An attempt turns every exception into its outcome.
     run.has_accepted_arguments = context.args is not unconverted
     run.published = {name: each.value for name, each in replay.publications.pending.items()}
-    for record in replay.outbox:
+    for record in replay.write_buffer.records:
         if isinstance(record, SignalSkipped):
             skipped = entries[record.position].event
             assert isinstance(skipped, Signalled)
             run.problems.append(_describe_skip(skipped.name, record.position, record.problem))
-        elif isinstance(record, CallCancelled) and replay.calls[record.call].record.kind != "timer":
-            run.cancelled.append(describe_call(replay.calls[record.call].record))
+        elif isinstance(record, CallCancelled) and replay.calls.by_id[record.call].record.kind != "timer":
+            run.cancelled.append(describe_call(replay.calls.by_id[record.call].record))
     if reads_ahead and not isinstance(run.outcome, Succeeded | Failed):
-        run.unread_signals = _list_unread_signals(replay)
+        run.unread_signals = replay.messages.list_unconverted()
     return run
-
-
-def _list_unread_signals(replay: Replay) -> dict[int, Signalled]:
-    """List the signals that no attempt has converted. A replay that has restarted has not delivered all of them."""
-    return {
-        position: entry.event
-        for position, entry in enumerate(replay.entries)
-        if isinstance(entry.event, Signalled)
-        and position not in replay.observations.skipped_signals
-        and position not in replay.withdrawn
-        and not replay.observations.find("signal", str(position))
-    }
 
 
 def check_arguments(handler: Handler, context: Context) -> str:

@@ -46,16 +46,19 @@ class ChildSubmitter:
     @property
     def is_waiting(self) -> bool:
         """Whether a limit keeps the queued children from being submitted."""
-        return self.delayed_until_ms is not None or len(self._replay.unfinished_children) >= MAX_UNFINISHED_CHILDREN
+        return (
+            self.delayed_until_ms is not None
+            or len(self._replay.recorded.unfinished_children) >= MAX_UNFINISHED_CHILDREN
+        )
 
     def submit(self, room: int) -> Action | None:
         """Stage as many of the queued children as the limits allow, if any. The journal has `room` for more calls."""
-        if not self._replay.children or (self.delayed_until_ms or 0) > self._journal.now_ms:
+        if not self._replay.calls.queued_children or (self.delayed_until_ms or 0) > self._journal.now_ms:
             return None
         self.delayed_until_ms = None
-        window = MAX_UNFINISHED_CHILDREN - len(self._replay.unfinished_children)
+        window = MAX_UNFINISHED_CHILDREN - len(self._replay.recorded.unfinished_children)
         calls = []
-        for call in itertools.islice(self._replay.children, max(0, min(room, self._batch_size))):
+        for call in itertools.islice(self._replay.calls.queued_children, max(0, min(room, self._batch_size))):
             window -= not call.is_cancelled
             if window < 0:
                 break
@@ -71,7 +74,7 @@ class ChildSubmitter:
         replay = self._replay
         if rejection is None:
             self._batch_size = min(2 * self._batch_size, BATCH_RECORDS)
-            replay.on_children_written(staged.count)
+            replay.calls.on_children_written(staged.count)
         elif rejection.reason == "journal_full" or not staged.tasks:
             self._journal.give_up(rejection)
         elif staged.count > 1:
@@ -79,7 +82,7 @@ class ChildSubmitter:
         elif rejection.reason in DELAYING_REJECTIONS:
             self.delayed_until_ms, self.delay_reason = find_retry_time(replay, self._journal), rejection.detail
         else:
-            call = replay.children[0]
+            call = replay.calls.queued_children[0]
             ended = _reject(call, to_staging_error(rejection), is_limit=rejection.reason in EXCEEDED_LIMITS)
             self.on_staged(ChildrenStaged(1, [call.record, ended], ()))
 
@@ -87,7 +90,7 @@ class ChildSubmitter:
 def find_retry_time(replay: Replay, journal: JournalClient) -> int:
     """Return the Unix time at which to repeat a delayed call. The delay grows with the time since the last entry."""
     now_ms = journal.now_ms
-    return now_ms + min(max((now_ms - replay.now_ms) // 4, CAPACITY_DELAY_MS), CAPACITY_DELAY_MAX_MS)
+    return now_ms + min(max((now_ms - replay.timers.now_ms) // 4, CAPACITY_DELAY_MS), CAPACITY_DELAY_MAX_MS)
 
 
 def stage_children(calls: Sequence[Call], buffer: EffectBuffer) -> ChildrenStaged:

@@ -41,7 +41,6 @@ from quorate.scheduling.model.hlc import to_datetime
 from quorate.scheduling.model.journal import (
     MAX_REPORTED_SIGNALS,
     CallCancelled,
-    Called,
     Ended,
     FinalWrite,
     Hold,
@@ -123,7 +122,7 @@ class Driver:
         replay = self._replay
         return WorkflowStatus(
             replay.cursor,
-            dict(replay.signals_read),
+            dict(replay.messages.read_counts),
             self._report.progress,
             self.steps.is_suspect,
             awaited=self._list_awaited(),
@@ -134,7 +133,7 @@ class Driver:
         return self.steps.find_longest_timeout_ms()
 
     def _list_awaited(self) -> tuple[str, ...]:
-        return tuple(sorted(self._replay.list_awaited_signals())[:MAX_REPORTED_SIGNALS])
+        return tuple(sorted(self._replay.messages.list_awaited())[:MAX_REPORTED_SIGNALS])
 
     # --- Events ---
 
@@ -161,7 +160,7 @@ class Driver:
         self._final_records, self._has_result = records, has_result
         self.steps.abandon()
         if records:
-            self._replay.drop_attached_children()
+            self._replay.calls.drop_attached_children()
 
     # --- Actions ---
 
@@ -185,10 +184,10 @@ class Driver:
             self._drop_waiting_children()
             if self.has_dropped_children and self._has_result:
                 return Proceed()  # The workflow cannot succeed without them.
-            if replay.children:
+            if replay.calls.queued_children:
                 return self._start_work()
             if not self._final_records and not self._has_sent_final_records:
-                self.missing_child = replay.find_missing_child()
+                self.missing_child = replay.calls.find_missing_child()
                 if self.missing_child is not None:
                     return Proceed()
             return self._write_final_records(self._final_records)
@@ -204,21 +203,19 @@ class Driver:
     def _drop_waiting_children(self) -> None:
         """Remove the children for which a cancellation would wait after the function has returned or restarted."""
         replay = self._replay
-        queued = len(replay.children)
-        if queued and self.children.is_waiting and replay.is_cancellation_requested:
-            replay.drop_attached_children()
-            self.has_dropped_children |= len(replay.children) < queued
+        if replay.calls.queued_children and self.children.is_waiting and replay.has_cancellation_from(0):
+            self.has_dropped_children |= replay.calls.drop_attached_children()
 
     def _start_work(self) -> Action:
         """Do the most urgent thing for a function that has seen every entry."""
-        room, children = self._room, self._replay.children
+        room, children = self._room, self._replay.calls.queued_children
         blocker = self._find_blocker(room)
         may_submit = blocker is None and not self.steps.must_wait(children)
         if may_submit and (action := self.children.submit(room)):
             return action
         if self._must_write(blocker):
             return self.journal.write()
-        if blocker is not Blocker.JOURNAL_FULL and self._is_timer_due:
+        if blocker is not Blocker.JOURNAL_FULL and self._is_timer_due():
             return self.journal.write([Tick()])
         if blocker is None and (action := self._start_call()):
             return action
@@ -229,7 +226,9 @@ class Driver:
     def _find_blocker(self, room: int) -> Blocker | None:
         """Return why no call may start now, or None if they may."""
         replay = self._replay
-        if room < (1 if self._has_queued_calls else 0) or (replay.steps and not self.journal.page.room):
+        if room < (1 if self._replay.calls.has_queued_requests else 0) or (
+            replay.calls.queued_steps and not self.journal.page.room
+        ):
             return Blocker.JOURNAL_FULL
         if self.journal.page.is_draining:
             return Blocker.HANDOVER  # The end of the drain's grace period would interrupt a new step.
@@ -241,20 +240,16 @@ class Driver:
     @property
     def _room(self) -> int:
         """How many calls the journal accepts beyond those in the outbox."""
-        return self.journal.page.room - sum([isinstance(record, Called) for record in self._replay.outbox])
+        return self.journal.page.room - self._replay.write_buffer.count_calls()
 
-    @property
-    def _has_queued_calls(self) -> bool:
-        return bool(self._replay.children or self._replay.external_calls)
-
-    @property
     def _is_timer_due(self) -> bool:
-        return (due_ms := self._replay.next_due_ms) is not None and due_ms <= self.journal.now_ms
+        due_ms = self._replay.timers.next_due_ms
+        return due_ms is not None and due_ms <= self.journal.now_ms
 
     def _start_call(self) -> Action | None:
-        calls = self._replay.external_calls
+        calls = self._replay.calls.queued_external
         action = self.external.start() if calls and not self.steps.must_wait([calls[0]]) else None
-        return action or (self.steps.start() if self._replay.steps else None)
+        return action or (self.steps.start() if self._replay.calls.queued_steps else None)
 
     # --- What must be written ---
 
@@ -262,36 +257,38 @@ class Driver:
         """Return whether something cannot wait for the next write that the attempt needs anyway."""
         replay, is_full = self._replay, blocker is Blocker.JOURNAL_FULL
         # Without steps, the published values wait for the next write or the suspension, which follows at once.
-        if replay.publications.pending and (self.steps.running or (blocker is None and replay.steps)):
+        if replay.publications.pending and (self.steps.running or (blocker is None and replay.calls.queued_steps)):
             return True
-        if blocker is None and replay.steps and not self.journal.has_reported_reads:
+        if blocker is None and replay.calls.queued_steps and not self.journal.has_reported_reads:
             return True  # If the workflow ended during the step, its signal would count as unread.
         if not is_full and self._must_report_waits():
             return True
         # An idle workflow writes its replies together with its next wait.
-        is_busy = is_full or replay.steps or self.steps.running
-        if is_busy and any(isinstance(record, Replied) for record in replay.outbox):
+        is_busy = is_full or replay.calls.queued_steps or self.steps.running
+        if is_busy and replay.write_buffer.has_replies:
             return True
-        return any(map(self._is_urgent, replay.outbox))
+        return any(map(self._is_urgent, replay.write_buffer.records))
 
     def _must_report_waits(self) -> bool:
         """Return whether the cluster would list the wrong awaited signals for as long as a step runs."""
-        has_steps = bool(self._replay.steps or self.steps.running)
+        has_steps = bool(self._replay.calls.queued_steps or self.steps.running)
         return has_steps and self._list_awaited() != self.journal.page.awaited
 
     def _is_urgent(self, record: Record) -> bool:
         """Return whether a record has an effect. The others, such as a stopped timer, wait for the next write."""
         if isinstance(record, SignalSkipped) or (isinstance(record, Observed) and record.kind in DECIDED_KINDS):
-            return bool(self._replay.steps)  # A step must not act on a value that a crash could still change.
-        is_child = isinstance(record, CallCancelled) and self._replay.calls[record.call].record.kind != "timer"
+            return bool(
+                self._replay.calls.queued_steps
+            )  # A step must not act on a value that a crash could still change.
+        is_child = isinstance(record, CallCancelled) and self._replay.calls.by_id[record.call].record.kind != "timer"
         return is_child or isinstance(record, Ended | Patched)
 
     def _write_final_records(self, records: Sequence[Record]) -> Action:
-        outbox, status, reported = self._replay.outbox, self.status, self.journal.reported
+        outbox, status, reported = self._replay.write_buffer.records, self.status, self.journal.reported
         if self._has_sent_final_records:
             return Proceed()
         if self.journal.page.room < sum([not isinstance(record, Observed) for record in outbox]):
-            self._replay.drop_unwritten_calls()  # Only steps and timers that were never waited for are lost.
+            self._replay.write_buffer.drop_call_records()  # Only steps and timers that were never waited for are lost.
         if not records and (action := self._report_ignored()):
             return action
         # Only a replay needs the types of values, and none follows unless the function has failed.
@@ -309,7 +306,7 @@ class Driver:
 
     def _report_ignored(self) -> Action | None:
         """Report the next children that the function has ignored before it returned or restarted, if any."""
-        ignored = [child for child in self._replay.list_ignored_children() if child not in self._reported_ignored]
+        ignored = [child for child in self._replay.calls.list_ignored_children() if child not in self._reported_ignored]
         if not (batch := ignored[:IGNORED_PER_WRITE]):
             return None
 
@@ -324,11 +321,11 @@ class Driver:
     # --- Why the attempt waits ---
 
     def _await_async_steps(self, blocker: Blocker | None) -> Action:
-        queued = itertools.chain(self._replay.children, self._replay.external_calls)
+        queued = itertools.chain(self._replay.calls.queued_children, self._replay.calls.queued_external)
         may_start = blocker is None and not self.steps.must_wait(queued)
         wake_at_ms = None if blocker is Blocker.JOURNAL_FULL else self._find_wake_time(may_start=may_start)
         delays_ms = [] if wake_at_ms is None else [max(1, wake_at_ms - self.journal.now_ms)]
-        if self._replay.outbox:
+        if self._replay.write_buffer.records:
             delays_ms.append(self.journal.written_at_ms + REPORT_MS - self._context.elapsed_ms)
             if delays_ms[-1] <= 0:
                 return self.journal.write()
@@ -339,14 +336,14 @@ class Driver:
         replay = self._replay
         if blocker is Blocker.JOURNAL_FULL:
             return self._suspend(None, "the journal has reached its limit in entries or bytes", "journal_full")
-        if (waits := replay.list_unrecorded_waits()[: self._room]) or replay.outbox:
+        if (waits := replay.messages.list_unrecorded_waits()[: self._room]) or replay.write_buffer.records:
             return self.journal.write(waits)
-        if blocker is Blocker.HANDOVER and (replay.steps or self._has_queued_calls):
+        if blocker is Blocker.HANDOVER and (replay.calls.queued_steps or self._replay.calls.has_queued_requests):
             return self._suspend(0, HANDOVER)
-        if self._report.interventions and not self._has_queued_calls:
+        if self._report.interventions and not self._replay.calls.has_queued_requests:
             return self._suspend(None, self._report.interventions[0], "needs_intervention")
         wait, loop = self._describe_wait(), self._report.loop
-        is_idle = not wait and not self._has_queued_calls
+        is_idle = not wait and not self._replay.calls.has_queued_requests
         if loop is not None and (deadlock := loop.describe_deadlock(is_idle=is_idle)):
             return self._suspend(None, deadlock, "deadlocked")
         return self._suspend(self._find_wake_time(may_start=True), wait or "its cancellation")
@@ -355,29 +352,30 @@ class Driver:
         may_cache = not hold and not self.journal.page.is_draining and self._final_records is None
         awaited = b""
         if wake_at_ms is None and not hold:
-            awaited = encode_subset(self._replay.find_awaited_children(), self._replay.unfinished_children)
+            # If a signal can continue the function too, it does not depend on any child.
+            children = set() if self._replay.messages.list_awaited() else self._replay.calls.find_awaited_children()
+            awaited = encode_subset(children, self._replay.recorded.unfinished_children)
         outcome = Suspend(self.journal.report(), wake_at_ms, reason[:1_000], hold, awaited_children=awaited)
         return EndAttempt(outcome, may_cache)
 
     def _find_wake_time(self, *, may_start: bool) -> int | None:
         """Return the Unix time of the next timer, or that at which delayed calls are made again."""
-        times = [self._replay.next_due_ms]
+        times = [self._replay.timers.next_due_ms]
         if may_start:
             times += [self.children.delayed_until_ms, self.external.delayed_until_ms]
         return min([each for each in times if each is not None], default=None)
 
     def _describe_wait(self) -> str:
         replay = self._replay
-        awaited = replay.list_awaited_signals()
-        parts = [f"update {name}" if name in replay.update_names else f"signal {name}" for name in awaited]
-        children = sorted([replay.calls[each] for each in replay.unfinished_children], key=lambda call: call.number)
+        parts = replay.messages.describe_waits()
+        children = replay.calls.list_unfinished_children()
         tasks = [f"task {call.record.name} ({call.id})" for call in children[:2]]
         tasks += [f"{len(children) - 2} more tasks"] * (len(children) > 2)
         parts += [", ".join(tasks)] if tasks else []  # The body may need all of them.
-        parts += [f"a retry of step {call.record.name}" for call in replay.list_retried_steps()[:2]]
+        parts += [f"a retry of step {call.record.name}" for call in replay.timers.list_retried_steps()[:2]]
         for queue in (self.children, self.external):
             if queue.delayed_until_ms is not None:
                 parts.append(f"capacity ({queue.delay_reason})")
-        if (due_ms := replay.next_due_ms) is not None:
+        if (due_ms := replay.timers.next_due_ms) is not None:
             parts.append(f"a timer at {to_datetime(due_ms):%Y-%m-%d %H:%M:%S} UTC")
         return " or ".join(parts)

@@ -21,8 +21,8 @@ from quorate.conversion.restoration import restoring
 from quorate.node.handlers.values import ValueStore
 from quorate.node.workers.arguments import restore_value
 from quorate.scheduling.model.journal import TEXT_MAX, Observed
+from quorate.scheduling.workflows.divergence import DivergenceError
 from quorate.scheduling.workflows.observations import Observations
-from quorate.scheduling.workflows.replay import DivergenceError
 
 _UNDECODABLE = object()
 

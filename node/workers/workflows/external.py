@@ -57,7 +57,7 @@ class ExternalCaller:
 
     def start(self) -> Action | None:
         """Stage the oldest call, unless it has to wait."""
-        call = self._replay.external_calls[0]
+        call = self._replay.calls.queued_external[0]
         if not call.is_cancelled and (self.delayed_until_ms or 0) > self._journal.now_ms:
             return None
         self.delayed_until_ms = None
@@ -66,7 +66,7 @@ class ExternalCaller:
         return StageExternal(call) if self._journal.fits_outbox else self._journal.write()
 
     def _may_target_queued_task(self, call: Call) -> bool:
-        target, queued = call.payload.target, self._replay.children
+        target, queued = call.payload.target, self._replay.calls.queued_children
         if parse_address(target) is None:
             return any(child.id == target for child in queued)
         return any(child.record.kind == "detached" and child.number < call.number for child in queued)
@@ -75,13 +75,13 @@ class ExternalCaller:
         if isinstance(staged.outcome, Refused):
             self._delay(staged.outcome.detail)
             return
-        records = (self._replay.external_calls[0].record, staged.outcome)
+        records = (self._replay.calls.queued_external[0].record, staged.outcome)
         self._journal.prepare(records, staged.tasks, on_answer=partial(self._on_answer, staged), signal=staged.signal)
 
     def _on_answer(self, staged: ExternalStaged, rejection: Refused | None) -> None:
         signal = staged.signal
         if rejection is None:
-            self._replay.on_external_call_written()
+            self._replay.calls.on_external_call_written()
         elif (signal is None and not staged.tasks) or rejection.reason == "journal_full":
             self._journal.give_up(rejection)
         elif rejection.reason in DELAYING_REJECTIONS:
@@ -89,7 +89,7 @@ class ExternalCaller:
         elif rejection.reason == "already_ended" and signal is not None and signal.task != self._ended_target:
             self._ended_target = signal.task  # The call is staged again, because another run may have the key by now.
         else:
-            self.on_staged(_reject(self._replay.external_calls[0], rejection))
+            self.on_staged(_reject(self._replay.calls.queued_external[0], rejection))
 
     def _delay(self, reason: str) -> None:
         self.delayed_until_ms = find_retry_time(self._replay, self._journal)

@@ -22,7 +22,7 @@ from quorate.node.handlers.rpc import OperationTimeoutError, to_error
 from quorate.node.workers.arguments import stall
 from quorate.node.workers.workflows.actions import Action, EndAttempt, Send, Wait
 from quorate.scheduling.model.effects import Effect
-from quorate.scheduling.model.journal import Called, Hold, JournalPage, Record, Replied, Suspend, WorkflowStatus
+from quorate.scheduling.model.journal import Hold, JournalPage, Record, Suspend, WorkflowStatus
 from quorate.scheduling.model.task import NewTask, Returned, TaskError, TaskId
 from quorate.scheduling.workflows.replay import Replay
 
@@ -89,12 +89,12 @@ class JournalClient:
     @property
     def fits_outbox(self) -> bool:
         """Whether one write can take the whole outbox."""
-        return _count_batch(self._replay.outbox) == len(self._replay.outbox)
+        return _count_batch(self._replay.write_buffer.records) == len(self._replay.write_buffer.records)
 
     @property
     def has_reported_reads(self) -> bool:
         """Whether the cluster knows of every signal that the function has read."""
-        read = self._replay.signals_read
+        read = self._replay.messages.read_counts
         return read.total() == self.page.signals_read or read == self.reported.signals_read
 
     def report(self, written: int = 0) -> WorkflowStatus:
@@ -103,8 +103,7 @@ class JournalClient:
         It has the published values, unless they may depend on a decision that a crash could still change.
         """
         status, pending = self._find_status(), self._replay.publications.pending
-        unwritten = itertools.islice(self._replay.outbox, written, None)
-        if pending and all(isinstance(record, Called | Replied) for record in unwritten):
+        if pending and not self._replay.write_buffer.has_decisions_after(written):
             return replace(status, published=dict(pending))
         return status
 
@@ -128,11 +127,11 @@ class JournalClient:
             self.request = Request(ReadJournal(self._context.task, len(entries)))
             return self._follow(self.request)
         # The journal has no seed if the claim did not know that the handler is a workflow.
-        return None if self._replay.seed else self.write()
+        return self.write() if self._replay.started is None else None
 
     def needs_backlog(self, name: str) -> bool:
         """Return whether the next signal of a name is not in the journal yet."""
-        return name in self.page.backlog and not self._replay.has_backlog(name)
+        return name in self.page.backlog and not self._replay.messages.has_backlog(name)
 
     def load_backlog(self, name: str) -> Action | None:
         """Ask for the next signals of a name. Return None once they are in the journal."""
@@ -165,9 +164,10 @@ class JournalClient:
     ) -> Request:
         """Create the next request, a write. Without `on_answer`, a rejection suspends the workflow."""
         if self._replay.publications.pending and not self.fits_outbox:
-            self._replay.move_replies_last()  # The values wait for the decisions, and the replies for the values.
+            # The published values wait for the decisions, and the replies wait for the published values.
+            self._replay.write_buffer.move_replies_last()
         self.writes += 1
-        outbox, attempt = self._replay.outbox, self._context.assignment
+        outbox, attempt = self._replay.write_buffer.records, self._context.assignment
         batch = list(itertools.islice(outbox, _count_batch(outbox)))
         stage = StageTasks(tuple(tasks)) if tasks else None
         message = AppendJournal(
@@ -230,8 +230,8 @@ class JournalClient:
     def _on_committed(self, request: Request, page: JournalPage) -> None:
         if not isinstance(message := request.message, AppendJournal) or message.wanted_signal:
             return
-        self._replay.on_records_written(request.outbox_length)
-        self.must_flush &= bool(self._replay.outbox)
+        self._replay.write_buffer.on_written(request.outbox_length)
+        self.must_flush &= bool(self._replay.write_buffer.records)
         self._replay.publications.on_committed({name: each.moment for name, each in message.status.published.items()})
         self.reported, self.written_at_ms = message.status, self._context.elapsed_ms
         if self.timeout_ms:

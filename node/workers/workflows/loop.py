@@ -111,7 +111,7 @@ class _Loop:
         sys.set_asyncgen_hooks(*self._thread_hooks)
 
     def time(self) -> float:
-        return self._replay.now_ms / 1000
+        return self._replay.timers.now_ms / 1000
 
     def call_soon(self, callback: Callable[..., object], *args: Any, context: Any = None) -> asyncio.Handle:
         caller = current_or_none()
@@ -138,7 +138,7 @@ class _Loop:
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
         self._endless_timers.discard(id(handle))
         if (timer := self._timers.pop(id(handle), None)) is not None and not self.is_closing:
-            self._replay.cancel(timer)
+            self._replay.calls.cancel(timer)
 
     def create_future(self) -> asyncio.Future[Any]:
         future = _Future(self._loop, self.branches, next(self._numbers))

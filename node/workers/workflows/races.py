@@ -69,7 +69,7 @@ class Race:
             return None
         item = heapq.heappop(self._ended)[-1]
         if item in self._calls:
-            self._replay.observe(self._calls.pop(item))
+            self._replay.calls.observe(self._calls.pop(item))
         return item
 
     def _find_winning_signal(self) -> SignalDefinition | None:
@@ -83,7 +83,7 @@ class Race:
         return None
 
     def _find_position(self, signal: SignalDefinition) -> int:
-        return self._replay.find_arrival(signal.name)
+        return self._replay.messages.find_arrival(signal.name)
 
     @contextlib.contextmanager
     def watch(self) -> Iterator[Trigger]:
@@ -91,10 +91,10 @@ class Race:
         self._change = Trigger()
         with contextlib.ExitStack() as stack:
             calls = self._calls.values()
-            self._replay.watched.append(calls)
-            stack.callback(self._replay.watched.remove, calls)
+            self._replay.calls.watch(calls)
+            stack.callback(self._replay.calls.unwatch, calls)
             for signal in self._signals:
-                arrival = self._replay.wait_for_signal(signal.name, find_source_line())
+                arrival = self._replay.messages.begin_wait(signal.name, find_source_line())
                 stack.enter_context(listening(arrival, self._on_change))
             yield self._change
 

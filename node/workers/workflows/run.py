@@ -31,8 +31,7 @@ from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.journal import TEXT_MAX, AcceptCancel, Restart, Suspend
 from quorate.scheduling.model.outcomes import Cancelled
 from quorate.scheduling.model.task import NO_ROOM, AttemptOutcome, Failed, Returned, Succeeded, TaskError
-from quorate.scheduling.workflows.calls import Trigger
-from quorate.scheduling.workflows.replay import describe_call
+from quorate.scheduling.workflows.calls import Trigger, describe_call
 
 
 def create_execution(handler: Handler, context: Context, host: Host, variables: contextvars.Context) -> Execution:
@@ -162,7 +161,7 @@ def _run_loop(body: Body, context: Context, coroutine: Any) -> Generator[Wait, N
         body.replay.cancellation.on_fire(lambda: loop.call_soon(cancel))
         yield from run_until(main.ended)
         spares_children = _has_returned(main) and not body.has_seen_cancellation
-        calls = () if spares_children else body.replay.calls.values()
+        calls = () if spares_children else body.replay.calls.by_id.values()
         yield from run_until(loop.branches.end(loop.branches.unfinished, calls, spares_children=spares_children))
         if loop.close_generators():
             yield from run_until(loop.branches.end(loop.branches.unfinished, ()))
@@ -240,7 +239,7 @@ def _describe_missing_child(body: Body) -> TaskError | None:
     ended = body.execution.driver.missing_child
     if ended is None or ended.error is None:
         return None
-    call = describe_call(body.replay.calls[ended.call].record)
+    call = describe_call(body.replay.calls.by_id[ended.call].record)
     return TaskError("StagedRefused", f"{call} was not created: {ended.error.text}", ended.error.code)
 
 

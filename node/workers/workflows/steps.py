@@ -31,7 +31,7 @@ from quorate.node.workers.workflows.journal import (
     to_staging_error,
 )
 from quorate.scheduling.model.handler import Handler
-from quorate.scheduling.model.journal import STEP_START_SLACK_MS, CancelRequested, Ended, TimedOut
+from quorate.scheduling.model.journal import STEP_START_SLACK_MS, Ended, TimedOut
 from quorate.scheduling.model.task import AttemptOutcome, Failed, Returned, Snoozed, Succeeded, TaskError, all_arguments
 from quorate.scheduling.model.types import MAX_MS
 from quorate.scheduling.policy.retry import next_retry_ms
@@ -112,7 +112,7 @@ class StepScheduler:
     def find_longest_timeout_ms(self) -> int:
         """See `AppendJournal.step_timeout_ms`."""
         longest_ms = STOP_MS if self._timed_out or self.has_cancelled else 0
-        for call in itertools.chain(self.running, self._replay.steps.values()):
+        for call in itertools.chain(self.running, self._replay.calls.queued_steps.values()):
             if call.payload is not None and call.payload.handler.timeout_s is not None:
                 longest_ms = max(longest_ms, find_timeout_ms(call, self._context) or MAX_MS)
         return longest_ms
@@ -138,13 +138,13 @@ class StepScheduler:
 
     def start(self) -> Action | None:
         """Start all requested async steps, and the first synchronous one."""
-        requested: Iterable[Call] = self._replay.steps.values()
+        requested: Iterable[Call] = self._replay.calls.queued_steps.values()
         if self._cancelled:
             requested = (call for call in requested if not self.must_wait([call]))
         calls = list(itertools.islice(requested, MAX_RUNNING_STEPS - len(self.running)))
         for call in calls:
             if (outcome := call.payload.delayed_outcome) is not None:
-                self._replay.take_step(call)
+                self._replay.calls.take_step(call)
                 call.payload = call.payload._replace(delayed_outcome=None)
                 self._outcomes.append((call, outcome))
                 return self.record()
@@ -158,19 +158,21 @@ class StepScheduler:
             calls.append(self._synchronous)
             self._synchronous_at_ms = self._context.elapsed_ms
         for call in calls:
-            self._replay.take_step(call)
+            self._replay.calls.take_step(call)
         self.running.update(calls)
         return StartSteps(calls) if calls else None
 
     def stop_unwanted(self) -> Action | None:
         """End the steps that the function has cancelled, and those that have timed out in an earlier attempt."""
-        unwanted = [call for call in self._replay.steps.values() if call.is_cancelled or call.timeout is not None]
+        unwanted = [
+            call for call in self._replay.calls.queued_steps.values() if call.is_cancelled or call.timeout is not None
+        ]
         hung = next(filter(_has_hung_attempt, unwanted), None)
         for call in unwanted:
             if call.timeout is not None and call.timeout.call is None and call is not hung:
                 call.timeout = None
             if call.is_cancelled or call.timeout is not None:
-                self._replay.take_step(call)
+                self._replay.calls.take_step(call)
                 if call not in self.running:
                     self._queue_outcome(call, self._describe_stop(call))
         calls = [call for call in self.running if call.is_cancelled and call not in self._cancelled]
@@ -192,7 +194,7 @@ class StepScheduler:
         if call in self._cancelled:
             return self.wait()
         left_ms = self._synchronous_at_ms + THREAD_WAIT_MS - context.elapsed_ms
-        is_cancelling = any(isinstance(entry.event, CancelRequested) for entry in replay.entries[replay.cursor :])
+        is_cancelling = replay.has_cancellation_from(replay.cursor)
         may_move = len(self.running) == 1 and (left_ms <= 0 or self._journal.page.is_draining)
         if is_cancelling or may_move or context.peek_stop_reason():
             self._cancelled.add(call)
@@ -209,7 +211,7 @@ class StepScheduler:
     def on_timed_out(self, call: Call, stack: str) -> None:
         if call in self.running:
             self._timed_out.add(call)
-            self._replay.outbox.append(TimedOut(stack, call.id))
+            self._replay.write_buffer.add(TimedOut(stack, call.id))
             self._journal.must_flush = True
 
     def on_ended(self, call: Call, outcome: AttemptOutcome | None) -> None:
@@ -221,7 +223,7 @@ class StepScheduler:
         if call is self._synchronous:
             self._synchronous = None
         if outcome is None:
-            self._replay.return_step(call)
+            self._replay.calls.return_step(call)
             self.has_withdrawn = True
         else:
             self._outcomes.append((call, outcome))
@@ -271,7 +273,7 @@ class StepScheduler:
             ended = Ended(call.id, error=outcome.error, retry_ms=_retry_delay_ms(call, outcome))
         else:
             return False
-        self._replay.record_outcome(ended)
+        self._replay.write_buffer.add(ended)
         return True
 
 

@@ -32,8 +32,9 @@ from quorate.node.workers.workflows.encodings import RecordedEncodings
 from quorate.scheduling.model.handler import Arguments, SignalDefinition
 from quorate.scheduling.model.journal import REPLY_MAX_BYTES, TEXT_MAX, Observed
 from quorate.scheduling.workflows.arguments import CallArguments
-from quorate.scheduling.workflows.calls import Call
-from quorate.scheduling.workflows.replay import DivergenceError, Replay, describe_call
+from quorate.scheduling.workflows.calls import Call, describe_call
+from quorate.scheduling.workflows.divergence import DivergenceError
+from quorate.scheduling.workflows.replay import Replay
 
 Parser = Callable[[bytes], Any]
 
@@ -109,8 +110,8 @@ class RecordedValues:
     def find_signal(self, signal: SignalDefinition, load_backlog: Callable[[str], None]) -> list[Any]:
         """Return a list with the next value of a signal, or an empty one. Skip new values that do not convert."""
         replay = self._replay
-        while unread := replay.signals[signal.name]:
-            position, stored = unread[0]
+        while (position := replay.messages.peek(signal.name)) is not None:
+            stored = replay.messages.signal_at(position).value
             if position not in self._observations.skipped_signals:
                 if not self._observations.find("signal", str(position)):
                     replay.check_first_read(signal.name)
@@ -120,7 +121,7 @@ class RecordedValues:
                     problem = str(error).encode(errors="replace").decode()
                     self._observations.skip_signal(position, problem)
                     log.warning("Skipped a value of the signal %s: %s", signal.name, problem)
-            replay.take_signal(signal.name)
+            replay.messages.take(signal.name)
             load_backlog(signal.name)
         return []
 
@@ -138,7 +139,7 @@ class RecordedValues:
 
     def store_reply(self, position: int, data: Any) -> tuple[bytes, int]:
         """Return the stored form of a reply and its size. A reply that the journal already has is only measured."""
-        max_bytes = 0 if position in self._replay.replies else REPLY_MAX_BYTES
+        max_bytes = REPLY_MAX_BYTES if self._replay.messages.find_recorded_reply(position) is None else 0
         return self._dump(data, max_bytes)
 
     def _dump(self, data: Any, max_bytes: int) -> tuple[bytes, int]:
@@ -156,7 +157,7 @@ class RecordedValues:
         with contextlib.suppress(ConversionError):
             with restoring():
                 encoded = converter.encode_arguments(arguments)
-            if not self._replay.has_call(converter.name, CallArguments(encoded, converter)):
+            if not self._replay.recorded.has_match(converter.name, CallArguments(encoded, converter)):
                 for argument in converter.locate_arguments(arguments):
                     if not has_record(argument.value) and not was_validated(
                         argument.codec, argument.value, self.validated
@@ -173,7 +174,9 @@ class RecordedValues:
             with restoring():
                 data = signal.encode(value)
             converter = signal.converter
-            is_recorded = self._replay.has_call(signal.name, CallArguments({"to": target, "value": data}, converter))
+            is_recorded = self._replay.recorded.has_match(
+                signal.name, CallArguments({"to": target, "value": data}, converter)
+            )
             if not is_recorded and self.encode_accepted(converter, {"value": value}) is None:
                 raise
             return data
@@ -275,16 +278,16 @@ class RandomStream:
     """A generator that repeats its values in every replay, and detects that new code has shifted them."""
 
     def __init__(self, replay: Replay, kind: Literal["random", "uuid"]) -> None:
-        self.generator = Random(replay.random_seed + kind.encode())
-        self._seed = replay.random_seed
+        self.generator = Random(replay.sagas.random_seed + kind.encode())
+        self._seed = replay.sagas.random_seed
         self._replay = replay
         self._kind = kind
         self._mark = self.read_mark()
 
     def follow_seed(self) -> None:
         """Begin a new sequence if a retry has changed the seed. The code may hold the generator, so it is kept."""
-        if self._seed != self._replay.random_seed:
-            self._seed = self._replay.random_seed
+        if self._seed != self._replay.sagas.random_seed:
+            self._seed = self._replay.sagas.random_seed
             self.generator.seed(self._seed + self._kind.encode())
 
     def read_mark(self) -> bytes:
@@ -298,14 +301,14 @@ class RandomStream:
         if mark == self._mark:
             return
         self._mark = mark
-        observed = Observed(self._kind, self._replay.moment, mark)
+        observed = Observed(self._kind, ".".join(map(str, self._replay.moment)), mark)
         recorded = self._replay.observations.find(observed.kind, observed.name)
         if not recorded:
             self._replay.observations.record(observed)
         elif msgspec.json.decode(recorded[0].value or b"null") != msgspec.json.decode(mark):
             use = "`uuid()`" if self._kind == "uuid" else "`random`"
             raise DivergenceError(
-                f"the code uses {use} more or less often than before {self._replay.describe_last_request()}, "
+                f"the code uses {use} more or less often than before {self._replay.calls.describe_last_request()}, "
                 "which changes the values that it gets"
             )
 

@@ -9,7 +9,7 @@ from quorate.consensus.fsm.tasks import workflows
 from quorate.node.workers.workflows.journal import JournalClient
 from quorate.scheduling.model.journal import FinalWrite, Replied
 from quorate.scheduling.model.task import State, Task
-from quorate.scheduling.workflows.replay import Replay
+from quorate.scheduling.workflows.write_buffer import WriteBuffer
 from tests.mutation.patch import Patcher
 
 
@@ -56,7 +56,7 @@ def start_step_before_reporting_read(patch: Patcher) -> None:
 
 def write_replies_before_published_values(patch: Patcher) -> None:
     """Write a long outbox in its original order, so that the first replies overtake the published values."""
-    patch.setattr(Replay, "move_replies_last", lambda _self: None)
+    patch.setattr(WriteBuffer, "move_replies_last", lambda _self: None)
 
 
 def drop_reply_before_return(patch: Patcher) -> None:

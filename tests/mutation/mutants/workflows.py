@@ -41,6 +41,7 @@ from quorate.scheduling.workflows.calls import Call
 from quorate.scheduling.workflows.observations import Observations
 from quorate.scheduling.workflows.published import Publications
 from quorate.scheduling.workflows.replay import Replay
+from quorate.scheduling.workflows.requested_calls import RequestedCalls
 from quorate.testing.workers import LockstepWorkers, WorkflowRun
 from tests.mutation.patch import Patcher
 from tests.mutation.scenarios.upgrades import TRIAL_LEVEL
@@ -60,15 +61,17 @@ def append_without_fence_check(patch: Patcher) -> None:
 
 def rerun_steps_on_replay(patch: Patcher) -> None:
     """Run a step again although the journal has its outcome."""
-    end = Replay._end
+    end = RequestedCalls.end
 
-    def mutated(self: Replay, call: Call, outcome: Ended) -> None:
-        is_replayed, payload = call.id in self.steps, call.payload
-        end(self, call, outcome)
+    def mutated(self: RequestedCalls, call: Call, outcome: Ended, position: int) -> None:
+        is_replayed = call.id in self.queued_steps
+        payload = call.payload
+        end(self, call, outcome, position)
         if is_replayed and outcome.result is not None:
-            self.steps[call.id], call.payload = call, payload
+            self.return_step(call)
+            call.payload = payload
 
-    patch.setattr(Replay, "_end", mutated)
+    patch.setattr(RequestedCalls, "end", mutated)
 
 
 def replay_at_the_current_time(patch: Patcher) -> None:
@@ -260,8 +263,10 @@ def keep_bytes_of_replaced_journal(patch: Patcher) -> None:
 
 def fire_timers_early(patch: Patcher) -> None:
     """Start every timer so that it fires with the next entry."""
-    start_timer = Replay.start_timer
-    patch.setattr(Replay, "start_timer", lambda self, _due_ms, line="": start_timer(self, self.now_ms + 1, line))
+    start_timer = RequestedCalls.start_timer
+    patch.setattr(
+        RequestedCalls, "start_timer", lambda self, _due_ms, line="": start_timer(self, self._timers.now_ms + 1, line)
+    )
 
 
 def compensate_in_order_of_registration(patch: Patcher) -> None:
@@ -357,7 +362,7 @@ def compensate_on_eviction(patch: Patcher) -> None:
         if not self._is_parked or any(isinstance(entry.event, CancelRequested) for entry in self.replay.entries):
             evict(self)
             return
-        self.replay.load([JournalEntry(self.replay.now_ms, CancelRequested())])
+        self.replay.load([JournalEntry(self.replay.timers.now_ms, CancelRequested())])
         self.resume()
 
     patch.setattr(Execution, "evict", mutated)
@@ -382,7 +387,7 @@ def start_steps_during_replay(patch: Patcher) -> None:
 
     def mutated(self: Driver) -> Action:
         action = decide(self)
-        is_early = isinstance(action, Proceed) and self._final_records is None and self._replay.steps
+        is_early = isinstance(action, Proceed) and self._final_records is None and self._replay.calls.queued_steps
         return (self.steps.start() if is_early else None) or action
 
     patch.setattr(Driver, "_decide", mutated)

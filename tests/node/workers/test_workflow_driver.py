@@ -99,7 +99,7 @@ class Bench:
         return self.answer(self.page(write.status.seen))
 
     def start_step(self, handler: Handler) -> Call:
-        call = self.replay.request("step", handler.name, NO_ARGUMENTS)
+        call = self.replay.calls.request("step", handler.name, NO_ARGUMENTS)
         call.payload = StepPayload(handler, b"{}", contextvars.copy_context(), ())
         assert self.run() == StartSteps([call])
         return call
@@ -116,7 +116,8 @@ class Bench:
     @property
     def signals(self) -> list[bytes]:
         """The values of the signals that have been delivered."""
-        return [value for _, value in self.replay.signals["go"]]
+        messages = self.replay.messages
+        return [messages.signal_at(position).value for position in messages._unread["go"]]
 
 
 BLOCKING, ASYNC = Handler("blocking", blocking_step), Handler("async", async_step)
@@ -140,7 +141,7 @@ def test_workflow_with_nothing_to_run_suspends_at_once_and_may_be_cached(bench: 
 
 def test_draining_peer_gets_no_step_and_no_cached_function(bench: Bench) -> None:
     bench.driver.handle(JournalPage((), 1, room=100, start=1, is_draining=True))
-    bench.replay.request("step", "blocking", NO_ARGUMENTS)
+    bench.replay.calls.request("step", "blocking", NO_ARGUMENTS)
     write = bench.run()
     assert isinstance(write, Send)
     assert isinstance(write.request, AppendJournal)
@@ -234,7 +235,7 @@ def test_decision_about_the_last_signal_is_committed_with_the_result(bench: Benc
     bench.driver.handle(bench.commit(signal(b"1")))
     bench.run()
     bench.replay.observations.record(decision := Observed("signal", "1"))
-    bench.replay.take_signal("go")
+    bench.replay.messages.take("go")
     bench.driver.on_function_ended((), has_result=True)
     assert isinstance(bench.driver.next_action(), Proceed)
     assert bench.driver.final_write == FinalWrite(WorkflowStatus(2, {"go": 1}), (decision,))

@@ -123,7 +123,7 @@ def test_omitted_argument_matches_its_default() -> None:
 @pytest.mark.parametrize("offset", [0, 1_000], ids=["reordered", "changed"])
 def test_replay_compares_a_call_with_few_records(monkeypatch: pytest.MonkeyPatch, offset: int) -> None:
     count, first, replay = 200, Replay(TASK), Replay(TASK)
-    records = [first.request("task", "f", CallArguments([n % count])).record for n in range(2 * count)]
+    records = [first.calls.request("task", "f", CallArguments([n % count])).record for n in range(2 * count)]
     replay.load(JournalEntry(1, record) for record in records)
     compared, find_difference = [], CallArguments.find_difference
 
@@ -133,10 +133,10 @@ def test_replay_compares_a_call_with_few_records(monkeypatch: pytest.MonkeyPatch
 
     monkeypatch.setattr(CallArguments, "find_difference", count_comparison)
     order = [*reversed(range(count)), *reversed(range(count, 2 * count))]
-    calls = [replay.request("task", "f", CallArguments([n % count + offset])) for n in order]
+    calls = [replay.calls.request("task", "f", CallArguments([n % count + offset])) for n in order]
     assert len(compared) <= 2 * len(calls)
     if offset:
-        assert not any(map(replay.is_recorded, calls))
+        assert not any(map(replay.recorded.has_current_round, calls))
     else:
         assert [call.id for call in calls] == [records[n].call for n in order]
 

@@ -1,0 +1,35 @@
+"""Explain to an operator how the code of a workflow differs from its journal."""
+
+from collections.abc import Sequence
+
+from quorate.scheduling.model.journal import Called
+from quorate.scheduling.workflows.calls import Call, describe_call
+
+
+class DivergenceError(Exception):
+    """The code did not make a call that its journal has, or cannot convert a recorded value."""
+
+
+def describe_replacement(recorded: Called, new_calls: Sequence[Call]) -> str:
+    """Describe what the code has requested instead of a recorded call, as the continuation of "but the code"."""
+    same_name = [call for call in new_calls if (call.record.kind, call.record.name) == (recorded.kind, recorded.name)]
+    if same_name and recorded.fingerprint:
+        return _describe_difference(recorded, same_name[0])
+    first = new_calls[0]
+    if first.cause:  # The compensation alone would hide the error in the new code.
+        return f"raised {first.cause}, and requested the compensation {describe_call(first.record)}"
+    return f"requested {describe_call(first.record)}"
+
+
+def _describe_difference(recorded: Called, new: Call) -> str:
+    difference = new.arguments.find_difference(recorded.fingerprint)
+    if difference is None:
+        return f"requested {describe_call(new.record)}"
+    if new.record.arguments != recorded.arguments:
+        return f"requested {describe_call(new.record)}; the argument `{difference.name}` differs"
+    # The previews of both calls are equal, so they would not show the difference.
+    where = f" at {new.record.line}" if new.record.line else ""
+    problem = f"passes another value for the argument `{difference.name}`{where}"
+    if f'"{difference.name}":' in recorded.arguments:  # The difference lies beyond the beginning of both values.
+        return problem
+    return f"{problem}, which is now {difference.value or 'omitted'}"

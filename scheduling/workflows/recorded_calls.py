@@ -1,0 +1,156 @@
+"""Index the calls that a journal has, and find the record that belongs to a request of the code.
+
+Invariants:
+- The state covers every loaded entry, whether or not the code has seen it. The code must therefore learn of an outcome
+  only through `RequestedCalls`.
+- A request matches the oldest unmatched record with its kind, name and arguments, whatever the position of that record.
+- Each record is matched at most once.
+"""
+
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterable, Set
+
+from msgspec.structs import replace
+
+from quorate.scheduling.model.journal import Called, CallKind, Ended, Observed, Raised
+from quorate.scheduling.model.types import TaskId
+from quorate.scheduling.workflows.arguments import CallArguments, FingerprintIndex
+from quorate.scheduling.workflows.calls import Call
+from quorate.scheduling.workflows.observations import Observations
+
+
+class RecordedCalls:
+    """What the journal says about calls. Other objects may read the public sets, but not change them."""
+
+    def __init__(self, observations: Observations) -> None:
+        self.unfinished_children: set[TaskId] = set()
+        self.succeeded: set[TaskId] = set()
+        self.discarded: set[TaskId] = set()
+        """The calls that retries have discarded. See `Raised.discarded`."""
+        self._observations = observations
+        self._last_rounds: dict[TaskId, int] = {}
+        """The highest `Called.round` of each call that has ever been recorded."""
+        self._unmatched: defaultdict[tuple[str, str], dict[TaskId, Called]] = defaultdict(dict)
+        """The records that the code has not requested yet, by kind and name, oldest first."""
+        self._indexes: dict[tuple[str, str], FingerprintIndex] = {}
+        """An index of `_unmatched`, for the names whose calls the code has not repeated in the recorded order."""
+        self._partly_completed: set[TaskId] = set()
+        """The child workflows that have failed after a successful call of their own."""
+        self._rejections: dict[TaskId, Ended] = {}
+        """The outcome of each child that the cluster did not create in the child's latest round."""
+        self._cancelled: set[TaskId] = set()
+        self._unordered: set[TaskId] = set()
+        """See `Raised.unordered`."""
+
+    # --- Loading ---
+
+    def load_call(self, record: Called, *, is_requested: bool) -> None:
+        """Add a record. It `is_requested` if the running code has written it, and then it needs no match."""
+        self._last_rounds[record.call] = record.round
+        if not is_requested:
+            self._unmatched[record.kind, record.name].setdefault(record.call, record)
+            self._indexes.pop((record.kind, record.name), None)
+        if record.kind == "task":
+            self.unfinished_children.add(record.call)
+
+    def load_outcome(self, outcome: Ended) -> None:
+        self.unfinished_children.discard(outcome.call)
+        if outcome.result is not None:
+            self.succeeded.add(outcome.call)
+        elif outcome.has_completed_calls:
+            self._partly_completed.add(outcome.call)
+        if outcome.rejection:
+            self._rejections[outcome.call] = outcome
+        elif self._rejections:
+            self._rejections.pop(outcome.call, None)
+
+    def load_cancellation(self, call: TaskId) -> None:
+        self._cancelled.add(call)
+
+    def rewind(self, raised: Raised, resume_timer: Callable[[Called], Called]) -> Set[TaskId]:
+        """Apply a retry: forget the calls that it discards, and prepare those that it repeats. Return the latter."""
+        self.discarded.update(raised.discarded)
+        self._unordered.update(raised.unordered)
+        # A child that was still running at the failure may have succeeded since. It then keeps its result.
+        repeated = self.unfinished_children.union(raised.repeated) - self.succeeded - self.discarded
+        for records in self._unmatched.values():
+            for call in records.keys() & self.discarded:
+                del records[call]
+            for call in records.keys() & repeated:
+                record = records[call]
+                next_round = self._last_rounds[call] + 1
+                records[call] = resume_timer(record) if record.kind == "timer" else replace(record, round=next_round)
+        self.unfinished_children.difference_update(repeated, self.discarded)
+        self._cancelled.difference_update(repeated)
+        self._rejections = {call: ended for call, ended in self._rejections.items() if call not in repeated}
+        return repeated
+
+    # --- Queries ---
+
+    def has_current_round(self, call: Call) -> bool:
+        """Return whether the journal has a call. If a retry repeats the call, its earlier rounds do not count."""
+        return call.record.round <= self._last_rounds.get(call.id, -1)
+
+    def has_any_round(self, call: Call) -> bool:
+        return call.id in self._last_rounds
+
+    def has_cancellation(self, call: Call) -> bool:
+        return call.id in self._cancelled
+
+    def list_rejections(self) -> Iterable[Ended]:
+        return self._rejections.values()
+
+    def find_effective(self) -> set[TaskId]:
+        """Return the calls that may have changed something outside the workflow, apart from detached tasks."""
+        return self.succeeded | self._partly_completed | self.unfinished_children
+
+    def list_unmatched(self, kind: CallKind, name: str) -> Collection[TaskId]:
+        return self._unmatched[kind, name]
+
+    # --- Matching ---
+
+    def has_match(self, name: str, arguments: CallArguments) -> bool:
+        """Return whether the journal has a call that a request would match."""
+        return any(self._find_match(kind, name, arguments) for kind in ("step", "task", "detached", "send"))
+
+    def take_match(self, kind: CallKind, name: str, arguments: CallArguments) -> Called | None:
+        """Remove and return the record of a request, or return None if the call is new."""
+        record = self._find_match(kind, name, arguments)
+        if record is None:
+            return None
+        del self._unmatched[kind, name][record.call]
+        if name in self._observations.accepted_names and not self._has_arguments(record, arguments):
+            # The operator's acceptance ends with the next recorded call, but later replays must still match this one.
+            self._observations.record(Observed("difference", record.call, arguments.fingerprint.encode()))
+        return record
+
+    def take_timer(self, call: TaskId) -> Called | None:
+        """Remove and return the timer with this ID, or else the oldest, whose duration a deploy may have changed."""
+        unmatched = self._unmatched["timer", "timer"]
+        if call in unmatched:
+            return unmatched.pop(call)
+        # The timer of a saga that runs again must not take the record of a parallel branch, whose time has passed.
+        oldest = next((each for each in unmatched if each not in self._unordered), None)
+        return None if oldest is None else unmatched.pop(oldest)
+
+    def _find_match(self, kind: str, name: str, arguments: CallArguments) -> Called | None:
+        unmatched = self._unmatched[kind, name]
+        oldest = next(iter(unmatched.values()), None)
+        if oldest is None or name in self._observations.accepted_names or self._has_arguments(oldest, arguments):
+            return oldest
+        # Without an index, a deploy that reorders or changes 1,000 calls would make the replay take quadratic time.
+        if (kind, name) not in self._indexes:
+            calls = [(each.call, text) for each in unmatched.values() for text in self._list_fingerprints(each)]
+            self._indexes[kind, name] = FingerprintIndex(calls)
+        call = self._indexes[kind, name].find_oldest(arguments, unmatched)
+        return None if call is None else unmatched[call]
+
+    def _has_arguments(self, record: Called, arguments: CallArguments) -> bool:
+        if not arguments.is_compared:
+            return True
+        return any(arguments.find_difference(fingerprint) is None for fingerprint in self._list_fingerprints(record))
+
+    def _list_fingerprints(self, record: Called) -> list[str]:
+        """List the fingerprint of a call, and those of the other arguments that an operator has accepted for it."""
+        accepted = self._observations.find("difference", record.call)
+        return [record.fingerprint, *[each.value.decode() for each in accepted if each.value]]

@@ -1,0 +1,315 @@
+"""Track the calls that the code has requested, from the request to the delivery of the outcome.
+
+Invariants:
+- A call that the journal does not have is in exactly one place until it is written: `queued_children`,
+  `queued_external` or, for a step or timer, the write buffer.
+- Calls of one name are recorded in the order in which they were requested.
+- A step is in `queued_steps` while a try of it is due and has not started.
+- A new call never has the ID of another call, even of one that a retry has discarded.
+"""
+
+import itertools
+from collections import Counter, deque
+from collections.abc import Callable, Collection, Iterable
+
+from msgspec.structs import replace
+
+from quorate.scheduling.model import ulid
+from quorate.scheduling.model.journal import TEXT_MAX, CallCancelled, Called, CallKind, Ended, TimedOut
+from quorate.scheduling.model.types import MAX_FAILED_CALLS, FailedCall, FailedCalls, TaskId
+from quorate.scheduling.workflows.arguments import NO_ARGUMENTS, CallArguments
+from quorate.scheduling.workflows.calls import Call, Trigger, describe_call
+from quorate.scheduling.workflows.recorded_calls import RecordedCalls
+from quorate.scheduling.workflows.timers import Timers
+from quorate.scheduling.workflows.write_buffer import WriteBuffer
+
+
+class RequestedCalls:
+    """The calls of one replay. Other objects may read the public collections, but not change them.
+
+    `postpone` receives the position of a skipped entry that must be delivered when the code next waits.
+    """
+
+    def __init__(
+        self,
+        task: TaskId,
+        recorded: RecordedCalls,
+        timers: Timers,
+        write_buffer: WriteBuffer,
+        postpone: Callable[[int], None],
+    ) -> None:
+        self.by_id: dict[TaskId, Call] = {}
+        self.request_count = 0
+        """The number of calls that the code has requested, and of updates that it has answered."""
+        self.last_requested: Called | None = None
+        self.queued_steps: dict[TaskId, Call] = {}
+        self.queued_children: deque[Call] = deque()
+        """The tasks to submit. Their records are not in the write buffer, because they may wait for capacity."""
+        self.queued_external: deque[Call] = deque()
+        """The lookups of other workflows and the signals to them, which may have to wait too."""
+        self._task = task
+        self._seed = b""
+        self._recorded = recorded
+        self._timers = timers
+        self._write_buffer = write_buffer
+        self._postpone = postpone
+        self._occurrences: Counter[str] = Counter()
+        """For each sequence of IDs, the first number that may still be unused."""
+        self._early_outcomes: dict[TaskId, int] = {}
+        """The position of each outcome that the cursor has passed before the code requested its call."""
+        self._children_without_result: dict[TaskId, Call] = {}
+        """With this index, the end of a workflow finds its ignored children without visiting every call."""
+        self._watched: list[Iterable[Trigger]] = []
+        """What the code waits for in a blocking call or a race. Any other wait shows as a callback of its trigger."""
+
+    # --- What the code does ---
+
+    def request(
+        self, kind: CallKind, name: str, arguments: CallArguments, line: str = "", *, compensates: bool = False
+    ) -> Call:
+        """Return the recorded call with this name and these arguments, or queue a new one."""
+        line = line[-TEXT_MAX:]
+        record = self._recorded.take_match(kind, name, arguments)
+        if record is not None:
+            return self._add(Call(replace(record, line=line)))
+        reserved = self._recorded.list_unmatched(kind, name)  # A later request may still match one of these.
+        record = Called(
+            self._derive_id(f"{kind}/{name}/{arguments.identity}", reserved),
+            kind,
+            name[:TEXT_MAX],
+            arguments.preview,
+            line,
+            compensates=compensates,
+            fingerprint=arguments.fingerprint,
+            has_typed_result=arguments.has_typed_result,
+        )
+        return self._add(Call(record, arguments=arguments))
+
+    def start_timer(self, due_ms: int, line: str = "") -> Call:
+        """Request a timer. If the code has changed, a timer that was already started keeps its recorded time."""
+        line = line[-TEXT_MAX:]
+        call_id = self._derive_id(f"timer/{due_ms}")
+        record = self._recorded.take_timer(call_id)
+        if record is not None:
+            return self._add(Call(replace(record, line=line)))
+        record = Called(call_id, "timer", "timer", line=line, due_ms=self._timers.adjust_due_time(due_ms))
+        return self._add(Call(record))
+
+    def repeat(self, failed: Call) -> Call:
+        """Request a failed call again, with the same ID and the next round."""
+        record = replace(failed.record, round=failed.record.round + 1)
+        return self._add(Call(record, failed.payload, is_read=failed.is_read))
+
+    def _derive_id(self, sequence: str, reserved: Collection[TaskId] = ()) -> TaskId:
+        """Return the first unused ID of a sequence. Equal calls share a sequence, so every replay derives the same."""
+        while True:
+            call_id = ulid.derive(self._task, f"{sequence}/{self._occurrences[sequence]}", self._seed)
+            if call_id not in self.by_id and call_id not in reserved and call_id not in self._recorded.discarded:
+                return call_id
+            self._occurrences[sequence] += 1
+
+    def _add(self, call: Call) -> Call:
+        record = call.record
+        call.number = self.count_request()
+        self.last_requested = record
+        self.by_id[call.id] = call
+        if record.kind == "timer":
+            self._timers.schedule(call, record.due_ms)
+        elif record.kind == "step":
+            self.queued_steps[call.id] = call  # If the journal has its outcome, `end` removes it before it can start.
+        elif record.kind == "task" and call.id not in self._recorded.succeeded:
+            self._children_without_result[call.id] = call
+        if call.id in self._early_outcomes:
+            self._postpone(self._early_outcomes.pop(call.id))
+        if self._recorded.has_current_round(call):
+            return call
+        if record.kind in ("task", "detached"):
+            self.queued_children.append(call)
+        elif record.kind in ("find", "send"):
+            self.queued_external.append(call)
+        else:
+            self._write_buffer.add(record)
+        return call
+
+    def count_request(self) -> int:
+        """Count a call or the answer to an update, and return its number."""
+        self.request_count += 1
+        return self.request_count
+
+    def cancel(self, call: Call) -> None:
+        """Cancel a call. A task or step still ends through an `Ended` entry, which may be a success."""
+        if call.has_fired or call.is_cancelled:
+            return
+        call.is_cancelled = True
+        self.observe(call)
+        if call.record.kind == "step" and call.tries:
+            self.queued_steps[call.id] = call  # It may wait for its next try. The driver ends it instead.
+            return
+        # The driver ends a step or a queued child itself. The record of a timer shows readers that it is not pending.
+        needs_record = call.record.kind == "timer" or call.id in self._recorded.unfinished_children
+        if needs_record and not self._recorded.has_cancellation(call):
+            self._write_buffer.add(CallCancelled(call.id))
+
+    def observe(self, call: Call) -> None:
+        """Note that the code may from now on depend on how a call has ended."""
+        if call.observed_at is None:
+            call.observed_at = self.request_count
+
+    def watch(self, triggers: Iterable[Trigger]) -> None:
+        """Note that the code waits for some triggers, until it passes the same collection to `unwatch`."""
+        self._watched.append(triggers)
+
+    def unwatch(self, triggers: Iterable[Trigger]) -> None:
+        self._watched.remove(triggers)
+
+    # --- Entries that are loaded ---
+
+    def on_started(self, seed: bytes) -> None:
+        self._seed = seed
+
+    def on_recorded(self, call: TaskId) -> None:
+        """Free the arguments of a requested call, which can no longer be the cause of a divergence."""
+        self.by_id[call].arguments = NO_ARGUMENTS
+
+    def on_succeeded(self, call: TaskId) -> None:
+        self._children_without_result.pop(call, None)
+
+    # --- Events that are delivered. `position` orders the calls that fire. ---
+
+    def on_due(self, call: Call, position: int) -> None:
+        """Fire a timer, or queue the next try of a step."""
+        if call.record.kind == "timer":
+            self.observe(call)
+            call.fire(position)
+        else:
+            self.queued_steps[call.id] = call
+
+    def end(self, call: Call, outcome: Ended, position: int) -> None:
+        """Deliver the outcome of a call, or that of one try of a step."""
+        call.timeout = None
+        self.queued_steps.pop(call.id, None)
+        if outcome.retry_ms is None:
+            call.outcome = outcome
+            if not call.record.compensates:  # An operator can have a failed compensation repeated.
+                call.payload = None
+            call.fire(position)
+            return
+        call.tries.append(outcome)
+        if call.is_cancelled:
+            self.queued_steps[call.id] = call  # The driver ends it, instead of starting its next try.
+        else:
+            self._timers.schedule(call, self._timers.now_ms + outcome.retry_ms)
+
+    def keep_early_outcome(self, call: TaskId, position: int) -> None:
+        """Keep an outcome until the code requests its call, which it may do later after a retry."""
+        self._early_outcomes[call] = position
+
+    def on_timed_out(self, timeout: TimedOut) -> None:
+        """Mark the step that has timed out. If the whole attempt has, mark every step that it may have been running."""
+        for step in self.queued_steps.values():
+            has_own_timeout = step.timeout is not None and step.timeout.call is not None
+            if timeout.call == step.id or (timeout.call is None and not has_own_timeout):
+                step.timeout = timeout
+
+    def clear_timeouts(self) -> None:
+        """Give every step a new try, because the workflow has been retried."""
+        for step in self.queued_steps.values():
+            step.timeout = None
+
+    # --- What the driver does ---
+
+    def take_step(self, call: Call) -> None:
+        """Remove a step from the queue, because the driver starts or ends it."""
+        del self.queued_steps[call.id]
+
+    def return_step(self, call: Call) -> None:
+        """Queue a step again that was withdrawn before it started."""
+        self.queued_steps[call.id] = call
+
+    def on_children_written(self, count: int) -> None:
+        for _ in range(count):
+            self.queued_children.popleft()
+
+    def on_external_call_written(self) -> None:
+        self.queued_external.popleft()
+
+    def drop_attached_children(self) -> bool:
+        """Keep only the detached tasks in the queue, because the workflow fails or is cancelled.
+
+        Returns:
+            Whether a child was dropped.
+        """
+        queued = len(self.queued_children)
+        self.queued_children = deque(call for call in self.queued_children if call.record.kind == "detached")
+        return len(self.queued_children) < queued
+
+    def finish(self) -> None:
+        """Drop the steps and external calls that have not started, because the code has ended."""
+        self.queued_external.clear()
+        self.queued_steps.clear()
+
+    # --- Queries ---
+
+    def has_requested(self, record: Called) -> bool:
+        call = self.by_id.get(record.call)
+        return call is not None and call.record.round >= record.round
+
+    @property
+    def has_queued_requests(self) -> bool:
+        """Whether a child or an external call waits for the write that makes it."""
+        return bool(self.queued_children or self.queued_external)
+
+    @property
+    def is_any_awaited(self) -> bool:
+        """Whether a callback waits for a call that can still end. A cancelled timer never fires."""
+        newest_first = reversed(self.by_id.values())
+        return any(call.callbacks for call in newest_first if call.record.kind != "timer" or not call.is_cancelled)
+
+    def list_unrecorded(self) -> list[Call]:
+        return [call for call in self.by_id.values() if not self._recorded.has_current_round(call)]
+
+    def list_unfinished_children(self) -> list[Call]:
+        """List the submitted children that have no outcome, in the order of their requests."""
+        children = [self.by_id[child] for child in self._recorded.unfinished_children]
+        return sorted(children, key=lambda call: call.number)
+
+    def find_awaited_children(self) -> set[TaskId]:
+        """Return the unfinished children whose end lets the workflow continue."""
+        unfinished = self._recorded.unfinished_children
+        if self.queued_children:  # A child that has not been submitted yet takes the place of whichever one ends.
+            return set(unfinished)
+        watched = set(itertools.chain(*self._watched))
+        children = [self.by_id[child] for child in unfinished]
+        return {call.id for call in children if call in watched or len(call.callbacks) > call.races}
+
+    def list_ignored_children(self) -> list[TaskId]:
+        """List the children that have failed or may still fail, and whose error the code has not taken care of."""
+        children = [call.id for call in self._children_without_result.values() if not call.is_cancelled]
+        if not children:
+            return []
+        # Reading the outcome of `b.submit(a_handle)` also shows the failure of `a`. A dependency is the older call.
+        handled: set[TaskId] = set()
+        for call in sorted(self.by_id.values(), key=lambda call: call.number, reverse=True):
+            if call.is_read or call.id in handled:
+                handled.update((call.id, *call.dependencies))
+        return [child for child in children if child not in handled]
+
+    def find_missing_child(self) -> Ended | None:
+        """Return the rejection of a child that exceeded a limit, or of whose rejection the code has not learned."""
+        for ended in self._recorded.list_rejections():
+            call = self.by_id.get(ended.call)
+            if call is not None and not call.is_cancelled and (ended.rejection == "limit" or not call.is_read):
+                return ended
+        return None
+
+    def list_failed(self, calls: Iterable[TaskId]) -> FailedCalls:
+        """Describe those of the given calls that have failed, each after the calls that made it fail."""
+        found: list[FailedCall] = []
+        for call in filter(None, map(self.by_id.get, calls)):
+            if call.outcome is not None and call.outcome.error is not None:
+                found += call.outcome.failed_calls or [FailedCall(call.record.name, call.outcome.error.type)]
+        return tuple(dict.fromkeys(found))[:MAX_FAILED_CALLS]
+
+    def describe_last_request(self) -> str:
+        """Locate the code for an operator, as in `near step pay({}) at shop.py:12`."""
+        return "at its start" if self.last_requested is None else f"near {describe_call(self.last_requested)}"
