@@ -24,9 +24,20 @@ from math import inf
 
 import msgspec
 
+from quorate.consensus.execution.assignment import (
+    CapacityLedger,
+    Loads,
+    ObservedTask,
+    SlotLedger,
+    WorkerCheck,
+    check_worker,
+    find_claim_time,
+    lacks_woken_room,
+    list_eligible_peers,
+    order_peers,
+)
 from quorate.consensus.execution.placement import (
     find_sticky_peer,
-    is_distant,
     is_spread,
     placement_policy_for,
     rank_peers,
@@ -34,14 +45,13 @@ from quorate.consensus.execution.placement import (
 from quorate.consensus.fsm import PeerSession, StateMachine
 from quorate.consensus.fsm.records.sort_keys import sort_priority, start_key
 from quorate.consensus.fsm.records.sorted_index import Counts
-from quorate.consensus.fsm.store.capacity import Pool, SlotUsage
+from quorate.consensus.fsm.store.capacity import Pool
 from quorate.consensus.fsm.store.throttles import queue_key_of
 from quorate.consensus.protocol.commands import PeerDescriptor
-from quorate.consensus.protocol.ports import ISOLATED_TASK, PeerId
+from quorate.consensus.protocol.ports import PeerId
 from quorate.scheduling.model.journal import Suspend
 from quorate.scheduling.model.task import NewTask, State, Task, TaskId
-from quorate.scheduling.placement.score import PeerLoad
-from quorate.scheduling.placement.strategies import SPREAD, PlacementPolicy, by_affinity, load_bound
+from quorate.scheduling.placement.strategies import SPREAD, PlacementPolicy, by_affinity
 from quorate.scheduling.policy.priority import PROMOTION_AGE_MS
 
 MAX_URGENT = 64
@@ -97,132 +107,15 @@ class UrgentQueue:
         return taken
 
 
-Loads = Mapping[PeerId, PeerLoad]
 NO_RESOURCES: Mapping[str, int] = {}
 NO_POOLS: frozenset[Pool] = frozenset()
 AVOID_S = 30.0
 LOOK_AHEAD = 64
 """How many more ready tasks a peer inspects than it has free slots, since some will be left to other peers."""
-STICKY_RANKS = 4
-"""The peer that has cached a workflow is ahead of the next one by this many further ranks."""
 MAX_WAKING = 32
 """How many workflows that their timers have woken may be on a peer before they have recorded that."""
 SPARED_SHARE = 10
 """Workflows that their timers have woken leave one in this many workers to other tasks."""
-
-
-class ObservedTask(msgspec.Struct, frozen=True, gc=False):
-    """A ready task that this peer does not claim yet, because a better-ranked peer is expected to claim it."""
-
-    since: float
-    """The time at which this peer first saw the task."""
-    fence: int
-    """The task's fencing token then. If it has changed, the task has run and become ready again in the meantime."""
-    ranked: tuple[PeerId, ...]
-    """The suitable peers, best first."""
-    spread: bool
-    """Whether the ranking is only the hash order, which gives way to the load of the peers."""
-    sticky: PeerId = ""
-    """The peer that goes before all others because it has cached the workflow, if any."""
-
-    def order(self, eligible: list[PeerId], slots: "SlotLedger") -> list[PeerId]:
-        """Return some of the ranked peers in the order in which they may claim the task."""
-        ordered = slots.by_load(eligible) if self.spread else eligible
-        return sorted(ordered, key=lambda peer: peer != self.sticky) if self.sticky else ordered
-
-    def rank_of(self, peer: PeerId, ordered: list[PeerId]) -> int:
-        """Return the number of steal delays that a peer must wait, given the result of `order`."""
-        position = ordered.index(peer)
-        return position + STICKY_RANKS if position and ordered[0] == self.sticky else position
-
-
-class SlotLedger:
-    """Tracks the slots of each peer for one kind of handler, sync or async, while tasks are assigned."""
-
-    def __init__(self, machine: StateMachine, for_async: bool, loads: Loads) -> None:
-        usage = {peer: machine.slot_usage(session, for_async) for peer, session in machine.sessions.items()}
-        self.free = {peer: slots.free if machine.takes_tasks(peer) else 0 for peer, slots in usage.items()}
-        self.running = {peer: slots.running for peer, slots in usage.items()}
-        self.workers = {peer: slots.workers for peer, slots in usage.items()}
-        self._avoided = {peer for peer, session in machine.sessions.items() if session.missed_claim}
-        self._distant = {peer for peer, load in loads.items() if is_distant(load)}
-        self.bound = inf
-        """A peer whose load exceeds this value gets a task only if no other peer can take it."""
-        self.woken_room = 0
-        """How many more workflows that their timers have woken the planning peer may choose."""
-
-    def assign(self, peer: PeerId, count: int = 1) -> None:
-        self.free[peer] -= count
-        self.running[peer] += count
-
-    def has_idle_worker(self, peer: PeerId) -> bool:
-        return self.free[peer] > 0 and self.running[peer] < self.workers[peer]
-
-    def load(self, peer: PeerId) -> float:
-        return self.running[peer] / (self.workers[peer] or 1)
-
-    def usage(self) -> dict[PeerId, SlotUsage]:
-        return {peer: SlotUsage(self.running[peer], free, self.workers[peer]) for peer, free in self.free.items()}
-
-    def balance(self, peers: Iterable[PeerId], tasks: int) -> None:
-        """Set the bound so that `tasks` new attempts even out the load of `peers`, unless they fill all the slots."""
-        available = [peer for peer in peers if self.free[peer] > 0 and peer not in self._avoided]
-        if len(available) > 1 and tasks < sum([self.free[peer] for peer in available]):
-            self.bound = load_bound([(self.running[peer], self.workers[peer]) for peer in available], tasks)
-
-    def by_load(self, peers: list[PeerId]) -> list[PeerId]:
-        """Reorder a hash ranking: peers within the bound come first, and the others follow, least loaded first.
-
-        A distant peer keeps the tasks that hash to it, but is the last resort for the others. So is a peer that has
-        just missed a claim.
-        """
-        if self.bound == inf and not self._avoided:
-            return peers
-        last = self._avoided | (self._distant - {peers[0]}) if self._distant else self._avoided
-        return sorted(peers, key=lambda peer: (peer in last, max(self.load(peer), self.bound)))
-
-
-class CapacityLedger:
-    """Tracks the remaining resources of each peer during one planning pass.
-
-    `pending` lists the resources of this peer's uncommitted claims.
-    """
-
-    def __init__(self, machine: StateMachine, me: PeerId, pending: Collection[Mapping[str, int]]) -> None:
-        self._sessions = machine.sessions
-        self.held = {peer: dict(machine.held_by(peer)) for peer in machine.sessions}
-        self._reserved: dict[PeerId, frozenset[str]] = {}
-        """The resources that each peer is reserving for a starved task."""
-        for requires in pending:
-            self.hold(me, requires)
-
-    def with_resources(self, peers: list[PeerId], requires: Mapping[str, int]) -> list[PeerId]:
-        """Return the peers on which the required resources are free."""
-        return [peer for peer in peers if self._has_free(peer, requires)]
-
-    def reserve(self, peer: PeerId, requires: Mapping[str, int]) -> list[PeerId]:
-        """Set aside resources on `peer` for a task that has waited too long, so that smaller tasks do not take them.
-
-        A peer reserves resources for only one task at a time. The return value is the list of peers that can start the
-        task now, which is always empty.
-        """
-        if peer and peer not in self._reserved:
-            self._reserved[peer] = frozenset([name for name in requires if self._lacks(peer, name, requires[name])])
-        return []
-
-    def _has_free(self, peer: PeerId, requires: Mapping[str, int]) -> bool:
-        reserved = self._reserved.get(peer, ())
-        return not any(
-            self._lacks(peer, name, amount) or name in reserved for name, amount in requires.items() if amount
-        )
-
-    def _lacks(self, peer: PeerId, name: str, amount: int) -> bool:
-        return self._sessions[peer].info.resources.get(name, 0) - self.held[peer].get(name, 0) < amount
-
-    def hold(self, peer: PeerId, requires: Mapping[str, int]) -> None:
-        held = self.held[peer]
-        for name, amount in requires.items():
-            held[name] = held.get(name, 0) + amount
 
 
 class PendingClaim(msgspec.Struct, frozen=True, gc=False):
@@ -242,6 +135,7 @@ class Planner:
         self._slots_for = slots_for
         self._loads = loads
         self._seen: dict[TaskId, ObservedTask] = {}
+        """The tasks that the last planning pass has left for later."""
         self._avoided: dict[TaskId, float] = {}
         """The tasks that this peer does not claim, each with the time at which that ends."""
         self._infos: dict[PeerId, PeerDescriptor] = {}
@@ -275,10 +169,13 @@ class Planner:
 
     def avoid(self, task: TaskId, now: float) -> None:
         """Leave a task to the other peers for a while."""
-        self._avoided = {other: until for other, until in self._avoided.items() if until > now} | {task: now + AVOID_S}
+        self._avoided = {other: until for other, until in self._avoided.items() if until > now}
+        self._avoided[task] = now + AVOID_S
 
     def _is_avoided(self, task: TaskId, now: float) -> bool:
-        if (until := self._avoided.get(task, now)) > now:
+        """Return whether to leave a task to the other peers. If so, plan again when that ends."""
+        until = self._avoided.get(task, now)
+        if until > now:
             self.due = min(self.due, until)
         return until > now
 
@@ -290,7 +187,7 @@ class Planner:
         inputs = (machine.index, claimable.check_count)
         if inputs != self._backlog_inputs:
             unclaimed = dict(claimable.counts)
-            if min(unclaimed.values()) <= len(self._claiming):
+            if min(unclaimed.values()) <= len(self._claiming):  # Otherwise, the claims cannot empty any pool.
                 for task in filter(None, map(machine.tasks.get, self._claiming)):
                     for pool in claimable.pools_of(task):
                         unclaimed[pool] = unclaimed.get(pool, 0) - 1
@@ -344,66 +241,66 @@ class Planner:
     def _plan(
         self, machine: StateMachine, session: PeerSession, held: Collection[TaskId], free: int, now: float
     ) -> list[Task]:
+        """Visit the ready tasks in order, and assign each one to the peer that is expected to claim it."""
         self._refresh_peers(machine)
-        me, handlers = self._me, self._handlers
+        me = self._me
         capacity = CapacityLedger(machine, me, self._pending_resources.values())
         candidates, ledgers = self._find_candidates(machine, session, held, free)
         async_handlers = self._kinds.get(True, ())
         slots_for = cache(self._slots_for)
-        taken = {kind: len(held) + self._claim_counts[PendingClaim(me, kind)] for kind in ledgers}
+        taken = {is_async: len(held) + self._claim_counts[PendingClaim(me, is_async)] for is_async in ledgers}
         chosen: list[Task] = []
         seen: dict[TaskId, ObservedTask] = {}
         for task in candidates:
-            handler = task.current_handler
-            kind = handler in async_handlers
-            slots = ledgers.get(kind)
+            is_async = task.current_handler in async_handlers
+            slots = ledgers.get(is_async)
             if slots is None or task.id in self._claiming or task.id in held or self._is_avoided(task.id, now):
                 continue
             observed = self._observe(task, machine, capacity, slots, now)
-            if task.is_woken_by_timer and slots.woken_room <= 0:
+            if lacks_woken_room(task, slots):
                 seen[task.id] = observed
                 continue
-            sticky = observed.sticky
-            eligible = [
-                peer
-                for peer in observed.ranked
-                if (slots.free[peer] > 0 or peer == sticky) and handler in handlers[peer]
-            ]
+
             requires = NO_RESOURCES if task.options is None else task.options.requires
-            if requires:
-                eligible = capacity.with_resources(eligible, requires) or capacity.reserve(
-                    machine.reserving_peer(task), requires
-                )
+            eligible = list_eligible_peers(task, observed, slots, capacity, self._handlers)
+            if requires and not eligible:
+                capacity.reserve(machine.reserving_peer(task), requires)
             if me not in eligible:
-                continue  # Earlier tasks in this pass used up the resources.
-            eligible = observed.order(eligible, slots)
-            open_at = observed.since + self._steal_delay_s * observed.rank_of(me, eligible)
-            if now < open_at:
-                slots.assign(eligible[0])
-                capacity.hold(eligible[0], requires)
-                seen[task.id] = observed
-                self.due = min(self.due, open_at)
                 continue
-            # Without a free worker for its handler, the task would start sooner on another peer.
-            # A claim ends a task's expiry, so such a task is not prefetched.
-            has_worker = taken[kind] < slots_for(handler) and (not task.can_expire or slots.has_idle_worker(me))
-            if not slots_for(handler) or (_is_isolated(task) and taken[kind] >= slots_for(ISOLATED_TASK)):
+
+            ordered = order_peers(observed, eligible, slots)
+            claim_at = find_claim_time(me, observed, ordered, self._steal_delay_s)
+            if now < claim_at:  # The first peer is expected to claim it, which affects the tasks behind it.
+                slots.assign(ordered[0])
+                capacity.hold(ordered[0], requires)
                 seen[task.id] = observed
-                continue  # The task waits for a kind of worker, and the tasks behind it can use the free slots.
-            if has_worker:
+                self.due = min(self.due, claim_at)
+                continue
+
+            worker = check_worker(task, me, slots, taken[is_async], slots_for)
+            if worker is WorkerCheck.MISSING:
+                seen[task.id] = observed
+                continue
+            if worker is WorkerCheck.AVAILABLE:
                 chosen.append(task)
-                taken[kind] += 1
-                slots.assign(me)
-                slots.woken_room -= task.is_woken_by_timer
-                if requires:
-                    capacity.hold(me, requires)
-                    self._pending_resources[task.id] = requires
-            if not has_worker or not slots.free[me]:
-                del ledgers[kind]
+                taken[is_async] += 1
+                self._assign_to_self(task, requires, slots, capacity)
+            if worker is WorkerCheck.BUSY or not slots.free[me]:
+                del ledgers[is_async]  # This peer takes no further task of this kind.
             if not ledgers or len(chosen) == free:
                 break
         self._seen = seen
         return chosen
+
+    def _assign_to_self(
+        self, task: Task, requires: Mapping[str, int], slots: SlotLedger, capacity: CapacityLedger
+    ) -> None:
+        slots.assign(self._me)
+        if task.is_woken_by_timer:
+            slots.woken_room -= 1
+        if requires:
+            capacity.hold(self._me, requires)
+            self._pending_resources[task.id] = requires
 
     def _find_candidates(
         self, machine: StateMachine, session: PeerSession, held: Collection[TaskId], free: int
@@ -412,46 +309,50 @@ class Planner:
 
         Each kind is looked up separately, so that a backlog of one kind does not hide the tasks of the other.
         """
-        me, handlers = self._me, self._handlers
+        peer_count = len(self._handlers)
         found: list[list[Task]] = []
         ledgers: dict[bool, SlotLedger] = {}
-        for kind, names in self._kinds.items():
-            own_free = self._own_free_slots(machine, session, kind, free)
+        for is_async, names in self._kinds.items():
+            own_free = self._own_free_slots(machine, session, is_async, free)
             if own_free <= 0:
                 continue
-            limit = own_free * len(handlers) + len(self._claiming) + LOOK_AHEAD
-            woken_room = (
-                min(own_free, self._find_woken_room(machine, session, held, kind)) if machine.woken_count else 0
-            )
-            woken_limit = woken_room * len(handlers) + LOOK_AHEAD if woken_room > 0 else 0
+            # The tasks hash evenly to the peers, so only one in `peer_count` has this peer as its first choice.
+            limit = own_free * peer_count + len(self._claiming) + LOOK_AHEAD
+            woken_room = 0
+            if machine.woken_count:
+                woken_room = min(own_free, self._find_woken_room(machine, session, held, is_async))
+            woken_limit = woken_room * peer_count + LOOK_AHEAD if woken_room > 0 else 0
             tasks = machine.assignment_candidates(session, names, limit, woken_limit)
             if not tasks:
                 continue
             found.append(tasks)
-            slots = ledgers[kind] = self._slot_ledger(machine, kind)
-            slots.free[me], slots.woken_room = own_free, woken_room
-            if len(tasks) < limit:
+            slots = ledgers[is_async] = self._slot_ledger(machine, is_async)
+            slots.free[self._me] = own_free
+            slots.woken_room = woken_room
+            if len(tasks) < limit:  # These are all the ready tasks, so they may be too few to fill every peer.
                 wanted = {task.current_handler for task in tasks}
-                peers = [peer for peer, served in handlers.items() if not served.isdisjoint(wanted)]
+                peers = [peer for peer, served in self._handlers.items() if not served.isdisjoint(wanted)]
                 unclaimed = sum([task.id not in self._claiming for task in tasks])
                 slots.balance(peers, unclaimed)
-        return (found[0] if len(found) == 1 else merge(*found, key=start_key)), ledgers
+        candidates = found[0] if len(found) == 1 else merge(*found, key=start_key)
+        return candidates, ledgers
 
     def _find_woken_room(
-        self, machine: StateMachine, session: PeerSession, held: Collection[TaskId], kind: bool
+        self, machine: StateMachine, session: PeerSession, held: Collection[TaskId], is_async: bool
     ) -> int:
         """Return how many workflows of one kind that their timers have woken this peer may add to the `held` tasks."""
-        usage, names = machine.slot_usage(session, kind), self._kinds[kind]
+        usage = machine.slot_usage(session, is_async)
         running = filter(None, map(machine.tasks.get, held))
-        woken = [task for task in running if task.is_woken_by_timer and task.handler in names]
+        woken = [task for task in running if task.is_woken_by_timer and task.handler in self._kinds[is_async]]
         waking = sum([not machine.workflows.has_written(task.id) for task in woken])
-        return min(MAX_WAKING - waking, usage.total - usage.workers // SPARED_SHARE - len(woken))
+        usable_slots = usage.total - usage.workers // SPARED_SHARE
+        return min(MAX_WAKING - waking, usable_slots - len(woken))
 
     def free_slots_for(self, machine: StateMachine, free: int, handler: str) -> int:
         """Return how many of this peer's `free` slots a task of `handler` can use."""
         return self._own_free_slots(machine, machine.sessions[self._me], machine.is_async(handler, self._me), free)
 
-    def _own_free_slots(self, machine: StateMachine, session: PeerSession, kind: bool, free: int) -> int:
+    def _own_free_slots(self, machine: StateMachine, session: PeerSession, is_async: bool, free: int) -> int:
         """Return how many of this peer's `free` slots are for one kind of handler, or an upper bound.
 
         The replicated count of a kind still includes the attempts that have just finished, so the other kind's free
@@ -459,15 +360,17 @@ class Planner:
         """
         if not session.info.async_slots:
             return free
-        other = machine.slot_usage(session, not kind).free - self._claim_counts[PendingClaim(self._me, not kind)]
-        own = machine.slot_usage(session, kind).free - self._claim_counts[PendingClaim(self._me, kind)]
+        other = (
+            machine.slot_usage(session, not is_async).free - self._claim_counts[PendingClaim(self._me, not is_async)]
+        )
+        own = machine.slot_usage(session, is_async).free - self._claim_counts[PendingClaim(self._me, is_async)]
         return min(free, max(own, free - max(0, other)))
 
-    def _slot_ledger(self, machine: StateMachine, kind: bool) -> SlotLedger:
+    def _slot_ledger(self, machine: StateMachine, is_async: bool) -> SlotLedger:
         """Return the slots of all peers for one kind of handler, after the claims that this peer has sent."""
-        slots = SlotLedger(machine, kind, self._loads)
+        slots = SlotLedger(machine, is_async, self._loads)
         for claim, count in self._claim_counts.items():
-            if count and claim.is_async == kind and claim.peer in slots.free:
+            if count and claim.is_async == is_async and claim.peer in slots.free:
                 slots.assign(claim.peer, count)
         return slots
 
@@ -482,7 +385,8 @@ class Planner:
             task.options is None and task.runtime is None and not machine.rollouts and self._policy.default == SPREAD
         )
         if is_plain and not machine.router.is_mixed(task.handler):
-            return ObservedTask(now, task.fence, by_affinity(task.id, machine.sessions), True)
+            # Such a task needs only the hash order. `list_eligible_peers` removes the peers that lack its handler.
+            return ObservedTask(now, task.fence, by_affinity(task.id, machine.sessions), spread=True)
         policy = placement_policy_for(task, machine.rollouts, self._policy)
         spread = is_spread(task, policy)
         usage = {} if spread else slots.usage()
@@ -502,10 +406,11 @@ class Planner:
             held: The number of attempts that this peer's workers hold.
             free: The number of tasks that this peer can claim for itself.
         """
-        me, last_chosen = self._me, self._last_chosen
+        me = self._me
+        last_chosen = self._last_chosen
         peers = [me, *others] if free > 0 else others
         ledgers: dict[bool, SlotLedger] = {}
-        own = {kind: held + self._claim_counts[PendingClaim(me, kind)] for kind in (False, True)}
+        own = {is_async: held + self._claim_counts[PendingClaim(me, is_async)] for is_async in (False, True)}
         placed: dict[PeerId, list[NewTask]] = {}
         full: set[str] = set()
         for task in tasks:
@@ -513,22 +418,23 @@ class Planner:
             if handler in full:
                 continue
             serving = self._list_open_peers(machine, peers, handler)
-            kind = bool(serving) and machine.is_async(handler, serving[0])
-            slots = ledgers.get(kind)
+            is_async = bool(serving) and machine.is_async(handler, serving[0])
+            slots = ledgers.get(is_async)
             if slots is None:
-                slots = ledgers[kind] = self._slot_ledger(machine, kind)
+                slots = ledgers[is_async] = self._slot_ledger(machine, is_async)
             # Only a peer itself knows how many tasks of a handler it can prefetch without delaying them.
             may_prefetch = serving == [me] and machine.takes_tasks(me)
             idle = serving if may_prefetch else [peer for peer in serving if slots.has_idle_worker(peer)]
-            if me in idle and (len(placed.get(me, ())) >= free or own[kind] >= self._slots_for(handler)):
+            if me in idle and (len(placed.get(me, ())) >= free or own[is_async] >= self._slots_for(handler)):
                 idle.remove(me)
             if not idle:
                 full.add(handler)
                 continue
             peer = min(idle, key=lambda peer: (slots.load(peer), last_chosen.get(peer, 0)))
-            self._choices = last_chosen[peer] = self._choices + 1
+            self._choices += 1
+            last_chosen[peer] = self._choices
             slots.assign(peer)
-            own[kind] += peer == me
+            own[is_async] += peer == me
             placed.setdefault(peer, []).append(task)
         return placed
 
@@ -590,12 +496,13 @@ class Planner:
         rollouts = {name: rollout.steps for name, rollout in machine.rollouts.items()}
         is_redescribed = any(info is not self._infos.get(peer) for peer, info in infos.items())
         if is_redescribed or len(infos) != len(self._infos) or rollouts != self._rollouts:
-            self._infos, self._rollouts = infos, rollouts
+            self._infos = infos
+            self._rollouts = rollouts
             self._seen.clear()
             self._handlers = {peer: frozenset(info.handlers) for peer, info in infos.items()}
             async_names = frozenset([name for name in self._handlers[self._me] if machine.is_async(name, self._me)])
             kinds = {False: self._handlers[self._me] - async_names, True: async_names}
-            self._kinds = {kind: names for kind, names in kinds.items() if names}
+            self._kinds = {is_async: names for is_async, names in kinds.items() if names}
 
     def can_claim_immediately(self, task: Task | NewTask, machine: StateMachine) -> bool:
         """Return whether only the load of the peers decides where a task runs, so it can be placed in advance."""
@@ -654,7 +561,8 @@ def find_successors(machine: StateMachine, task: TaskId, children: Sequence[NewT
     if (record := machine.tasks.get(task)) is None:
         return []
     parent = None if record.lineage is None else machine.workflows.waiting_parent(record)
-    if not 0 < machine.dependent_count(task) + len(children) + (parent is not None) <= MAX_INSPECTED:
+    candidate_count = machine.dependent_count(task) + len(children) + (parent is not None)
+    if not 0 < candidate_count <= MAX_INSPECTED:
         return []
     if machine.claimable.is_awaited(record):
         return []
@@ -702,7 +610,3 @@ def may_wake_at_once(machine: StateMachine, task: TaskId, outcome: Suspend) -> b
 
 def _has_failure_handler(task: Task | NewTask) -> bool:
     return task.options is not None and task.options.on_failure is not None
-
-
-def _is_isolated(task: Task) -> bool:
-    return task.runtime is not None and task.runtime.group_size == 1

@@ -3,12 +3,12 @@
 Random simulations rarely or never expose these bugs, so each is paired with a specific test.
 """
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
 import pytest
 
-from quorate.consensus.execution.planner import CapacityLedger
+from quorate.consensus.execution.assignment import CapacityLedger
 from quorate.consensus.fsm.resources import pauses, priority
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.leader.cron import CronScheduler
@@ -48,10 +48,9 @@ def reserve_capacity_on_every_peer(patch: pytest.MonkeyPatch) -> None:
     """Reserve capacity for a large task on every peer, which blocks all small tasks."""
     keep = CapacityLedger.reserve
 
-    def everywhere(self: CapacityLedger, peer: str, requires: Mapping[str, int]) -> Collection[str]:
+    def everywhere(self: CapacityLedger, peer: str, requires: Mapping[str, int]) -> None:
         for each in self.held if peer else ():
             keep(self, each, requires)
-        return []
 
     patch.setattr(CapacityLedger, "reserve", everywhere)
 
