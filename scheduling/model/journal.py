@@ -225,7 +225,7 @@ class Raised(_Event, frozen=True, tag="raised"):
     discarded: tuple[TaskId, ...] = ()
     """The calls that a retry forgets. If the code requests them again, they get new IDs."""
     unordered: tuple[TaskId, ...] = ()
-    """The other calls after the retry's point. The code may now request them later, or not at all."""
+    """The other calls after the retry point. The code may now request them later, or not at all."""
     replies: tuple[Count, ...] = ()
     """The positions of the updates that were answered after that point. These replies stand, whatever the code does."""
     reseeded_saga: Count = 0

@@ -67,8 +67,7 @@ class CallArguments:
         names = [] if converter is None else [name for name, _ in converter.codecs.positional]
         names += [f"args[{position}]" for position in range(len(names), len(positional))]
         self._values = dict(zip(names, self._positional, strict=False)) | self._keywords
-        self._is_lumped = sum([len(name.encode()) + 3 * DIGEST_BYTES for name in self._values]) > NAMES_MAX_BYTES
-        if self._is_lumped:
+        if sum([len(name.encode()) + 3 * DIGEST_BYTES for name in self._values]) > NAMES_MAX_BYTES:
             self._values = {ALL: self._values}
         self._digests = {name: _digest(value) for name, value in self._values.items()}
         self._differences: dict[str, Difference | None] = {}
@@ -85,11 +84,17 @@ class CallArguments:
     def preview(self) -> str:
         if not self._positional:
             return _preview(self._keywords)
-        return _preview({POSITIONAL_KEY: self._positional, **self._keywords} if self._keywords else self._positional)
+        if not self._keywords:
+            return _preview(self._positional)
+        return _preview({POSITIONAL_KEY: self._positional, **self._keywords})
 
     @property
     def identity(self) -> str:
-        """A digest that compatible changes do not affect. A step that a crash interrupted thus keeps its call ID."""
+        """The digest from which a call's ID is derived. It omits the parameters and fields that have defaults.
+
+        A step is recorded only when it ends. If a crash interrupts it during a deploy that adds such a field, it must
+        still get the same ID, which it may have used as an idempotency key.
+        """
         if not self.is_compared:
             return ""
         optional = self._traits.optional
@@ -109,9 +114,12 @@ class CallArguments:
             for name, value in self._values.items():
                 self._list_fields(value, name, fingerprint)
         encoded = _encode_sorted(fingerprint)
-        return (encoded if len(encoded) <= FINGERPRINT_MAX else _encode_sorted(Fingerprint(self._digests))).decode()
+        if len(encoded) > FINGERPRINT_MAX:
+            encoded = _encode_sorted(Fingerprint(self._digests))
+        return encoded.decode()
 
     def _list_fields(self, data: Any, owner: str, fingerprint: Fingerprint) -> None:
+        """Add the keys and lengths in `data` to a fingerprint. `owner` is the argument or field that has the data."""
         if type(data) is list:
             if self._traits.has_arrays:
                 fingerprint.lengths[owner] = max(len(data), fingerprint.lengths.get(owner, 0))
@@ -142,6 +150,7 @@ class CallArguments:
         return tuple(digests)
 
     def _compare(self, recorded: Fingerprint) -> Difference | None:
+        """Compare each argument. One that only one of the calls passes must have the value of its default."""
         defaults = {} if self._converter is None else self._converter.defaults
         for name in {**self._values, **recorded.digests}:
             if name not in self._values:
@@ -157,16 +166,20 @@ class CallArguments:
         return None
 
     def _matches(self, name: str, data: Any, recorded: Fingerprint) -> bool:
+        """Return whether an argument has its recorded value, apart from new fields that have their defaults."""
         if _digest(data) == recorded.digests[name]:
             return True
+        if not self._traits.optional:
+            return False
         # An object with keys that were not fields is a mapping, or else a model that allows extra fields.
-        for has_extras in (False, True) if self._traits.optional else ():
+        for has_extras in (False, True):
             old = self._remove_new_fields(data, name, recorded, has_extras)
             if _digest(old) == recorded.digests[name]:
                 return self._is_completion(name, data, old)
         return False
 
     def _is_completion(self, name: str, data: Any, old: Any) -> bool:
+        """Return whether `data` is what the current type makes of `old` when it fills in its defaults."""
         codec = self._find_codec(name)
         try:
             with restoring():
@@ -182,12 +195,17 @@ class CallArguments:
         return codecs.named.get(name) or dict(codecs.positional).get(name, variadic)
 
     def _remove_new_fields(self, data: Any, owner: str, recorded: Fingerprint, has_extras: bool) -> Any:
+        """Return `data` without the optional fields that the recorded call did not have.
+
+        With `has_extras`, an object with unknown keys is taken for a model with extra fields, instead of a mapping.
+        """
         if type(data) is list:
             items = data[: recorded.lengths.get(owner)]
             return [self._remove_new_fields(item, f"{owner}[]", recorded, has_extras) for item in items]
         if type(data) is not dict or owner not in recorded.fields:
             return data
         candidates = [keys for keys in sorted(recorded.fields[owner]) if self._is_extension(data, keys)]
+        # Objects of several classes can share a place, as in a list of a union. The closest list of keys applies.
         known = max(candidates, key=len, default=())
         is_mapping = ALL in known and not has_extras
         return {
@@ -235,7 +253,9 @@ class FingerprintIndex:
     def __init__(self, calls: Iterable[tuple[TaskId, str]]) -> None:
         """Index pairs of a call and a fingerprint, oldest first."""
         self._layouts: dict[bytes, tuple[Fingerprint, dict[tuple[str, ...], str]]] = {}
+        """For each layout, one fingerprint that has it, and the texts of all of them by their digests."""
         self._calls: dict[str, deque[tuple[int, TaskId]]] = {}
+        """The position and the ID of the calls that have each fingerprint, oldest first."""
         for position, (call, text) in enumerate(calls):
             self._calls.setdefault(text, deque()).append((position, call))
             fingerprint = _decode_fingerprint(text)
@@ -244,7 +264,7 @@ class FingerprintIndex:
             by_digests[tuple(fingerprint.digests.values())] = text
 
     def find_oldest(self, arguments: CallArguments, unmatched: Container[TaskId]) -> TaskId | None:
-        """Return the oldest of the `unmatched` calls that has these arguments. The others are forgotten."""
+        """Return the oldest of the `unmatched` calls that has these arguments. Matched calls leave the index."""
         candidates = []
         for layout, by_digests in self._layouts.values():
             text = by_digests.get(arguments.predict_digests(layout, has_extras=False))

@@ -46,7 +46,7 @@ class WorkflowCache(Generic[T]):
         self.evict(task, "stale")
         self._entries[task] = _Entry(item, size_bytes, now)
         self.size_bytes += size_bytes
-        if size_bytes > self._max_bytes:  # It must not displace all the others first.
+        if size_bytes > self._max_bytes:  # The loop below would evict all the other workflows before this one.
             self.evict(task, "full")
         while len(self._entries) > self._max_count or self.size_bytes > self._max_bytes:
             self.evict(next(iter(self._entries)), "full")

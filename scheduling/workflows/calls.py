@@ -1,4 +1,4 @@
-"""The calls that the code of a workflow has requested, and the triggers for which it waits."""
+"""A call that the code of a workflow has requested, and the triggers for which that code waits."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -30,7 +30,8 @@ class Trigger:
 
     def fire(self, position: int) -> None:
         self.position = position
-        callbacks, self.callbacks = self.callbacks, []
+        callbacks = self.callbacks
+        self.callbacks = []
         for callback in callbacks:
             callback()
 
@@ -41,7 +42,7 @@ class Call(Trigger):
 
     record: Called
     payload: Any = None
-    """What the caller needs to submit or run the call."""
+    """What the driver needs to submit or run the call."""
     arguments: CallArguments = NO_ARGUMENTS
     """The arguments of a new call, until it is recorded. They explain a divergence."""
     cause: str = ""
@@ -53,15 +54,15 @@ class Call(Trigger):
     timeout: TimedOut | None = None
     """The timeout of the step's current try, or of an attempt in which the step was due to run."""
     number: int = 0
-    """How many calls the code had requested, including this one."""
+    """The request count that includes this call."""
     observed_at: int | None = None
-    """How many calls the code had requested when it first saw the outcome or cancelled the call."""
+    """The request count when the code first saw the outcome or cancelled the call."""
     is_read: bool = False
     """Whether the code has asked for the result or the error, or has left a saga that undoes the call."""
     dependencies: tuple[TaskId, ...] = ()
     """The tasks whose failure would make this one fail."""
     races: int = 0
-    """How many of the callbacks only note the call's place in a race, for which the code may no longer wait."""
+    """How many of the callbacks belong to `quorate.as_completed`. They remain after the code has left its loop."""
     origin: Origin | None = None
     """The branch that has requested the call, in an async function."""
     handles_error: bool = False

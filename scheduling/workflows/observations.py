@@ -39,7 +39,7 @@ class Observations:
                 self.has_progress = True
                 self.accepted_names.clear()
             case Observed():
-                # These kinds are also written for one argument if the next is rejected.
+                # The records of one argument prove nothing, because the code may have rejected the next argument.
                 self.has_progress |= event.kind not in ("argument", "types")
                 self._add(event)
             case Patched():
@@ -50,7 +50,11 @@ class Observations:
             case Released() if event.accept:
                 self.accepted_names.add(event.accept)
             case Retried():  # The code may have used random values in the cleanup that it now omits.
-                self._records = {key: each for key, each in self._records.items() if key[0] not in ("random", "uuid")}
+                self._records = {
+                    (kind, name): records
+                    for (kind, name), records in self._records.items()
+                    if kind not in ("random", "uuid")
+                }
 
     def find(self, kind: ObservedKind, name: str) -> Sequence[Observed]:
         """Return the records of one value, oldest first."""

@@ -16,18 +16,19 @@ class Origin:
 
     creator: "Origin | None"
     created_at: int
-    """How many calls the code had requested when the branch was created."""
+    """The request count when the branch was created."""
     state: Literal["running", "returned", "raised"] = "running"
 
 
 def follows(origin: Origin | None, step_origin: Origin | None, step_number: int) -> bool:
     """Return whether a later call from `origin` may be a reaction to the cancellation of a step.
 
-    That is true for the step's branch and for the branches that it has created since. A branch that has ended passes
-    this on to its creator. If it has returned, the creator's new branches are exempt, because they are usually the
-    handlers of other requests.
+    That is true for the step's own branch, and for the branches that it has created since it requested the step. If
+    that branch has ended, its creator may react instead, so the same rule applies to the creator. After a branch has
+    returned normally, however, the creator's new branches are exempt, because they usually handle other requests.
     """
-    includes_new_branches, owner = True, step_origin
+    owner = step_origin
+    includes_new_branches = True
     while owner is not None:
         if origin is owner or (includes_new_branches and _descends_from(origin, owner, step_number)):
             return True
@@ -39,6 +40,7 @@ def follows(origin: Origin | None, step_origin: Origin | None, step_number: int)
 
 
 def _descends_from(origin: Origin | None, ancestor: Origin, since: int) -> bool:
+    """Return whether `ancestor` has created a branch, directly or not, at the request count `since` or later."""
     while origin is not None and origin.created_at >= since:
         if origin.creator is ancestor:
             return True

@@ -32,13 +32,14 @@ class Publications:
         self._names: set[str] = set()
         """The names that the code has set in this replay."""
         self._event = (0, 0)
+        """The `Replay.moment` at which the code has last set a value."""
         self._counts: Counter[str] = Counter()
         """How often the code has set each name since that event."""
 
     def set(self, name: str, value: bytes, event: tuple[int, int]) -> None:
         """Queue a JSON value, unless a replay has repeated it.
 
-        `event` is the number of entries that the code has seen, and of timers that have fired since the last one.
+        `event` is the current `Replay.moment`.
 
         Raises:
             ValueError: The code exceeds a limit.
@@ -62,7 +63,8 @@ class Publications:
 
     def _describe_excess(self, name: str, event: tuple[int, int]) -> Exception:
         problem = f"cannot publish {name}: a workflow can publish at most {MAX_PUBLISHED_NAMES} names, including those"
-        # Unchanged code has set each of these names again by now.
+        # Unchanged code would have set these names again by now. If it has not, a deploy is to blame, and the workflow
+        # is held instead of failing.
         earlier = {each for each, moment in self._committed.items() if moment != BEFORE_START and moment[:2] < event}
         if obsolete := earlier - self._names:
             return ObsoleteNamesError(f"{problem} that it set before a deploy, such as {min(obsolete)}; reuse them")

@@ -89,7 +89,7 @@ class RecordedCalls:
 
     def has_current_round(self, call: Call) -> bool:
         """Return whether the journal has a call. If a retry repeats the call, its earlier rounds do not count."""
-        return call.record.round <= self._last_rounds.get(call.id, -1)
+        return call.record.round <= self._last_rounds.get(call.record.call, -1)
 
     def has_any_round(self, call: Call) -> bool:
         return call.id in self._last_rounds

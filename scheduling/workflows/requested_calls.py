@@ -112,15 +112,15 @@ class RequestedCalls:
         record = call.record
         call.number = self.count_request()
         self.last_requested = record
-        self.by_id[call.id] = call
+        self.by_id[record.call] = call
         if record.kind == "timer":
             self._timers.schedule(call, record.due_ms)
         elif record.kind == "step":
-            self.queued_steps[call.id] = call  # If the journal has its outcome, `end` removes it before it can start.
-        elif record.kind == "task" and call.id not in self._recorded.succeeded:
-            self._children_without_result[call.id] = call
-        if call.id in self._early_outcomes:
-            self._postpone(self._early_outcomes.pop(call.id))
+            self.queued_steps[record.call] = call  # If the journal has its outcome, `end` removes it before it starts.
+        elif record.kind == "task" and record.call not in self._recorded.succeeded:
+            self._children_without_result[record.call] = call
+        if record.call in self._early_outcomes:
+            self._postpone(self._early_outcomes.pop(record.call))
         if self._recorded.has_current_round(call):
             return call
         if record.kind in ("task", "detached"):
@@ -187,7 +187,7 @@ class RequestedCalls:
     def end(self, call: Call, outcome: Ended, position: int) -> None:
         """Deliver the outcome of a call, or that of one try of a step."""
         call.timeout = None
-        self.queued_steps.pop(call.id, None)
+        self.queued_steps.pop(outcome.call, None)
         if outcome.retry_ms is None:
             call.outcome = outcome
             if not call.record.compensates:  # An operator can have a failed compensation repeated.

@@ -1,7 +1,8 @@
 """Decide what a manual retry does with each call of a workflow that has failed.
 
-Moments are counted in requests, like `Call.number`. The *error* is the moment from which the code has known of its
-failure. The *point* is the start of the first saga that has compensated since then, or else the error itself.
+A place in the run is given by its *request count*: the number of calls and answers that the code had made by then. The
+*error* is the place from which the code has known of its failure. The *retry point* is the start of the first saga that
+has compensated since then, or else the error itself.
 
 | Call | In the retry |
 |---|---|
@@ -31,8 +32,9 @@ class SagaBlock:
     number: int
     """How many blocks the code had entered, including this one."""
     entered_at: int
+    """The request count at the start of the block."""
     random_marks: Mapping[str, bytes] = field(default_factory=dict)
-    """How far the random generators had advanced at that moment."""
+    """How far the random generators had advanced by then."""
     calls: list[Call] = field(default_factory=list)
     """This includes the timers and the compensations."""
     paired: list[Call] = field(default_factory=list)
@@ -42,6 +44,7 @@ class SagaBlock:
     compensations: list[Call] = field(default_factory=list)
     """The block's own compensations, once they have run, in the order of their registration and so of `paired`."""
     compensated_at: int = 0
+    """The request count before the first compensation."""
 
     def add(self, call: Call) -> None:
         """Add a call. A compensation is registered before the call that it undoes, and counts for only that one."""
@@ -55,7 +58,8 @@ class SagaBlock:
         if any(call.record.compensates and call.id not in succeeded for call in self.calls):
             return []  # An operator has skipped a compensation, and may not have undone its call by hand.
         first = next((call for call in self.calls if call.record.can_take_effect), None)
-        # In `reserve(); undo(release); charge()`, the pairs are wrong: the compensations follow their calls.
+        # If the first call has no compensation, as in `reserve(); undo(release); charge()`, the code probably registers
+        # each compensation after its call. `release` would then be paired with the wrong call.
         return self.paired if first in self.paired else []
 
     def list_idle_compensations(self, may_have_effect: Set[TaskId]) -> list[Call]:
@@ -118,7 +122,9 @@ class FailedRun:
     causes: Collection[TaskId]
     """The calls whose errors have led to the exception."""
     error_at: int
+    """The request count from which the code has known of its failure."""
     random_marks: Mapping[str, bytes]
+    """How far the random generators had advanced at the end."""
 
 
 def plan_rewind(run: FailedRun) -> Raised:
@@ -162,21 +168,24 @@ def _must_repeat(call: Call, run: FailedRun) -> bool:
     if call.record.compensates:  # The operator has skipped it.
         return False
     if call.record.kind == "timer" and call.has_fired:
-        return call.id in run.causes
+        return call.id in run.causes  # Only the timeout that has failed the workflow starts again.
+    # If the code has seen the failure and has gone on, as with a fallback, its later calls depend on that failure.
     return call.observed_at is None or call.observed_at >= run.error_at
 
 
 def _summarize(run: FailedRun, sagas: Sequence[SagaBlock], at_risk: Set[Call]) -> RetryPoint:
+    """Name the calls that decide whether a retry is safe. The calls `at_risk` may run again despite their results."""
     calls = [call for call in run.calls if call.record.can_take_effect]
     undone = {call for block in run.compensated for call in block.list_undone(run.succeeded)}
     completed = [call for call in calls if call.id in run.may_have_effect and call not in undone]
     after_error = [call.record.name for call in calls if call.number > run.error_at]
     after_error += [answer.name for answer in run.answers.values() if answer.number > run.error_at]
+
     in_sagas = {call for block in sagas for call in block.calls}
     failed = [call for call in calls if call in in_sagas or call.id in run.causes]
     first_calls = failed or [call for call in run.calls if _must_repeat(call, run)]
     repeats = [call.record.name for call in completed if call in at_risk]
-    # A saga that repeats a call needs a choice anyway, and its pairs may be wrong.
+    # If a saga repeats a completed call, the retry needs the operator's choice anyway, and the pairs may be wrong.
     idle = [] if repeats else [undo for block in sagas for undo in block.list_idle_compensations(run.may_have_effect)]
     return RetryPoint(
         call=first_calls[0].record.name if first_calls else "",

@@ -75,16 +75,22 @@ class Proceed:
 
 @dataclass(slots=True)
 class Send:
+    """Send a request to the peer. `Answered` follows."""
+
     request: ReadJournal | AppendJournal
 
 
 @dataclass(slots=True)
 class StageChildren:
+    """Build the tasks of some children, which runs the application's middleware. `ChildrenStaged` follows."""
+
     calls: Sequence[Call]
 
 
 @dataclass(slots=True)
 class StageExternal:
+    """Look up the target of a `find` or `send` call. `ExternalStaged` follows."""
+
     call: Call
 
 

@@ -78,6 +78,8 @@ _HANDLED_AT = "_quorate_handled_at"
 
 
 class _HandleInBody(HasOutput[Any]):
+    """The base of the handles that a body receives. It rejects the methods of a client's handle that need a request."""
+
     __slots__ = ()
     _workflow: "Body"
 
@@ -136,6 +138,7 @@ class ChildHandle(_HandleInBody):
         self._converter = converter
 
     def done(self) -> bool:
+        """Return whether the call has ended. The code may act on that, so a retry must know that it has asked."""
         if self._call.has_fired:
             self._workflow.replay.calls.observe(self._call)
         else:
@@ -174,8 +177,10 @@ class ChildHandle(_HandleInBody):
         try:
             yield from self._workflow.until(self._call).__await__()
         except asyncio.CancelledError:
+            # As with an asyncio task, cancelling the wait cancels the call. The exception is a function that has
+            # returned, whose children run on.
             branch = self._workflow.branch
-            if self._workflow.is_active and not (branch is not None and branch.spare(self._call)):
+            if self._workflow.is_active and (branch is None or not branch.spare(self._call)):
                 self.cancel()
             raise
         return self.result()
@@ -186,11 +191,12 @@ class ChildHandle(_HandleInBody):
         self._call.on_fire(functools.partial(self._notify, callback))
 
     def remove_done_callback(self, callback: Callable[["ChildHandle"], object]) -> None:
+        # `add_done_callback` has registered a partial whose only argument is the callback.
         self._call.callbacks = [each for each in self._call.callbacks if getattr(each, "args", None) != (callback,)]
 
     def _notify(self, callback: Callable[["ChildHandle"], object]) -> None:
         assert self._workflow.loop is not None
-        self.done()
+        self._workflow.replay.calls.observe(self._call)
         self._workflow.loop.call_soon(callback, self)
 
 
@@ -221,7 +227,7 @@ class AsyncChildHandle(_HandleInBody):
         return self._handle.cancel(reason)
 
     def add_done_callback(self, _callback: object) -> NoReturn:
-        """Reject `asyncio.wait`, which would take the coroutine that `done` returns for True."""
+        """Reject `asyncio.wait`. It would call `done` without `await`, and take the coroutine for a true value."""
         raise TypeError(
             "asyncio.wait does not accept the handles of `await f.asubmit(...)`; "
             "use `f.submit(...)`, which does not block in a workflow"
@@ -243,21 +249,28 @@ class Body:
         self.is_blocking = False
         """Whether the latest wait of the function was in a synchronous call."""
         self.main: asyncio.Task[Any] | None = None
+        """The branch that runs the function itself, in an async body."""
         self.has_ended = False
         self.has_seen_cancellation = False
+        """Whether the cancellation has been raised in the function. That happens once, so that it can clean up."""
         self.coroutines: weakref.WeakSet[Coroutine[Any, Any, Any]] = weakref.WeakSet()
         """The calls that may not have been awaited when the attempt unwinds."""
         self._last_coroutine: tuple[int, str] | None = None
         """The identity and description of the latest call, until it is awaited or the function has kept it."""
-        self._discarded = ""
+        self._unawaited_call = ""
+        """Describes a call whose coroutine the function has discarded, until `check_awaited` raises the error."""
         self._polls: Counter[str] = Counter()
+        """How often the function has polled each thing since it last waited."""
         self._streams: dict[str, RandomStream] = {}
         self._new_attribute_reads: list[tuple[Call, AttributeError]] = []
+        """The failed reads of attributes that a deploy has added to the class of a recorded error."""
 
     def find_generator(self, kind: Literal["random", "uuid"]) -> Random:
         """Return the generator behind `Context.random` or `Context.uuid`."""
         if not self.is_in_body or find_restoration() is not None:
-            return SystemRandom()  # This is the default of a field, which is recorded and not generated again.
+            # The caller is the default factory of a field. Its value is recorded, so a replay does not call it again,
+            # and it must not advance the body's own sequence.
+            return SystemRandom()
         if kind not in self._streams:
             self._streams[kind] = RandomStream(self.replay, kind)
         return self._streams[kind].generator
@@ -280,10 +293,12 @@ class Body:
 
     @property
     def is_active(self) -> bool:
+        """Whether the function has neither ended nor started to unwind."""
         return self.execution.outcome is None and not self.has_ended
 
     @property
     def is_replaying(self) -> bool:
+        """Whether the running code has run before or is being unwound, so that its output should be suppressed."""
         execution = self.execution
         return self.is_in_body and (execution.outcome is not None or self.replay.position <= execution.replayed)
 
@@ -310,6 +325,7 @@ class Body:
         self.execution.report.loop = self.loop
 
     def check_active(self) -> None:
+        """Raise an exception unless the caller may perform a durable operation now."""
         reject_step()
         if threading.get_ident() != self.execution.thread:
             raise RuntimeError(
@@ -322,6 +338,7 @@ class Body:
             self.execution.unwind(self.execution.outcome)
 
     def require_sync(self, operation: str, advice: str) -> None:
+        """Like `check_active`, but also reject a blocking operation in an async body."""
         self.check_active()
         if self.loop is not None:
             raise TypeError(f"{operation} would block the async workflow {self.handler.name}; use {advice}")
@@ -362,7 +379,8 @@ class Body:
     @contextlib.contextmanager
     def outside_body(self) -> Iterator[None]:
         """Run the runtime's own code. An error in the block ends the attempt, and is not raised in the function."""
-        was_in_body, self.is_in_body = self.is_in_body, False
+        was_in_body = self.is_in_body
+        self.is_in_body = False
         try:
             with switch_loop(None):  # A step may use asyncio itself.
                 yield
@@ -381,12 +399,17 @@ class Body:
             self.is_in_body = was_in_body
 
     def diverge(self, error: DivergenceError) -> NoReturn:
+        """Unwind the function, and hold the workflow because its code does not match its journal."""
         if self.loop is not None and (deadlock := self.loop.describe_deadlock(is_idle=False)):
-            self._hold_deadlocked(deadlock)  # The journal has the calls that followed this wait in an earlier attempt.
+            # The real cause is a wait for a shared object, which an earlier attempt has passed and this one has not.
+            self._hold_deadlocked(deadlock)
         self.execution.unwind(stall("diverged", f"{error}{describe_changing_call(self.handler.function)}"))
 
     def check_error(self, error: BaseException) -> None:
-        """Hold the workflow, instead of failing or compensating, if an error results from its process's state."""
+        """Hold the workflow if asyncio has raised an error because of an object of another event loop.
+
+        The error depends on the process and not on the journal, so it must cause no failure and no compensation.
+        """
         if self.loop is not None and (deadlock := describe_rejected_wait(error)):
             self._hold_deadlocked(deadlock)
 
@@ -397,19 +420,19 @@ class Body:
         """Return the exception of a failed call. Hold the workflow if an `except` clause could now miss it."""
         if call.record.kind in ("find", "send"):
             return restore_rejection(call, error)
-        fields = self._fix_wording(call, error).to_fields()
+        fields = self._keep_first_wording(call, error).to_fields()
         if not self.handler.name.startswith("builtin."):  # A ready-made workflow treats all errors alike.
             change = describe_change(fields, was_raised_here=call.record.kind == "step")
             if change:
                 self.diverge(DivergenceError(f"{describe_call(call.record)} failed with {error.type}, but {change}"))
         return make_task_error(call.id, fields, functools.partial(self._note_new_attribute, call))
 
-    def _fix_wording(self, call: Call, error: TaskError) -> TaskError:
+    def _keep_first_wording(self, call: Call, error: TaskError) -> TaskError:
         """Return an error in the words in which the workflow first saw it, even if this release has other words."""
         assert call.outcome is not None
-        name = str(call.position - 1)
-        for observed in self.replay.observations.find("message", name):
-            return error.with_message(msgspec.json.decode(observed.value or b'""', type=str))
+        name = str(call.position - 1)  # This is the position of the `Ended` entry.
+        if recorded := self.replay.observations.find("message", name):
+            return error.with_message(msgspec.json.decode(recorded[0].value or b'""', type=str))
         if error.coded is not None:
             wording = msgspec.json.encode(error.text)
             self.replay.observations.record(Observed("message", name, wording, namespace=call.outcome.namespace))
@@ -432,23 +455,27 @@ class Body:
             self.replay.calls.unwatch(triggers)
 
     def _check_cancellation(self) -> None:
+        """Raise the workflow's cancellation once. In an async body, only the main branch receives it."""
         is_due = self.replay.cancellation.has_fired and not self.has_seen_cancellation
         if is_due and (self.loop is None or asyncio.current_task() is self.main):
             self.has_seen_cancellation = True
             raise Cancelled if self.loop is None else asyncio.CancelledError
 
     def restart(self, arguments: bytes) -> NoReturn:
-        """End the function for a restart, or raise a cancellation that further restarts would only postpone.
+        """End the function for a restart, or raise a cancellation that the previous run has passed on.
 
-        A function that never waits still reads the signals that precede the cancellation, up to a limit.
+        A cancellation is delivered only at a wait, so a function that always restarts without waiting would never see
+        it. Such a function may go on while it reads the signals that precede the cancellation, up to a limit.
         """
         request = self.replay.early_cancellation
-        if request is not None and (not self.replay.messages.read_counts or request.restarts >= MAX_CANCELLED_RESTARTS):
+        has_read_signals = bool(self.replay.messages.read_counts)
+        if request is not None and (not has_read_signals or request.restarts >= MAX_CANCELLED_RESTARTS):
             self.block(self.replay.cancellation, is_shielded=True)
             self._check_cancellation()
         raise RestartRequested(arguments)
 
     async def until(self, trigger: Trigger) -> None:
+        """Wait for a trigger in an async body."""
         self.check_active()
         if self.loop is None:
             raise TypeError(f"the workflow {self.handler.name} cannot await, because it is not an `async def` function")
@@ -472,25 +499,31 @@ class Body:
 
     @contextlib.contextmanager
     def timeout(self, timeout: Duration | None, problem: str) -> Iterator[Callable[[Trigger], None]]:
-        """Yield a function that waits for a trigger. All its calls share one timer, which starts when one blocks."""
-        seconds = None if timeout is None else _to_seconds(timeout)
-        due_ms = None if seconds in (None, math.inf) else self.replay.timers.now_ms + math.ceil((seconds or 0) * 1000)
-        timers: list[Call] = []
+        """Yield a function that waits for a trigger, and raises `TimeoutError` with `problem` if the time is over.
+
+        All its calls share one timer. That starts only when one of them blocks, so an available value adds no entry.
+        """
+        seconds = math.inf if timeout is None else _to_seconds(timeout)
+        due_ms = None if seconds == math.inf else self.replay.timers.now_ms + math.ceil(seconds * 1000)
+        timer: Call | None = None
 
         def wait(trigger: Trigger) -> None:
-            if not trigger.has_fired and not timers and due_ms is not None and due_ms > self.replay.timers.now_ms:
-                timers.append(self._start_timer(due_ms))
-            if timers or due_ms is None:
-                self.block(trigger, *timers)
+            nonlocal timer
+            if timer is None and not trigger.has_fired and due_ms is not None and due_ms > self.replay.timers.now_ms:
+                timer = self._start_timer(due_ms)
+            if timer is not None:
+                self.block(trigger, timer)
+            elif due_ms is None:
+                self.block(trigger)
             if not trigger.has_fired:
-                self.count_poll(problem)
+                self.count_poll(problem)  # A loop with a timeout of 0 never blocks.
                 raise TimeoutError(f"{problem} within {seconds:g} s")
 
         try:
             yield wait
         finally:
-            if timers and self.is_active:
-                self.replay.calls.cancel(timers[0])
+            if timer is not None and self.is_active:
+                self.replay.calls.cancel(timer)
 
     def _start_timer(self, due_ms: int) -> Call:
         self.check_active()
@@ -504,7 +537,7 @@ class Body:
     def sleep(self, duration: Duration) -> None:
         self.require_sync("`sleep`", "`await asyncio.sleep(seconds)`")
         with contextlib.suppress(TimeoutError), self.timeout(_to_seconds(duration), "") as wait:
-            wait(Trigger())
+            wait(Trigger())  # Nothing fires this trigger, so the timeout ends the wait.
 
     # --- Calls ---
 
@@ -516,10 +549,15 @@ class Body:
         is_detached: bool = False,
         compensates: bool = False,
     ) -> Callable[[], Any]:
-        """Check a call and fix its arguments. Return a function that requests it and returns its handle."""
+        """Check a call and copy its arguments. Return a function that requests the call and returns its handle.
+
+        The two are separate because a compensation, or a call in a coroutine, is requested later than it is written.
+        """
         self.check_active()
         self.check_awaited()
-        kind: CallKind = "step" if step is not None else "detached" if is_detached else "task"
+        kind: CallKind = "detached" if is_detached else "task"
+        if step is not None:
+            kind = "step"
         if kind == "task" and (field := next(filter(request.get, ("key", "unique_key")), None)):
             raise TypeError(
                 f"{field}: the child of a workflow is submitted exactly once and cannot be another submission's "
@@ -527,7 +565,8 @@ class Body:
             )
         if step is not None and request.get("after"):
             raise TypeError(f"step {step.name} cannot receive a handle; pass the result instead")
-        line, converter = find_source_line(), find_converter(request)
+        line = find_source_line()
+        converter = find_converter(request)
         handles_error = self._note_handled_error()
         normalized = normalize_request(request)
         args = normalized.get("args") or {}
@@ -541,15 +580,18 @@ class Body:
 
         def start() -> ChildHandle | ExternalHandle:
             call = self._request(kind, request["handler"], arguments, line, compensates=compensates)
-            call.payload, call.dependencies, call.is_read = payload, dependencies, compensates
+            call.payload = payload
+            call.dependencies = dependencies
+            call.is_read = compensates  # The saga reads the outcome.
             call.handles_error = handles_error
-            if kind == "detached":
+            if kind == "detached":  # If it is a duplicate, only its key leads to the task that exists.
                 return ExternalHandle(self, call.id, ExternalPayload(_find_address(request) or call.id))
             return ChildHandle(self, call, converter)
 
         return start
 
     def _identify_arguments(self, data: Any, converter: Converter | None) -> CallArguments:
+        """Return what a call is matched by. An encoder of the application may encrypt, so its first output is used."""
         if converter is not None and converter.compare_arguments and converter.codecs.custom:
             with self.outside_body():
                 data = self.values.encodings.stabilize(converter, data)
@@ -571,8 +613,9 @@ class Body:
             saga.block.add(call)
         if kind == "detached":
             return call
-        for saga in () if compensates else SAGAS.get():
-            saga.started.append(call)
+        if not compensates:  # An enclosing saga that fails must not cancel a compensation.
+            for saga in SAGAS.get():
+                saga.started.append(call)
         if self.branch is not None:
             self.branch.add(call)
         return call
@@ -634,19 +677,25 @@ class Body:
         return await start()
 
     def on_callback_done(self) -> None:
-        """Stop watching a call that the function has kept. It may be cancelled before it is awaited."""
+        """Stop watching the latest coroutine. The function has kept it, and may still await, cancel or close it."""
         self._last_coroutine = None
 
     def on_unawaited(self, coroutine: Any, *, is_statement: bool) -> None:
-        """Note a coroutine that was neither awaited nor closed, unless the garbage collector may have found it."""
+        """Note a coroutine that was freed without being awaited or closed.
+
+        It counts only if it is the latest call, or if a statement has just discarded it. Any other one may be a spare
+        that a `break` has dropped, or the garbage collector may have found it at a time that no replay repeats.
+        """
         if self._last_coroutine is not None and self._last_coroutine[0] == id(coroutine):
-            self._discarded = self._last_coroutine[1]
+            self._unawaited_call = self._last_coroutine[1]
         elif is_statement:
-            self._discarded = f"{coroutine.__qualname__} at {find_source_line()}"
+            self._unawaited_call = f"{coroutine.__qualname__} at {find_source_line()}"
 
     def check_awaited(self) -> None:
         """Raise an error if the function has discarded a call at once, for which Python would only print a warning."""
-        call, self._discarded, self._last_coroutine = self._discarded, "", None
+        call = self._unawaited_call
+        self._unawaited_call = ""
+        self._last_coroutine = None
         if call:
             advice = "an `async def` workflow, or `quorate.sleep` to sleep" if self.loop is None else "`await`"
             raise TypeError(f"the call of {call} was never awaited; use {advice}, or `.submit(...)` to start a task")
@@ -677,10 +726,12 @@ class Body:
         if key:
             raise TypeError("key: a signal from the body of a workflow is sent exactly once; omit the idempotency key")
         if not isinstance(signal, str):
-            name, converter = signal.name, signal.converter
+            name = signal.name
+            converter = signal.converter
             data = self.values.encode_signal(signal, value, recipient.target)
         elif re.fullmatch(SIGNAL_NAME_PATTERN, signal):
-            name, converter = signal, None
+            name = signal
+            converter = None
             data = convert_named("value", encode_untyped, value, advice="pass a `quorate.Signal` of its type")
         else:
             raise ValueError(f"signal name {signal!r:.80}: expected {SIGNAL_NAME_DESCRIPTION}")
@@ -706,6 +757,7 @@ class Body:
         return ExternalPayload(address, start=ChildPayload(copy.deepcopy(request), isolate_variables()))
 
     def _call_external(self, kind: CallKind, name: str, arguments: CallArguments, payload: ExternalPayload) -> Any:
+        """Make a `find` or `send` call. Return its result or, in an async body, a coroutine."""
         self.check_active()
         self.check_awaited()
         line = find_source_line()
@@ -724,7 +776,7 @@ class Body:
     # --- Signals and races ---
 
     def _has_unread(self, signal: SignalDefinition) -> bool:
-        """Return whether the journal has an unread value of a signal, without converting it."""
+        """Return whether a signal has an unread value, without converting it. This may block to load the backlog."""
         self.check_active()
         if signal._is_update:
             self.replay.messages.note_update(signal.name)
@@ -746,9 +798,8 @@ class Body:
         self.require_sync("`signal.get()`", "`await signal`, inside `asyncio.timeout` if needed")
         with self.timeout(timeout, f"the signal {signal.name} did not arrive") as wait:
             while not (found := self._find_signal(signal)):
-                with listening(
-                    arrival := self.replay.messages.begin_wait(signal.name, find_source_line()), lambda: None
-                ):
+                arrival = self.replay.messages.begin_wait(signal.name, find_source_line())
+                with listening(arrival, lambda: None):  # A signal counts as awaited only while it has a callback.
                     wait(arrival)
         return self._read_signal(signal, found[0])
 
@@ -766,6 +817,7 @@ class Body:
         self.check_active()
         recorded = self.replay.messages.find_recorded_reply(position)
         was_accepted = recorded is not None and recorded.rejection is None
+        # A validator must not reject in a replay the reply that the caller has already received.
         with restoring(is_exact=False) if was_accepted else contextlib.nullcontext():
             data = converter.encode_result(value, trusts_records=True)
         with self.outside_body():
@@ -775,6 +827,7 @@ class Body:
         self.answer(Replied(position, stored))
 
     def answer(self, answer: Replied) -> None:
+        """Record a reply or a rejection whose value is already in its stored form."""
         self.check_active()
         self._note_handled_error()
         try:
@@ -834,7 +887,7 @@ class Body:
                 race.add_call(item, item._handle._call)
             elif asyncio.isfuture(item):
                 race.add_future(item)
-            elif not isinstance(item, HasOutput) and hasattr(item, "_workflow"):
+            elif not isinstance(item, HasOutput) and hasattr(item, "_workflow"):  # `Signal` is in a higher layer.
                 race.add_signal(item)
             else:
                 raise TypeError(
@@ -865,39 +918,50 @@ class Body:
             return
         self.check_error(raised)
         vars(raised).setdefault(_HANDLED_AT, self.replay.calls.request_count)
-        started = saga.started
+        yield from self._end_started_work(saga)
+        if starts:
+            self.replay.sagas.begin_compensation(saga.block, self.replay.calls.request_count)
+        for start in reversed(starts):
+            yield from self._compensate(saga, start()._call, raised)
+        self._check_cancellation()  # It would otherwise interrupt the cleanup that follows.
+
+    def _end_started_work(self, saga: OpenSaga) -> Iterator[Trigger]:
+        """End the branches and calls of a failed saga, so that no compensation overtakes the call that it undoes."""
         if self.loop is not None:
-            yield self.loop.branches.end(started, (each for each in started if isinstance(each, Call)))
-        for call in (calls := [each for each in started if isinstance(each, Call)]):
+            # The generator is lazy, so that it includes the calls that are requested before the ending acts.
+            yield self.loop.branches.end(saga.started, (each for each in saga.started if isinstance(each, Call)))
+        calls = [each for each in saga.started if isinstance(each, Call)]
+        for call in calls:
             self.replay.calls.cancel(call)
             self.replay.calls.observe(call)  # If the code goes on after the saga, a retry must not repeat this call.
             call.is_read = True
         yield from calls
-        if starts:
-            self.replay.sagas.begin_compensation(saga.block, self.replay.calls.request_count)
+
+    def _compensate(self, saga: OpenSaga, call: Call, raised: BaseException) -> Iterator[Trigger]:
+        """Wait for one compensation. If it fails, wait for an operator, who has it repeated or skipped."""
+        saga.block.add(call)
+        saga.block.compensations.insert(0, call)
+        if not self.replay.recorded.has_current_round(call):
+            described = pass_on_error(raised)
+            call.cause = f"{described.type}: {described.message}" if described.message else described.type
+        yield call
         interventions = self.execution.report.interventions
-        for start in reversed(starts):
-            call = start()._call
-            saga.block.add(call)
-            saga.block.compensations.insert(0, call)
-            if not self.replay.recorded.has_current_round(call):
-                described = pass_on_error(raised)
-                call.cause = f"{described.type}: {described.message}" if described.message else described.type
+        while call.outcome is not None and call.outcome.result is None:
+            error = call.outcome.error
+            cause = "was cancelled" if error is None else f"failed with {error.type}: {error.text}"
+            problem = f"the compensation {describe_call(call.record)} {cause}"
+            # Parallel sagas can have several failed compensations. An operator sees only the first, and skips only it.
+            is_shown = not interventions
+            interventions.append(problem)
+            release = self.replay.release
+            yield release
+            interventions.remove(problem)
+            if is_shown and self.replay.is_skip(release):
+                return
+            call = self.replay.calls.repeat(call)
+            for each in (*SAGAS.get(), saga):
+                each.block.add(call)
             yield call
-            while call.outcome is not None and call.outcome.result is None:
-                error = call.outcome.error
-                cause = "was cancelled" if error is None else f"failed with {error.type}: {error.text}"
-                is_named = not interventions  # An operator sees, and can skip, only the first.
-                interventions.append(problem := f"the compensation {describe_call(call.record)} {cause}")
-                yield (release := self.replay.release)
-                interventions.remove(problem)
-                if is_named and self.replay.is_skip(release):
-                    break
-                call = self.replay.calls.repeat(call)
-                for each in (*SAGAS.get(), saga):
-                    each.block.add(call)
-                yield call
-        self._check_cancellation()  # It would otherwise interrupt the cleanup that follows.
 
 
 def describe_runtime_error(exception: Exception) -> Suspend:
@@ -907,7 +971,7 @@ def describe_runtime_error(exception: Exception) -> Suspend:
 
 
 def _find_address(request: Mapping[str, Any]) -> str:
-    """Return the address of a request that may be the duplicate of an existing task, or ""."""
+    """Return the address that the key of a request gives to its task, or "" if it has no key."""
     namespace = request.get("namespace") or ""
     if request.get("unique_key"):
         return str(Address(namespace, request["unique_key"], request["handler"]))
@@ -922,16 +986,17 @@ def _to_seconds(duration: Duration) -> float:
 
 
 def find_restart(error: BaseException) -> RestartRequested | None:
+    """Return the request for a restart, if an exception is only that. A `TaskGroup` wraps it in a group."""
     first, *others = flatten_group(error)
     return first if isinstance(first, RestartRequested) and not others else None
 
 
 def _walk_errors(error: BaseException, seen: set[int]) -> Iterator[BaseException]:
-    """Yield an exception and those that have led to it, as far as the errors of calls."""
+    """Yield an exception and those that have led to it. The chain is not followed beyond the error of a call."""
     seen.add(id(error))
     yield error
     if _find_causes(error, None):
-        return  # Its context is an error that the code had handled by making this call, such as a fallback.
+        return  # If this call was a fallback, the context is the earlier error, which the code has already handled.
     members = error.exceptions if isinstance(error, BaseExceptionGroup) else ()
     for cause in (*members, error.__cause__ or error.__context__):
         if cause is not None and id(cause) not in seen:

@@ -1,5 +1,8 @@
 """The asyncio tasks of a body, and the rule that ends them with the function or with a failed saga.
 
+A *branch* is an asyncio task of the body. An *ending* cancels a set of branches and waits for them. A branch is
+*cleaning up* while it handles a cancellation, for example in a `finally` block. DESIGN.md explains the rule.
+
 Invariants:
 - An ending acts only when no callback is ready, and before the next event is delivered. It is thus deterministic, and
   the driver never submits a call that an ending is about to cancel.
@@ -45,6 +48,7 @@ class Branch(asyncio.Task[Any]):
         """The branch that has added this one to a `TaskGroup`."""
         self._branches = branches
         self._is_part_of_cleanup = False
+        """Whether the cleanup of another branch has started this one, directly or not."""
         self._handled = 0
         """How many of the requests that `cancelling` counts the branch has finished handling."""
         self._is_just_stopped = False
@@ -54,6 +58,7 @@ class Branch(asyncio.Task[Any]):
         self._stop_error: BaseException | None = None
         """The cancellation by an ending, until the application's code has received it."""
         self._spares_children = False
+        """Whether the cancellation that the branch is receiving leaves the children that it awaits running."""
         self._spared: list[Call] = []
         self._dependents: list[Branch] = []
         """The branches to which this one has passed on its cancellation by an ending."""
@@ -74,11 +79,14 @@ class Branch(asyncio.Task[Any]):
 
     def observe(self) -> None:
         """Update the state of the running branch. Only now can it be seen which exception the branch is handling."""
-        self._is_just_stopped = self._spares_children = False
+        self._is_just_stopped = False
+        self._spares_children = False
         if self._stop_error is not None:
             self._check_stop_error(self._stop_error)
         if not (_is_handling_cancellation() or _is_kept_by_asyncio(self._cancel_error)):
-            self._handled, self._cancel_error = self.cancelling(), None
+            # The branch has caught its cancellations and has gone on, so a later ending must cancel it again.
+            self._handled = self.cancelling()
+            self._cancel_error = None
         if not (self.is_cleaning_up or self._is_part_of_cleanup):
             self.cleanup.clear()
 
@@ -93,7 +101,8 @@ class Branch(asyncio.Task[Any]):
 
     def stop(self, *, spares_children: bool = False) -> None:
         """Cancel the branch for an ending."""
-        self.is_stopped = self._is_just_stopped = True
+        self.is_stopped = True
+        self._is_just_stopped = True
         self._spares_children = spares_children
         super().cancel()
 
@@ -106,10 +115,13 @@ class Branch(asyncio.Task[Any]):
     def _check_stop_error(self, error: BaseException) -> None:
         """Repeat a cancellation that asyncio has dropped, as a `TaskGroup` does if one of its tasks has failed."""
         assert error.__traceback__ is not None
-        if not _is_in_asyncio(error.__traceback__.tb_frame):
+        catcher = error.__traceback__.tb_frame
+        if not _is_in_asyncio(catcher):  # The application has received it.
             self._stop_error = None
         elif not _is_kept_by_asyncio(error):
-            self._stop_error, self.is_stopped, self.is_due = None, False, True
+            self._stop_error = None
+            self.is_stopped = False
+            self.is_due = True
 
     def spare(self, call: Call) -> bool:
         """Return whether a call runs on although this branch's wait for it was cancelled."""
@@ -129,10 +141,15 @@ class Branch(asyncio.Task[Any]):
             branch.cancel_spared()
 
     def cancel(self, msg: Any = None) -> bool:
+        """Cancel the branch, unless the request only passes on a cancellation by an ending that has dealt with it.
+
+        asyncio passes a cancellation on through `await`, `gather` and `TaskGroup`. Such a second cancellation would
+        interrupt the cleanup of this branch.
+        """
         caller = self._branches.stopping or self._branches.current
         if caller is None:  # This is a callback, such as that of a timeout in the branch's cleanup.
             return super().cancel(msg)
-        if not caller.is_stopped:
+        if not caller.is_stopped:  # The application itself wants this branch to end.
             self.cancel_spared()
             return super().cancel(msg)
         caller._dependents.append(self)
@@ -142,23 +159,30 @@ class Branch(asyncio.Task[Any]):
         return self not in self._branches.guarded and super().cancel(msg)
 
     def add_done_callback(self, fn: Any, /, **options: Any) -> None:
+        """Register a callback. That of a `TaskGroup` is the only sign that the branch has joined a group."""
         if isinstance(getattr(fn, "__self__", None), asyncio.TaskGroup):
             self.group_owner = self._branches.current
         super().add_done_callback(fn, **options)
 
     def uncancel(self) -> int:
+        # An ending has waited while this branch handled the cancellation of an `asyncio.timeout`. That request is kept
+        # in place of the ending's, so the timeout raises `CancelledError` instead of `TimeoutError`.
         if self.is_due and self.cancelling() == self._handled + 1:
-            return self.cancelling()  # The request now stands for the ending's, so a timeout lets the error through.
+            return self.cancelling()
         return super().uncancel()
 
 
 @dataclass(eq=False)
 class _Ending:
+    """The end of a function or of a failed saga, while it waits for its branches."""
+
     scope: Collection[object]
     """The branches to end, among other things. It gains those that they create."""
     calls: Iterable[Call]
+    """The calls to cancel when the ending first acts."""
     spares_children: bool
     owner: Branch | None
+    """The branch that waits for the ending, and is not cancelled by it."""
     ended: Trigger = field(default_factory=Trigger)
     deadlocks: int = 0
 
@@ -230,6 +254,7 @@ class Branches:
             return True
         if not is_idle or _can_wake(self.replay):
             return False
+        # Nothing can wake the cleanups, which may wait for each other's locks, so they are cancelled too.
         innermost = min(self._endings, key=lambda ending: len(ending.list_branches()))
         innermost.deadlocks += 1
         branches = innermost.list_branches()
@@ -237,6 +262,7 @@ class Branches:
         return True
 
     def _advance_ending(self, ending: _Ending) -> bool:
+        """Complete an ending, or cancel its branches that are not cleaning up. Return whether anything was done."""
         branches = ending.list_branches()
         if not branches or ending.deadlocks >= DEADLOCKS_MAX:
             self._endings.remove(ending)
@@ -251,10 +277,12 @@ class Branches:
             branch.is_due = True
         targets = [branch for branch in branches if not branch.is_cleaning_up]
         self._stop(targets, branches, spares_children=ending.spares_children)
-        ending.calls, ending.spares_children = (), False
+        ending.calls = ()
+        ending.spares_children = False
         return bool(targets)
 
     def _stop(self, targets: list[Branch], guarded: list[Branch], *, spares_children: bool = False) -> None:
+        """Cancel the `targets`, and protect the `guarded` branches from the copies that asyncio passes on."""
         if not targets:
             return
         self.guarded.update(guarded)
@@ -286,7 +314,9 @@ def _is_kept_by_asyncio(error: BaseException | None) -> bool:
 
 
 def _is_handling_cancellation() -> bool:
-    error, seen = sys.exception(), set[int]()
+    """Return whether the running code handles a `CancelledError`, or an exception that was raised while it did."""
+    error = sys.exception()
+    seen: set[int] = set()
     while error is not None and id(error) not in seen:
         if isinstance(error, asyncio.CancelledError):
             return True

@@ -138,7 +138,9 @@ class _DryBody(Body):
 def create_context(attempt: Attempt, blobs: Mapping[BlobId, bytes], registry: HandlerRegistry) -> Context:
     """Create the context of an attempt that has no peer."""
     context = Context(attempt, DEFAULT_STAGING)
-    context.blob_files, context.find_handler, context.is_dry_run = MemoryFiles(blobs), registry.get, True
+    context.blob_files = MemoryFiles(blobs)
+    context.find_handler = registry.get
+    context.is_dry_run = True
     return context
 
 
@@ -149,7 +151,7 @@ def dry_run(handler: Handler, context: Context, entries: Sequence[JournalEntry],
     execution = Execution(context, host, copy_variables(), run_function)
     replay = execution.replay
     replay.load(entries)
-    execution.replayed = len(entries) + 1
+    execution.replayed = len(entries) + 1  # All code counts as replayed, even that after the last entry.
     execution.driver = driver = _DryDriver(replay, context, execution.report)
     context.workflow = body = _DryBody(handler, execution, run)
     if reads_ahead:
@@ -159,18 +161,24 @@ def dry_run(handler: Handler, context: Context, entries: Sequence[JournalEntry],
         execution.run()
     if isinstance(run.outcome, Failed) and run.outcome.error.type == "KeyboardInterrupt":
         raise KeyboardInterrupt  # An attempt turns every exception into its outcome.
-    run.has_accepted_arguments = context.args is not unconverted
+    run.has_accepted_arguments = context.args is not unconverted  # A successful conversion replaces them.
     run.published = {name: each.value for name, each in replay.publications.pending.items()}
-    for record in replay.write_buffer.records:
-        if isinstance(record, SignalSkipped):
-            skipped = entries[record.position].event
-            assert isinstance(skipped, Signalled)
-            run.problems.append(_describe_skip(skipped.name, record.position, record.problem))
-        elif isinstance(record, CallCancelled) and replay.calls.by_id[record.call].record.kind != "timer":
-            run.cancelled.append(describe_call(replay.calls.by_id[record.call].record))
+    _note_new_decisions(run, replay)
     if reads_ahead and not isinstance(run.outcome, Succeeded | Failed):
         run.unread_signals = replay.messages.list_unconverted()
     return run
+
+
+def _note_new_decisions(run: DryRun, replay: Replay) -> None:
+    """Note the signals that the code would skip and the children that it would cancel, unlike the earlier code."""
+    for record in replay.write_buffer.records:
+        if isinstance(record, SignalSkipped):
+            name = replay.messages.signal_at(record.position).name
+            run.problems.append(_describe_skip(name, record.position, record.problem))
+        elif isinstance(record, CallCancelled):
+            cancelled = replay.calls.by_id[record.call].record
+            if cancelled.kind != "timer":
+                run.cancelled.append(describe_call(cancelled))
 
 
 def check_arguments(handler: Handler, context: Context) -> str:
@@ -188,7 +196,9 @@ def check_arguments(handler: Handler, context: Context) -> str:
 
 def check_known_arguments(handler: Handler, context: Context) -> str:
     """Like `check_arguments`, but omit the values that refer to the results of other tasks."""
-    attempt, converter, store = context.assignment, handler.converter, context.open_values()
+    attempt = context.assignment
+    converter = handler.converter
+    store = context.open_values()
     values = RecordedValues(Replay(context.task), store)
     try:
         data = store.load(attempt.args, converter.parse)

@@ -35,6 +35,8 @@ class ChildPayload(NamedTuple):
 
 
 class ChildSubmitter:
+    """Submits the queued children in batches, in the order of their requests."""
+
     def __init__(self, replay: Replay, journal: JournalClient) -> None:
         self.delayed_until_ms: int | None = None
         """The Unix time until which the queued children wait for capacity."""
@@ -56,16 +58,18 @@ class ChildSubmitter:
         if not self._replay.calls.queued_children or (self.delayed_until_ms or 0) > self._journal.now_ms:
             return None
         self.delayed_until_ms = None
-        window = MAX_UNFINISHED_CHILDREN - len(self._replay.recorded.unfinished_children)
+        vacancies = MAX_UNFINISHED_CHILDREN - len(self._replay.recorded.unfinished_children)
         calls = []
         for call in itertools.islice(self._replay.calls.queued_children, max(0, min(room, self._batch_size))):
-            window -= not call.is_cancelled
-            if window < 0:
+            if not call.is_cancelled:  # A cancelled child is recorded as ended, and never submitted.
+                vacancies -= 1
+            if vacancies < 0:
                 break
             calls.append(call)
         if not calls:
             return None
-        return StageChildren(calls) if self._journal.fits_outbox else self._journal.write()
+        # The records of the children must not overtake the buffered ones.
+        return StageChildren(calls) if self._journal.can_write_all else self._journal.write()
 
     def on_staged(self, staged: ChildrenStaged) -> None:
         self._journal.prepare(staged.records, staged.tasks, on_answer=partial(self._on_answer, staged))
@@ -80,8 +84,9 @@ class ChildSubmitter:
         elif staged.count > 1:
             self._batch_size = staged.count // 2  # Find the child that was rejected, or submit as many as fit.
         elif rejection.reason in DELAYING_REJECTIONS:
-            self.delayed_until_ms, self.delay_reason = find_retry_time(replay, self._journal), rejection.detail
-        else:
+            self.delayed_until_ms = find_retry_time(replay, self._journal)
+            self.delay_reason = rejection.detail
+        else:  # The rejection becomes the outcome of this one child.
             call = replay.calls.queued_children[0]
             ended = _reject(call, to_staging_error(rejection), is_limit=rejection.reason in EXCEEDED_LIMITS)
             self.on_staged(ChildrenStaged(1, [call.record, ended], ()))
@@ -90,7 +95,8 @@ class ChildSubmitter:
 def find_retry_time(replay: Replay, journal: JournalClient) -> int:
     """Return the Unix time at which to repeat a delayed call. The delay grows with the time since the last entry."""
     now_ms = journal.now_ms
-    return now_ms + min(max((now_ms - replay.timers.now_ms) // 4, CAPACITY_DELAY_MS), CAPACITY_DELAY_MAX_MS)
+    waited_ms = now_ms - replay.timers.now_ms
+    return now_ms + min(max(waited_ms // 4, CAPACITY_DELAY_MS), CAPACITY_DELAY_MAX_MS)
 
 
 def stage_children(calls: Sequence[Call], buffer: EffectBuffer) -> ChildrenStaged:

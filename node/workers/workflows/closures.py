@@ -36,14 +36,17 @@ class Variable(NamedTuple):
 
 def find_variables(step: Callable[..., Any], workflow: Callable[..., Any]) -> list[Variable]:
     """List the variables of the workflow function, or of the functions that are calling, which a step can assign."""
-    step, workflow = inspect.unwrap(step), inspect.unwrap(workflow)
+    step = inspect.unwrap(step)
+    workflow = inspect.unwrap(workflow)
     if not getattr(step, "__closure__", None):
         return []
+    # The frames above `call_interruptibly` are those of the worker, whose variables outlive a replay.
     callers = (frame.f_code for frame, _ in traceback.walk_stack(sys._getframe(1)))
     scopes = list(itertools.takewhile(lambda code: code.co_name != "call_interruptibly", callers))
     if isinstance(workflow, FunctionType):
         scopes.append(workflow.__code__)
-    functions, variables = [step], []
+    functions = [step]
+    variables = []
     for function in functions:  # The list gains the body's local functions that the step can call.
         code = function.__code__
         owned = {name for scope in scopes for name in _find_captured(scope, code, scope.co_cellvars)}
@@ -59,10 +62,12 @@ def find_variables(step: Callable[..., Any], workflow: Callable[..., Any]) -> li
 
 
 def _find_captured(scope: CodeType, code: CodeType, names: Collection[str]) -> Iterator[str]:
-    """Yield those of a scope's variables that reach a function which is nested in it."""
+    """Yield those of the variables `names` of a scope that the nested function `code` has in its closure."""
     if scope is code:
         yield from names
-    for inner in scope.co_consts if names else ():
+    if not names:
+        return
+    for inner in scope.co_consts:
         if isinstance(inner, CodeType):
             yield from _find_captured(inner, code, [name for name in names if name in inner.co_freevars])
 

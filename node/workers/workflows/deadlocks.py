@@ -55,7 +55,9 @@ class WaitWatch:
         """Describes the first wait that code outside the workflow has ended. The body must not run again."""
         self._body = body
         self._subjects = weakref.WeakKeyDictionary[asyncio.Future[Any], str]()
+        """The primitive and the place for which each future was created."""
         self._shared: dict[asyncio.Future[Any], None] = {}
+        """The futures of the primitives that this body has not created, oldest first."""
 
     def on_future(self, future: asyncio.Future[Any], creator: FrameType) -> None:
         """Note what a new future stands for, if a primitive such as a semaphore has created it."""
@@ -65,8 +67,8 @@ class WaitWatch:
         # asyncio has just bound the primitive to this loop, after which other waiters in the process would fail.
         vars(primitive).pop("_loop", None)
         self._subjects[future] = _locate(f"an asyncio {type(primitive).__name__}", find_source_line())
-        owner = vars(primitive).get(_CREATOR)
-        if owner is None or owner() is not self._body:
+        find_creator = vars(primitive).get(_CREATOR)
+        if find_creator is None or find_creator() is not self._body:
             self._shared[future] = None
 
     def on_interference(self, future: asyncio.Future[Any]) -> None:
@@ -80,6 +82,7 @@ class WaitWatch:
         return next(map(self.describe_if_shared, self._shared), "")
 
     def describe_if_shared(self, future: asyncio.Future[Any]) -> str:
+        """Describe the wait for a future if it belongs to a primitive that the process shares, or return ""."""
         if future not in self._shared:
             return ""
         return f"the body waits for {self._subjects[future]}, which it shares with the rest of its process"

@@ -23,7 +23,7 @@ _shown: dict[Any, Any] = {}
 def warn_of_changed_arguments(context: Context) -> Iterator[None]:
     """Warn if a step changes an argument. It receives a copy, so its workflow does not see the change."""
     step = context.definition
-    if context.origin is None or step is None:
+    if context.origin is None or step is None:  # Only a step has an origin.
         yield
         return
     before = {argument.name: _encode(argument) for argument in _list_arguments(step, context)}
@@ -41,6 +41,7 @@ def _list_arguments(step: Handler, context: Context) -> Iterator[Argument]:
 
 
 def _has_changed(argument: Argument, before: bytes | None) -> bool:
+    """Compare an argument with its encoding from before the step. Without that, it counts as unchanged."""
     if before in (None, _encode(argument)):
         return False
     try:  # An encoder that encrypts gives another text for the same value.
@@ -62,7 +63,8 @@ def _warn(step: Handler, argument: str) -> None:
         "the change; return a new value from the step, and assign it in the body"
     )
     code = getattr(inspect.unwrap(step.function), "__code__", None)
-    file, line = ("<unknown>", 0) if code is None else (code.co_filename, code.co_firstlineno)
+    file = "<unknown>" if code is None else code.co_filename
+    line = 0 if code is None else code.co_firstlineno
     try:
         warnings.warn_explicit(message, RuntimeWarning, file, line, registry=_shown)
     except RuntimeWarning as warning:  # A filter has made it an error, but the step would succeed in production.

@@ -33,6 +33,7 @@ class _Records:
 
     count: int = 0
     unclaimed: dict[int, "_Encoding"] = field(default_factory=dict)
+    """The records that no call of this replay has used yet, by number."""
 
 
 class _Encoding:
@@ -52,12 +53,14 @@ class _Encoding:
         return self._decoded[codec]
 
     def has_value_of(self, current: "_Encoding", codec: Codec) -> bool:
+        """Return whether this recorded encoding stands for the same value as the current one."""
         if self.text == current.text:
             return True
         recorded = self.decode(codec)
         if recorded is _UNDECODABLE or not is_same_value(recorded, current.decode(codec)):
             return False
-        # An encoder that repeats the record is deterministic, so it has seen a difference that `==` ignores.
+        # If encoding the recorded value gives the recorded text again, the encoder is deterministic. The two texts then
+        # differ because of something that `==` ignores, so the values are not the same.
         try:
             with restoring():
                 return encode_json(convert_named("", codec.encode, recorded, True)) != self.text
@@ -84,9 +87,11 @@ class RecordedEncodings:
         return stable
 
     def _claim(self, parameter: str, argument: Argument) -> Any:
+        """Use up the oldest record with the value of an argument, or add one. Return the recorded encoding."""
         if parameter not in self._records:
             self._records[parameter] = self._load(parameter)
-        records, current = self._records[parameter], _Encoding(argument.value)
+        records = self._records[parameter]
+        current = _Encoding(argument.value)
         for number, recorded in records.unclaimed.items():
             if recorded.has_value_of(current, argument.codec):
                 return records.unclaimed.pop(number).data

@@ -86,6 +86,11 @@ class Host(Protocol):
 
 
 class Execution:
+    """A workflow's function in the memory of one worker.
+
+    `variables` are the context variables of the worker. `main` creates the generator that runs the function.
+    """
+
     def __init__(
         self, context: Context, host: Host, variables: contextvars.Context, main: Callable[["Execution"], Main]
     ) -> None:
@@ -110,12 +115,17 @@ class Execution:
         self._main = main(self)
         self._worker_variables = variables
         self._variables: contextvars.Context | None = None
+        """The context variables of the body, which it keeps across attempts."""
         self._close_middleware: Callable[[], None] | None = None
         """Set while an attempt is open."""
-        self._is_parked = self._is_evicted = self._has_body_run = False
+        self._is_parked = False
+        self._is_evicted = False
+        self._has_body_run = False
+        """Whether the body has run since `work` last looked at its variables."""
         self._steps: dict[Call, StepRun] = {}
         self._watch = VariableWatch()
         self._buffer: EffectBuffer | None = None
+        """Builds the tasks of the children."""
         self._unwinder = Unwinder()
 
     # --- The interface for the host ---
@@ -140,7 +150,11 @@ class Execution:
         self.host.notify()
 
     def send_outcome(self) -> bool:
-        """Write the outcome of a step while the function waits. Return False if the function must be woken instead."""
+        """Write the outcome of a step from the step's thread, which saves waking the function's thread.
+
+        Returns:
+            False if nothing was sent, so that the function must be woken after all.
+        """
         if self._watch.is_active or self.outcome is not None:
             return False
         self._handle_events()
@@ -211,7 +225,8 @@ class Execution:
     def load_backlog(self, name: str) -> None:
         """Block until the next signal of a name is in the journal, if the workflow's backlog has one.
 
-        Nothing is delivered meanwhile, and an async function blocks too, so a replay that need not wait is the same.
+        Nothing is delivered meanwhile, and an async function blocks too. A replay whose journal already has the signal
+        therefore takes the same path.
         """
         if not self.driver.journal.needs_backlog(name):
             return
@@ -242,14 +257,18 @@ class Execution:
             self._handle_events()
 
     def unwind(self, outcome: AttemptOutcome) -> NoReturn:
+        """End the attempt with an outcome, by raising an exception in the function. The first outcome stands."""
         self.outcome = self.outcome or outcome
         if isinstance(sys.exception(), GeneratorExit):
             raise GeneratorExit  # Python would report any other exception as an error.
         raise self._unwinder.create()
 
     def check_active(self) -> None:
-        if self.outcome is not None or (reason := self.context.find_stop_reason()):
-            self.unwind(self.outcome or Returned(reason))
+        """Unwind the function if the attempt has an outcome or must stop."""
+        if self.outcome is not None:
+            self.unwind(self.outcome)
+        if reason := self.context.find_stop_reason():
+            self.unwind(Returned(reason))
 
     # --- Events and actions ---
 
@@ -273,7 +292,8 @@ class Execution:
             f"step {call.record.name} cannot change the variable `{variable}` of its workflow, because a replay does "
             "not run the step again; return the new value from the step, and assign it in the body"
         )
-        log_failure(self._steps[call].context, error := to_task_error(problem), problem)
+        error = to_task_error(problem)
+        log_failure(self._steps[call].context, error, problem)
         self.driver.handle(StepRejected(call, error))
 
     def _perform(self, action: Send | StageChildren | StageExternal | StartSteps | CancelSteps | EndAttempt) -> None:
@@ -303,25 +323,27 @@ class Execution:
         for step in filter(None, map(self._steps.get, calls)):
             step.cancel()
 
-    def _signal_steps(self) -> None:
+    def _forward_stop_to_steps(self) -> None:
         for step in self.list_steps():
             step.follow(self.context)
 
     # --- Attempts ---
 
     def _open_attempt(self) -> contextvars.Context:
-        """Enter the middleware, in variables of its own because the function may outlive the attempt."""
-        variables, stack = self._worker_variables.copy(), contextlib.ExitStack()
+        """Enter the middleware. It gets its own context variables, because the function may outlive the attempt."""
+        variables = self._worker_variables.copy()
+        stack = contextlib.ExitStack()
         for middleware in self.context.hooks.attempt_middleware:
             if middleware.wraps_workflows:
                 variables.run(stack.enter_context, middleware(self.context))
         self._close_middleware = functools.partial(variables.run, stack.close)
-        self.context.notifier.add_listener(self._signal_steps)
+        self.context.notifier.add_listener(self._forward_stop_to_steps)
         return variables
 
     def _close_attempt(self, outcome: AttemptOutcome) -> None:
         assert self._close_middleware is not None
-        self.attempt_outcome, self._buffer = outcome, None
+        self.attempt_outcome = outcome
+        self._buffer = None
         finish_printed_lines(self.context)
         self.values.release()
         self._close_middleware()

@@ -35,6 +35,8 @@ from quorate.scheduling.workflows.replay import Replay
 
 
 class ExternalPayload(NamedTuple):
+    """What the driver needs to find or signal another workflow."""
+
     target: str
     """A task ID or an address."""
     handler: str = ""
@@ -63,12 +65,15 @@ class ExternalCaller:
         self.delayed_until_ms = None
         if not call.is_cancelled and self._may_target_queued_task(call):
             return None
-        return StageExternal(call) if self._journal.fits_outbox else self._journal.write()
+        return StageExternal(call) if self._journal.can_write_all else self._journal.write()
 
     def _may_target_queued_task(self, call: Call) -> bool:
-        target, queued = call.payload.target, self._replay.calls.queued_children
+        """Return whether the target may be a task that this workflow has requested, but has not submitted yet."""
+        target = call.payload.target
+        queued = self._replay.calls.queued_children
         if parse_address(target) is None:
             return any(child.id == target for child in queued)
+        # The target is a key, which only a detached task can have.
         return any(child.record.kind == "detached" and child.number < call.number for child in queued)
 
     def on_staged(self, staged: ExternalStaged) -> None:
@@ -80,9 +85,10 @@ class ExternalCaller:
 
     def _on_answer(self, staged: ExternalStaged, rejection: Refused | None) -> None:
         signal = staged.signal
+        has_only_records = signal is None and not staged.tasks
         if rejection is None:
             self._replay.calls.on_external_call_written()
-        elif (signal is None and not staged.tasks) or rejection.reason == "journal_full":
+        elif has_only_records or rejection.reason == "journal_full":
             self._journal.give_up(rejection)
         elif rejection.reason in DELAYING_REJECTIONS:
             self._delay(rejection.detail)
@@ -111,6 +117,7 @@ def stage_external(call: Call, context: Context) -> ExternalStaged:
 
 
 def _stage(call: Call, context: Context) -> ExternalStaged:
+    """Stage a lookup or a plain signal, with the checks that the request of a client would get."""
     from quorate.node.admission.tasks import encode_signal  # Imported lazily to keep worker startup fast.
 
     payload: ExternalPayload = call.payload
@@ -122,7 +129,7 @@ def _stage(call: Call, context: Context) -> ExternalStaged:
     found = context.channel.call(lookup)
     if isinstance(found, Refused) and found.reason in ("not_found", "cross_shard"):
         return _reject(call, found)
-    if not isinstance(found, TaskReply):
+    if not isinstance(found, TaskReply):  # A passing fault, such as a timeout, must not become the recorded outcome.
         return ExternalStaged(Refused("delayed", str(to_error(found))))
     if call.record.kind == "find":
         namespace = "" if found.namespace == context.namespace else found.namespace
@@ -136,13 +143,14 @@ def _stage(call: Call, context: Context) -> ExternalStaged:
 
 
 def _stage_with_start(call: Call, context: Context) -> ExternalStaged:
+    """Stage a signal with start as the submission of a task that carries the signal."""
     start: ChildPayload = call.payload.start
     request = {**start.request, "signal": {"name": call.record.name, "value": decode_exact(call.payload.value)}}
     buffer = context.create_buffer()
     try:
         isolate_variables(start.variables).run(buffer.add_request, request, call.id)
     except OSError:
-        raise
+        raise  # A full disk concerns this peer, and not the call.
     # Submit middleware can raise any error, and a replay must find it in the journal.
     except Exception as error:  # noqa: BLE001
         field = error.field if isinstance(error, InvalidEffectError) else "signal"
@@ -172,7 +180,7 @@ def _fail(call: Call, problem: ProblemError) -> ExternalStaged:
 
 
 def restore_rejection(call: Call, recorded: TaskError) -> QuorateError:
-    """Reverse `_fail`. The origin tells a retry of the workflow which call has failed it."""
+    """Rebuild the client error that `_fail` has recorded. Its origin tells a retry which call has failed."""
     fields = recorded.to_fields()
     error = make_rejection_error(fields["attributes"]["status"], fields["attributes"])
     vars(error)[ORIGIN] = ErrorOrigin(call.id, fields)

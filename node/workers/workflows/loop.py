@@ -32,6 +32,7 @@ from quorate.scheduling.workflows.replay import Replay
 from quorate.scheduling.workflows.rewind import SagaBlock
 
 CLOSE_ROUNDS = 100
+"""How often `close` cancels the branches that keep waiting, before it closes their coroutines."""
 _NETWORK_EVENTS = frozenset({"socket.getaddrinfo", "socket.connect", "http.client.send", "smtplib.send"})
 _IO_EVENTS = _NETWORK_EVENTS | {"subprocess.Popen", "os.system", "quorate.client", "quorate.django.query"}
 _IO_ADVICE = "because every replay would repeat it; move it into a @quorate.step or a task"
@@ -46,11 +47,14 @@ class OpenSaga(NamedTuple):
 
 
 SAGAS = contextvars.ContextVar[tuple[OpenSaga, ...]]("quorate_sagas", default=())
+"""The sagas around the running code, outermost first. A branch inherits those of its creator."""
 
 log = logging.getLogger("quorate.worker")
 
 
 class _Future(asyncio.Future[Any]):
+    """A future that has the same hash in every replay, and tells its branch when a wait begins or is cancelled."""
+
     def __init__(self, loop: asyncio.AbstractEventLoop, branches: Branches, number: int) -> None:
         self._branches = branches
         self._number = number
@@ -64,7 +68,8 @@ class _Future(asyncio.Future[Any]):
         try:
             return (yield from super().__await__())
         except asyncio.CancelledError as error:
-            if (loop := cast("_Loop", self.get_loop())).is_closing:
+            loop = cast("_Loop", self.get_loop())
+            if loop.is_closing:
                 raise Unwind from None  # A `TaskGroup` would replace a cancellation with the errors that it has so far.
             loop.check_cancelled_wait(self)
             if branch is not None:
@@ -89,6 +94,7 @@ class _Loop:
         self._start_timer = start_timer
         self._numbers = itertools.count()
         self._timers: dict[int, Call] = {}
+        """The durable timer of each `TimerHandle`, by the `id` of the handle."""
         self._endless_timers: set[int] = set()
         """The waits such as `sleep(math.inf)`, which only a cancellation is meant to end."""
         self._thread: int | None = None
@@ -116,9 +122,11 @@ class _Loop:
     def call_soon(self, callback: Callable[..., object], *args: Any, context: Any = None) -> asyncio.Handle:
         caller = current_or_none()
         is_own_step = caller is not None and caller.origin is not None and caller.origin.workflow is self.workflow
-        if not is_own_step and threading.get_ident() != self._thread and args and asyncio.isfuture(args[0]):
+        is_outsider = not is_own_step and threading.get_ident() != self._thread
+        if is_outsider and args and asyncio.isfuture(args[0]):  # A future passes itself to its callbacks when it ends.
             self.waits.on_interference(args[0])
-        self.ready.append(handle := asyncio.Handle(callback, args, self._loop, context))
+        handle = asyncio.Handle(callback, args, self._loop, context)
+        self.ready.append(handle)
         if is_own_step:
             reject_step()  # The callback is queued first, because its task could otherwise never end.
         return handle
@@ -128,14 +136,16 @@ class _Loop:
 
     def call_at(self, when: float, callback: Callable[..., object], *args: Any, context: Any = None) -> Any:
         handle = asyncio.TimerHandle(when, callback, args, self._loop, context)
-        if when != math.inf:
-            timer = self._timers[id(handle)] = self._start_timer(round(when * 1000))
-            timer.on_fire(lambda: self.ready.append(handle))
-        else:
+        if when == math.inf:
             self._endless_timers.add(id(handle))
+            return handle
+        timer = self._start_timer(round(when * 1000))
+        self._timers[id(handle)] = timer
+        timer.on_fire(lambda: self.ready.append(handle))
         return handle
 
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
+        """Stop the durable timer. `TimerHandle.cancel` calls this method."""
         self._endless_timers.discard(id(handle))
         if (timer := self._timers.pop(id(handle), None)) is not None and not self.is_closing:
             self._replay.calls.cancel(timer)
@@ -146,7 +156,10 @@ class _Loop:
         return future
 
     def check_cancelled_wait(self, future: asyncio.Future[Any]) -> None:
-        """Hold the workflow if a timeout has ended a wait for a shared object, because a neighbour may be the cause."""
+        """Hold the workflow if a timeout has ended a wait for an object that the process shares.
+
+        Another workflow may have had the object, so a replay could get it in time and take another path.
+        """
         is_timeout = self._replay.has_just_fired_timer and not self._replay.cancellation.has_fired
         if is_timeout and (deadlock := self.waits.describe_if_shared(future)):
             self._hold(deadlock)
@@ -155,7 +168,9 @@ class _Loop:
         """Describe a wait that no entry can end, or return "". An idle workflow has no call, timer or signal left."""
         if shared := self.waits.describe_shared():
             return shared
-        return self.waits.describe_idle(self.branches.unfinished) if is_idle and not self._endless_timers else ""
+        if not is_idle or self._endless_timers:
+            return ""
+        return self.waits.describe_idle(self.branches.unfinished)
 
     def create_task(self, coro: Any, *, name: str | None = None, context: Any = None, **_: Any) -> Branch:
         creator = self.branches.observe()
@@ -187,7 +202,8 @@ class _Loop:
 
     def finalize_generator(self, generator: AsyncGenerator[Any, Any]) -> None:
         if not self.is_closing:
-            self._start_branch(generator.aclose()).is_stopped = True  # Closing a generator is a cleanup.
+            branch = self._start_branch(generator.aclose())
+            branch.is_stopped = True  # Closing a generator is a cleanup, which an ending must not cancel.
 
     def get_task_factory(self) -> NoReturn:
         # Only anyio calls this. It cancels tasks in the order of memory addresses, which differs between replays.
@@ -253,13 +269,15 @@ def reject_step() -> None:
 
 
 def _create_set(items: Iterable[Any] = ()) -> Collection[Any]:
-    # Only `as_completed` passes items, except for `wait`, whose futures and handles have stable hashes.
+    """Replace `set` in `asyncio.tasks`, so that `as_completed` starts the coroutines of a body in the given order."""
+    # The only other caller that passes items is `wait`. It needs a real set, and its items have stable hashes.
     if items and isinstance(asyncio._get_running_loop(), WorkflowLoop) and sys._getframe(1).f_code.co_name != "wait":
         return list(items)
     return set(items)
 
 
 def _reject_io(event: str, _arguments: object, io_events: frozenset[str] = _IO_EVENTS) -> None:
+    """Raise an error if a body causes an audit event for I/O. Log handlers and imports may still perform I/O."""
     # The default outlives this module's globals, which Python clears at exit while the hook is still installed.
     if event not in io_events or (context := current_or_none()) is None or context.workflow is None:
         return
@@ -277,6 +295,7 @@ def _is_discarding_call(frame: FrameType) -> bool:
 
 
 def _report_unawaited(warn: Callable[[Any], None], coroutine: Any) -> None:
+    """Replace Python's `warn` about a coroutine that was never awaited, so that the running body learns of it too."""
     if (context := current_or_none()) is not None and (body := context.workflow) is not None and body.is_in_body:
         body.on_unawaited(coroutine, is_statement=_is_discarding_call(sys._getframe(1)))
     if coroutine.cr_origin is None:  # The original would attribute the warning to this function.

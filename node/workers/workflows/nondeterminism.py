@@ -7,7 +7,9 @@ from types import BuiltinFunctionType, ClassMethodDescriptorType, CodeType, Func
 from typing import Any
 
 _FUNCTION_TYPES = (FunctionType, BuiltinFunctionType, MethodType, ClassMethodDescriptorType)
-_NOW, _RANDOM, _UUID = "quorate.current().now()", "quorate.current().random", "quorate.current().uuid()"
+_NOW = "quorate.current().now()"
+_RANDOM = "quorate.current().random"
+_UUID = "quorate.current().uuid()"
 _REPLACEMENTS = {
     **dict.fromkeys(("time.time", "time.time_ns", "time.monotonic", "time.perf_counter"), _NOW),
     **dict.fromkeys(("datetime.now", "datetime.utcnow", "date.today"), _NOW),
@@ -34,7 +36,7 @@ def _list_used_names(code: CodeType, scope: dict[str, Any]) -> Iterator[str]:
 
     No lazy object or property is evaluated, because its error would fail a workflow that must be held.
     """
-    value: Any = None
+    value: Any = None  # This follows a chain such as `datetime.datetime.now` through consecutive instructions.
     for instruction in dis.get_instructions(code):
         if instruction.opname == "LOAD_GLOBAL":
             value = scope.get(instruction.argval)

@@ -19,6 +19,9 @@ from quorate.scheduling.model.handler import SignalDefinition
 from quorate.scheduling.workflows.calls import Call, Trigger
 from quorate.scheduling.workflows.replay import Replay
 
+_CALL_RANK = -1
+"""A call ends before the branches that its entry wakes, whose ranks start at 0. Other futures come last."""
+
 SignalTest = Callable[[SignalDefinition], object]
 
 
@@ -38,6 +41,7 @@ class Race:
         """A heap of the position in the journal, the rank within that position, a unique number and the item."""
         self._numbers = itertools.count()
         self._change = Trigger()
+        """Fires when an item may have completed. Each `watch` has its own."""
 
     def add_signal(self, signal: SignalDefinition) -> None:
         self._signals.append(signal)
@@ -45,7 +49,7 @@ class Race:
     def add_call(self, handle: object, call: Call) -> None:
         self._calls[handle] = call
         call.races += 1
-        call.on_fire(lambda: self._on_end(handle, call.position, -1))
+        call.on_fire(lambda: self._on_end(handle, call.position, _CALL_RANK))
 
     def add_future(self, future: asyncio.Future[Any]) -> None:
         if isinstance(future, Branch):
@@ -73,11 +77,13 @@ class Race:
         return item
 
     def _find_winning_signal(self) -> SignalDefinition | None:
+        """Return the signal whose next valid value has arrived before every other item has completed, if any."""
         while arrived := [signal for signal in self._signals if self._has_unread(signal)]:
             signal = min(arrived, key=self._find_position)
             position = self._find_position(signal)
             if self._ended and self._ended[0][0] <= position:
                 return None
+            # Skipping an invalid value gives the signal a later position, so the race must then be decided again.
             if self._has_value(signal) and self._find_position(signal) == position:
                 return signal
         return None

@@ -42,7 +42,9 @@ def create_execution(handler: Handler, context: Context, host: Host, variables: 
 
 
 def run_function(execution: Execution) -> Main:
-    context, body = execution.context, execution.context.workflow
+    """Run the function until it ends or is unwound, and return the outcome of its last attempt in this worker."""
+    context = execution.context
+    body = context.workflow
     assert isinstance(body, Body)
     if context.phase == "failure" or not context.fence:
         problem = f"the workflow {body.handler.name} cannot run as a failure handler or without a quorum"
@@ -65,18 +67,21 @@ def run_function(execution: Execution) -> Main:
 
 
 def _describe_crash(context: Context, exception: BaseException) -> AttemptOutcome:
+    """Return the outcome for an exception in the runtime. Those of the function itself end in `_conclude`."""
     context.give_up_if_lost()
     if reason := context.find_stop_reason():
         return Returned(reason)
     if isinstance(exception, NoRoomError):
         return NO_ROOM
-    log_failure(context, error := to_task_error(exception), exception)
-    if isinstance(exception, Exception):  # The errors of the function itself end in `_conclude`.
+    error = to_task_error(exception)
+    log_failure(context, error, exception)
+    if isinstance(exception, Exception):
         return describe_runtime_error(exception)
     return Failed(error, context.elapsed_ms, "fail")
 
 
 def _run(body: Body, context: Context) -> Main:
+    """Load the journal, convert the arguments, call the function and conclude."""
     yield from body.execution.await_driver()  # This loads the journal.
     if not 1 <= body.replay.runtime <= levels.NEWEST:
         versions = f"version {body.replay.runtime}, but this release of Quorate knows those up to {levels.NEWEST}"
@@ -103,7 +108,7 @@ def _read_arguments(body: Body, context: Context) -> Suspend | TaskError | None:
         return None
     if isinstance(problem, Suspend):
         return problem
-    if body.replay.observations.has_progress:
+    if body.replay.observations.has_progress:  # Earlier code has accepted them, so a rollback would help.
         return stall("diverged", f"the code no longer accepts the workflow's arguments: {problem.message}")
     return problem
 
@@ -124,18 +129,22 @@ def _call(body: Body, context: Context) -> Generator[Wait, None, tuple[Any, Base
             release_frames(exception)
         return None, exception
     finally:
-        body.is_in_body, body.has_ended = False, True
+        body.is_in_body = False
+        body.has_ended = True
     return value, None
 
 
 def _run_loop(body: Body, context: Context, coroutine: Any) -> Generator[Wait, None, Any]:
-    loop, execution = body.loop, body.execution
+    """Run an async function, and then end the branches and generators that it has left. Return its value."""
+    execution = body.execution
+    loop = body.loop
     assert loop is not None
 
     def cancel() -> None:
         body.has_seen_cancellation = body.has_seen_cancellation or main.cancel()
 
     def deliver_event() -> Generator[Wait, None, None]:
+        """Deliver the next event. During each wait, the loop gives up its thread, and may continue on another."""
         while (wait := body.advance()) is not None:
             loop.leave_thread()
             body.is_in_body = False
@@ -144,6 +153,7 @@ def _run_loop(body: Body, context: Context, coroutine: Any) -> Generator[Wait, N
             loop.enter_thread()
 
     def run_until(trigger: Trigger) -> Generator[Wait, None, None]:
+        """Run the ready callbacks one by one, and deliver an event only when there is none."""
         while not trigger.has_fired:
             execution.check_active()
             if loop.branches.advance(is_idle=not loop.ready):
@@ -160,6 +170,7 @@ def _run_loop(body: Body, context: Context, coroutine: Any) -> Generator[Wait, N
         main = body.main = loop.create_task(coroutine)
         body.replay.cancellation.on_fire(lambda: loop.call_soon(cancel))
         yield from run_until(main.ended)
+        # The children of a function that has returned run on. After a failure or a cancellation, they are cancelled.
         spares_children = _has_returned(main) and not body.has_seen_cancellation
         calls = () if spares_children else body.replay.calls.by_id.values()
         yield from run_until(loop.branches.end(loop.branches.unfinished, calls, spares_children=spares_children))
@@ -174,7 +185,7 @@ def _run_loop(body: Body, context: Context, coroutine: Any) -> Generator[Wait, N
         loop.close(lambda handle: call_interruptibly(context, handle._run, (), {}))
         loop.leave_thread()
         body.main = None
-        for unused in coroutines:
+        for unused in coroutines:  # Python would warn that the calls of an unwound function were never awaited.
             unused.close()
 
 
@@ -187,6 +198,7 @@ def _has_returned(main: asyncio.Task[Any]) -> bool:
 
 
 def _skip_rest(body: Body, how: str) -> None:
+    """Hold the workflow if the function has ended, as `how` describes, before it has repeated all of its journal."""
     body.execution.check_active()
     with body.outside_body():
         body.check_reads()
@@ -194,32 +206,43 @@ def _skip_rest(body: Body, how: str) -> None:
 
 
 def _conclude(body: Body, context: Context, value: Any, exception: BaseException | None) -> Main:
-    execution = body.execution
-    execution.check_active()
+    """Turn the value or the exception with which the function has ended into an outcome."""
+    body.execution.check_active()
     if exception is not None:
         body.check_error(exception)
         trace = skip_own_frames(exception.__traceback__, __file__, call_interruptibly.__code__.co_filename)
         BaseException.with_traceback(exception, trace)
     error = None if exception is None else pass_on_error(exception)
     _skip_rest(body, "returned" if error is None else f"raised {error.type}: {error.message}")
-    leaves = [] if exception is None else flatten_group(exception)
-    if body.has_seen_cancellation:
+    if body.has_seen_cancellation:  # The workflow ends as cancelled, even if its cleanup has returned or failed.
+        leaves = [] if exception is None else flatten_group(exception)
         if error is not None and not all(isinstance(leaf, Cancelled | asyncio.CancelledError) for leaf in leaves):
             log_failure(context, error, exception)
         return (yield from _accept_cancellation(body))
     if exception is not None and (restart := find_restart(exception)):
-        limit = context.settings.limits.args_bytes
-        args, size = context.open_values().dump(decode_exact(restart.arguments), limit, is_arguments=True)
-        if size > limit:
-            problem = f"the arguments of the restart have {size:,} bytes; the limit is {limit:,}"
-            return (yield from _fail(body, context, TaskError("BadArguments", problem)))
-        yield from execution.end_function()
-        if missing := _describe_missing_child(body):
-            return (yield from _fail(body, context, missing))
-        return Restart(execution.driver.status, args)
+        return (yield from _restart(body, context, restart.arguments))
     if error is not None:
         return (yield from _fail(body, context, error, exception))
-    if isinstance(result := encode_result(value, body.handler, context), TaskError):
+    return (yield from _succeed(body, context, value))
+
+
+def _restart(body: Body, context: Context, arguments: bytes) -> Main:
+    limit_bytes = context.settings.limits.args_bytes
+    args, size_bytes = context.open_values().dump(decode_exact(arguments), limit_bytes, is_arguments=True)
+    if size_bytes > limit_bytes:
+        problem = f"the arguments of the restart have {size_bytes:,} bytes; the limit is {limit_bytes:,}"
+        return (yield from _fail(body, context, TaskError("BadArguments", problem)))
+    yield from body.execution.end_function()
+    if missing := _describe_missing_child(body):
+        return (yield from _fail(body, context, missing))
+    return Restart(body.execution.driver.status, args)
+
+
+def _succeed(body: Body, context: Context, value: Any) -> Main:
+    """Return the result of the function, unless it cannot be stored or one of its children was not submitted."""
+    execution = body.execution
+    result = encode_result(value, body.handler, context)
+    if isinstance(result, TaskError):
         return (yield from _fail(body, context, result))
     yield from execution.end_function(has_result=True)
     if execution.driver.has_dropped_children:
@@ -244,8 +267,10 @@ def _describe_missing_child(body: Body) -> TaskError | None:
 
 
 def _fail(body: Body, context: Context, error: TaskError, exception: BaseException | None = None) -> Main:
+    """Record how to retry the workflow, and return its failure."""
     raised = replace(body.describe_failure(exception), error_type=error.type[:TEXT_MAX])
     yield from body.execution.end_function([raised])
     log_failure(context, error, exception)
     # The cluster never retries a workflow that has raised. Breakers and rollouts count all errors except `Fail`.
-    return Failed(error, context.elapsed_ms, "fail" if exception is None or "Fail" in error.kinds else "")
+    is_uncounted = exception is None or "Fail" in error.kinds
+    return Failed(error, context.elapsed_ms, "fail" if is_uncounted else "")

@@ -24,7 +24,7 @@ def describe_innermost(stack: Iterable[tuple[FrameType, int]]) -> str:
 
 
 def find_source_line() -> str:
-    """Return the innermost place in the application's code on the caller's stack."""
+    """Return the innermost place in the application's code on the caller's stack, or "" if there is none."""
     # Every call of a body comes here. `is_application` is inlined to save two Python calls for each frame.
     frame: FrameType | None = sys._getframe(1)
     while frame is not None and frame.f_code.co_name != "call_interruptibly":
@@ -36,4 +36,4 @@ def find_source_line() -> str:
 
 def _describe(frame: FrameType, line: int) -> str:
     file = frame.f_code.co_filename.replace("\\", "/").rpartition("/")[2]
-    return f"{file.encode(errors='replace').decode()}:{line}"
+    return f"{file.encode(errors='replace').decode()}:{line}"  # The journal cannot store a lone surrogate.

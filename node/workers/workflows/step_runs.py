@@ -2,7 +2,7 @@
 
 Invariants:
 - A step that was given to a host reports its end exactly once.
-- A step has its own signals, and its timeout counts from the moment at which it starts.
+- A step has its own `cancelled` and `lost` flags, and its timeout counts from its own start.
 """
 
 import asyncio
@@ -20,6 +20,8 @@ from quorate.scheduling.workflows.calls import Call
 
 
 class StepRun:
+    """One try of a step. `workflow` is the context of the attempt, and `report` receives the events of the try."""
+
     def __init__(self, call: Call, workflow: Context, report: Callable[[StepEvent], None]) -> None:
         payload: StepPayload = call.payload
         timeout_ms = find_timeout_ms(call, workflow)
@@ -54,12 +56,13 @@ class StepRun:
             self.report(None)
 
     def time_out(self, stack: str) -> None:
+        """Fail the try, whatever it later returns, and ask it to stop. `stack` shows where it is."""
         self.timeout = Failed(create_timeout_error(self._call, self.context, stack))
         self._report(StepTimedOut(self._call, stack))
         self.context.cancelled.set("timeout")
 
     def follow(self, workflow: Context) -> None:
-        """Pass on the signals that the attempt has received."""
+        """Tell the step if the attempt has been cancelled or has lost its lease."""
         if reason := workflow.lost.reason:
             self.context.lost.set(reason)
         if reason := workflow.cancelled.reason:
@@ -87,7 +90,7 @@ class StepRun:
         return self.task
 
     async def _invoke_async(self, on_start: Callable[[], None]) -> AttemptOutcome:
-        if reason := self.context.cancelled.reason:
+        if reason := self.context.cancelled.reason:  # It was cancelled before the event loop reached it.
             return Returned(reason)
         self.context.start_clock()
         on_start()

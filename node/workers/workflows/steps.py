@@ -50,6 +50,8 @@ STOP_MS = 15_000
 
 
 class StepPayload(NamedTuple):
+    """What each try of a step needs."""
+
     handler: Handler
     args: bytes
     variables: contextvars.Context
@@ -74,17 +76,22 @@ class StepScheduler:
     def __init__(self, replay: Replay, context: Context, journal: JournalClient) -> None:
         self.running: set[Call] = set()
         self.has_recorded = False
+        """Whether this attempt has begun to write the outcome of a step."""
         self.has_withdrawn = False
+        """Whether a step was taken back before it got a thread, and no step has been started since."""
         self._replay = replay
         self._context = context
         self._journal = journal
         self._cancelled: set[Call] = set()
+        """The running steps that the host has been asked to cancel or withdraw."""
         self._timed_out: set[Call] = set()
         self._first_calls: Sequence[Call] = ()
+        """The first async steps that this attempt has started."""
         self._synchronous: Call | None = None
         self._synchronous_at_ms = 0
         """The time in the attempt at which the running synchronous step was started."""
         self._outcomes: deque[tuple[Call, AttemptOutcome]] = deque()
+        """The outcomes that have arrived and are not in the write buffer yet."""
 
     @property
     def is_suspect(self) -> bool:
@@ -110,7 +117,7 @@ class StepScheduler:
     # --- The timeout of the attempt ---
 
     def find_longest_timeout_ms(self) -> int:
-        """See `AppendJournal.step_timeout_ms`."""
+        """Return the time that the attempt needs after its next write. See `AppendJournal.step_timeout_ms`."""
         longest_ms = STOP_MS if self._timed_out or self.has_cancelled else 0
         for call in itertools.chain(self.running, self._replay.calls.queued_steps.values()):
             if call.payload is not None and call.payload.handler.timeout_s is not None:
@@ -125,7 +132,10 @@ class StepScheduler:
         return journal.timeout_ms > 0 and needed_ms > left_ms
 
     def wait(self, *delays_ms: int) -> Action:
-        """Wait for the running steps, at most for the shortest delay. Write if half of the attempt's time is used."""
+        """Wait for the running steps, at most for the shortest delay.
+
+        Once half of the attempt's timeout has passed, write instead, because every write restarts that timeout.
+        """
         journal = self._journal
         if journal.timeout_ms and not self._context.find_stop_reason():
             left_ms = journal.written_at_ms + journal.timeout_ms // 2 + 1 - self._context.elapsed_ms
@@ -143,13 +153,13 @@ class StepScheduler:
             requested = (call for call in requested if not self.must_wait([call]))
         calls = list(itertools.islice(requested, MAX_RUNNING_STEPS - len(self.running)))
         for call in calls:
-            if (outcome := call.payload.delayed_outcome) is not None:
+            if (outcome := call.payload.delayed_outcome) is not None:  # It has already run, so only the write is left.
                 self._replay.calls.take_step(call)
                 call.payload = call.payload._replace(delayed_outcome=None)
                 self._outcomes.append((call, outcome))
                 return self.record()
         if self._needs_more_time(calls):
-            return self._journal.write()
+            return self._journal.write()  # This restarts the attempt's timeout.
         self._synchronous = next((call for call in calls if not call.payload.handler.is_async), None)
         calls = [call for call in calls if call.payload.handler.is_async]
         self._first_calls = self._first_calls or tuple(calls)
@@ -167,6 +177,7 @@ class StepScheduler:
         unwanted = [
             call for call in self._replay.calls.queued_steps.values() if call.is_cancelled or call.timeout is not None
         ]
+        # The timeout of a whole attempt fails only the step that its stack shows. The others run again.
         hung = next(filter(_has_hung_attempt, unwanted), None)
         for call in unwanted:
             if call.timeout is not None and call.timeout.call is None and call is not hung:
@@ -186,19 +197,20 @@ class StepScheduler:
 
     def await_synchronous(self) -> Action | None:
         """Wait for the synchronous step, if any. If it should no longer start, withdraw it from the thread pool."""
-        call, context, replay = self._synchronous, self._context, self._replay
+        call = self._synchronous
         if call is None:
             return None
         if (action := self.record()) is not None:  # The function sees these outcomes later, but a crash keeps them.
             return action
         if call in self._cancelled:
             return self.wait()
-        left_ms = self._synchronous_at_ms + THREAD_WAIT_MS - context.elapsed_ms
-        is_cancelling = replay.has_cancellation_from(replay.cursor)
+        left_ms = self._synchronous_at_ms + THREAD_WAIT_MS - self._context.elapsed_ms
+        is_cancelling = self._replay.has_cancellation_from(self._replay.cursor)
+        # The workflow can move to another peer only if that interrupts no other step.
         may_move = len(self.running) == 1 and (left_ms <= 0 or self._journal.page.is_draining)
-        if is_cancelling or may_move or context.peek_stop_reason():
+        if is_cancelling or may_move or self._context.peek_stop_reason():
             self._cancelled.add(call)
-            return CancelSteps([call])
+            return CancelSteps([call])  # This has no effect if the step has a thread by now.
         return self.wait(left_ms) if left_ms > 0 else self.wait()
 
     def abandon(self) -> None:
@@ -216,7 +228,7 @@ class StepScheduler:
 
     def on_ended(self, call: Call, outcome: AttemptOutcome | None) -> None:
         if call not in self.running:
-            return
+            return  # The function has ended, or the step was rejected before it stopped.
         self.running.remove(call)
         self._cancelled.discard(call)
         self._timed_out.discard(call)
@@ -229,15 +241,20 @@ class StepScheduler:
             self._outcomes.append((call, outcome))
 
     def record(self) -> Action | None:
-        """Write the outcomes that have arrived, if any. One that the cluster could reject gets a write of its own."""
+        """Write the outcomes that have arrived, if any.
+
+        The cluster can reject side effects and large values, for example because of a quota. An outcome that has them
+        gets a write of its own, so that the rejection concerns only its step.
+        """
         journal = self._journal
         while self._outcomes:
             call, outcome = self._outcomes[0]
             self.has_recorded = True
             if isinstance(outcome, Succeeded) and (outcome.staged or outcome.effects or find_blobs(outcome.result)):
-                if not journal.fits_outbox:
+                if not journal.can_write_all:
                     return journal.write()
-                on_answer = partial(self._on_effects_answered, *self._outcomes.popleft())
+                self._outcomes.popleft()
+                on_answer = partial(self._on_effects_answered, call, outcome)
                 journal.prepare([Ended(call.id, outcome.result)], outcome.staged, outcome.effects, on_answer)
                 return journal.synchronize()
             if not self._queue_outcome(call, outcome):
@@ -246,8 +263,8 @@ class StepScheduler:
             journal.must_flush = True
         return journal.write() if journal.must_flush else None
 
-    def _on_effects_answered(self, call: Call, outcome: AttemptOutcome, rejection: Refused | None) -> None:
-        assert isinstance(outcome, Succeeded)
+    def _on_effects_answered(self, call: Call, outcome: Succeeded, rejection: Refused | None) -> None:
+        """Fail or snooze a step whose side effects the cluster has rejected."""
         if rejection is None:
             return
         if rejection.reason not in DELAYING_REJECTIONS:
@@ -258,11 +275,12 @@ class StepScheduler:
         values += [task.signal.value for task in outcome.staged if task.signal is not None]
         if rejection.reason == "delayed" and not any(map(find_blobs, values)):
             call.payload = call.payload._replace(delayed_outcome=outcome)
-        delay_ms = min(2 * CAPACITY_DELAY_MS << min(len(call.tries), 10), STEP_DELAY_MAX_MS)
+        doublings = 1 + min(len(call.tries), 10)
+        delay_ms = min(CAPACITY_DELAY_MS * 2**doublings, STEP_DELAY_MAX_MS)
         self._outcomes.appendleft((call, Snoozed(delay_ms)))
 
     def _queue_outcome(self, call: Call, outcome: AttemptOutcome) -> bool:
-        """Add the outcome of a step to the outbox. Return False if it concerns the whole attempt instead."""
+        """Add the outcome of a step to the write buffer. Return False if it concerns the whole attempt instead."""
         if isinstance(outcome, Succeeded):
             ended = Ended(call.id, outcome.result)
         elif call.is_cancelled:
@@ -278,7 +296,7 @@ class StepScheduler:
 
 
 def _has_hung_attempt(call: Call) -> bool:
-    """Return whether an attempt has timed out inside this step, which kept the worker from stopping it alone."""
+    """Return whether a whole attempt has timed out inside this step, as happens if the step holds the GIL."""
     if call.timeout is None or call.timeout.call is not None:
         return False
     code = getattr(inspect.unwrap(call.payload.handler.function), "__code__", None)
@@ -286,7 +304,11 @@ def _has_hung_attempt(call: Call) -> bool:
 
 
 def _retry_delay_ms(call: Call, failed: Failed) -> int | None:
-    retry, failures = call.payload.handler.retry, 1 + sum([each.error is not None for each in call.tries])
-    if failed.retry_override == "retry":
+    """Return the delay before the next try of a failed step, or None if it has no further try."""
+    retry = call.payload.handler.retry
+    failures = 1 + sum([each.error is not None for each in call.tries])  # A snooze does not count.
+    if failed.retry_override == "retry":  # The step has raised `RetryAfter`.
         return failed.delay_ms if retry is not None and failures <= retry.max else None
-    return None if failed.retry_override else next_retry_ms(retry, call.id, failures, failed.error)
+    if failed.retry_override:
+        return None
+    return next_retry_ms(retry, call.id, failures, failed.error)

@@ -22,10 +22,14 @@ class Unwinder:
         self._count = 0
         self._last: Unwind | None = None
         self._catcher: FrameType | None = None
+        """The frame that has caught the exception before `_last`."""
         self._trace: Any = None
+        """The trace function that the thread had, such as that of a debugger."""
 
     def create(self) -> Unwind:
-        error, self._count = Unwind(), self._count + 1
+        """Return the next exception. If one frame keeps catching them, make it raise one outside its `try` block."""
+        error = Unwind()
+        self._count += 1
         if self._count < UNWIND_PATIENCE:
             return error
         if self._count == UNWIND_PATIENCE:
@@ -35,29 +39,37 @@ class Unwinder:
         if catcher is not None and catcher is self._catcher:
             catcher.f_trace = functools.partial(_raise_at_loop_start, catcher.f_lasti, catcher.f_lineno)
             sys.settrace(lambda *_: None)  # Python calls `f_trace` only in a thread that has a trace function.
-        self._last, self._catcher = error, catcher
+        self._last = error
+        self._catcher = catcher
         return error
 
     def close(self) -> None:
         """Restore the trace function of the thread on which the function has ended."""
         if self._count >= UNWIND_PATIENCE:
             sys.settrace(self._trace)
-        self._count, self._last, self._catcher = 0, None, None
+        self._count = 0
+        self._last = None
+        self._catcher = None
 
 
 def release_frames(error: BaseException) -> None:
     """Close the generators that the unwound frames have left open, which would later clean up outside the workflow."""
-    errors, seen = [error], set[int]()
+    errors = [error]
+    seen: set[int] = set()
     while errors:
         error = errors.pop()
-        if id(error) not in seen:
-            seen.add(id(error))
-            traceback.clear_frames(error.__traceback__)
-            errors += [] if error.__context__ is None else [error.__context__]
-            errors += error.exceptions if isinstance(error, BaseExceptionGroup) else ()
+        if id(error) in seen:
+            continue
+        seen.add(id(error))
+        traceback.clear_frames(error.__traceback__)
+        if error.__context__ is not None:
+            errors.append(error.__context__)
+        if isinstance(error, BaseExceptionGroup):
+            errors += error.exceptions
 
 
 def _raise_at_loop_start(call_offset: int, call_line: int, frame: FrameType, event: str, _argument: object) -> Any:
+    """Trace a frame, and raise `Unwind` when it goes back to before the call at which it has caught the last one."""
     # The body of a `while True` loop ends with a jump, which may lead straight into the `try` block.
     is_repeating = frame.f_lineno < call_line and dis.opname[frame.f_code.co_code[frame.f_lasti]] == "JUMP_BACKWARD"
     if event == "line" and (is_repeating or frame.f_lasti < call_offset):

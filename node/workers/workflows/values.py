@@ -56,11 +56,12 @@ class RecordedValues:
 
     def read_argument(self, converter: Converter, argument: Argument, is_accepted: bool) -> Any:
         """Convert an argument of the workflow. Unless it `is_accepted` already, this may raise `ConversionError`."""
-        source, parse = Observed("argument", argument.name[:TEXT_MAX]), converter.parse
-        if is_accepted or self._observations.has_progress or self._find(source):
+        source = Observed("argument", argument.name[:TEXT_MAX])
+        was_read = self._observations.has_progress
+        if is_accepted or was_read or self._find(source):
             subject = f"the argument `{argument.name}`"
             return self._restore(
-                source, argument.codec, lambda: argument.value, parse, subject, was_read=self._observations.has_progress
+                source, argument.codec, lambda: argument.value, converter.parse, subject, was_read=was_read
             )
         value, observed = self._accept(source, argument.codec, argument.value, argument.name)
         # Without validators, the next attempt decides in the same way, and the write can be saved.
@@ -79,9 +80,9 @@ class RecordedValues:
             return arguments
         source = Observed("defaults", "")
         recorded: dict[str, Any] = {}
-        for observed in self._find(source)[-1:]:
-            recorded = self._store.load(observed.value or b"{}", converter.parse)
-        if current.keys() - recorded.keys():
+        if records := self._find(source):
+            recorded = self._store.load(records[-1].value or b"{}", converter.parse)
+        if current.keys() - recorded.keys():  # This is the first run, or a deploy has added a parameter.
             self._observations.record(self._attach(source, current | recorded))
         restored = {}
         for name, data in current.items():
@@ -98,7 +99,8 @@ class RecordedValues:
         codec = _UNTYPED if converter is None else converter.codecs.result
         if call.record.has_typed_result and isinstance(codec, AnyCodec):
             data = self._store.load(stored)
-            # Code without the annotation tags such values, so a tag shows that it has produced the result.
+            # The handler has lost its return annotation, without which "1.50" would no longer become a `Decimal`.
+            # Code without an annotation tags such values, so a tagged result is from the new code, and is safe.
             if type(data) in (str, list, dict) and data not in ([], {}) and TAG_BYTES not in encode_json(data):
                 raise DivergenceError(f"the code can no longer convert {subject}: its annotation has been removed")
         # New code may read a result that the old code has ignored, so the missing record of a typed one proves nothing.
@@ -121,13 +123,14 @@ class RecordedValues:
                     problem = str(error).encode(errors="replace").decode()
                     self._observations.skip_signal(position, problem)
                     log.warning("Skipped a value of the signal %s: %s", signal.name, problem)
-            replay.messages.take(signal.name)
+            replay.messages.take(signal.name)  # The value is skipped.
             load_backlog(signal.name)
         return []
 
     def read_signal(self, signal: SignalDefinition, position: int, stored: bytes) -> Any:
         """Convert the value of a signal. If no attempt has read it before, this may raise `ConversionError`."""
-        source, parse = Observed("signal", str(position)), signal.converter.parse
+        source = Observed("signal", str(position))
+        parse = signal.converter.parse
         codec = signal.converter.codecs.named["value"]
         if self._find(source):
             subject = f"the value of the signal {signal.name} (entry {position})"
@@ -159,12 +162,14 @@ class RecordedValues:
                 encoded = converter.encode_arguments(arguments)
             if not self._replay.recorded.has_match(converter.name, CallArguments(encoded, converter)):
                 for argument in converter.locate_arguments(arguments):
-                    if not has_record(argument.value) and not was_validated(
-                        argument.codec, argument.value, self.validated
-                    ):
-                        argument.codec.encode(argument.value, True)
+                    self._validate_if_new(argument)
             return encoded
         return None
+
+    def _validate_if_new(self, argument: Argument) -> None:
+        """Raise `ConversionError` if the validators reject a value that they have not accepted before."""
+        if not has_record(argument.value) and not was_validated(argument.codec, argument.value, self.validated):
+            argument.codec.encode(argument.value, True)
 
     def encode_signal(self, signal: SignalDefinition, value: Any, target: str) -> Any:
         """Return the JSON form of a value for another workflow. Validators apply as in `encode_accepted`."""
@@ -185,7 +190,11 @@ class RecordedValues:
         return self._observations.find(source.kind, source.name)
 
     def _accept(self, source: Observed, codec: Codec, data: Any, name: str) -> tuple[Any, Observed]:
-        """Convert new input. Return its value, and the record from which `_restore` gets the same value."""
+        """Convert new input. Return its value, and the record from which `_restore` gets the same value.
+
+        That record is `source` itself if the data determines the value. It has the converted form if a validator has
+        changed the value, or if a default such as `uuid4()` was filled in.
+        """
         value = convert_named(name, codec.decode, data)
         if type(data) in codec.unchanged or isinstance(codec, AnyCodec):
             return value, source
@@ -200,15 +209,27 @@ class RecordedValues:
             if find_change(value, convert_named(name, codec.decode, data)) is not None:
                 problem = "the value differs each time that it is converted, and a workflow cannot record it"
                 raise ConversionError(f"{problem}: {error.problem}", error.path) from None
-            return value, replace(source, is_verifiable=False)
+            return value, replace(source, is_verifiable=False)  # The type has no JSON form, as with a secret.
         return value, self._attach(source, form)
 
     def _restore(
         self, source: Observed, codec: Codec, load: Callable[[], Any], parse: Parser, subject: str, *, was_read: bool
     ) -> Any:
-        """Convert the latest form of a value, or an earlier one if the code has been rolled back."""
-        recorded = self._find(source)
-        *earlier, latest = [source, *recorded] if source.kind == "result" or not recorded else recorded
+        """Convert the latest form of a value, or an earlier one if the code has been rolled back.
+
+        Args:
+            source: Identifies the value, and stands for its original data.
+            codec: Converts the data to the current type.
+            load: Returns the original data.
+            parse: Parses a recorded form.
+            subject: Names the value in an error.
+            was_read: Whether an earlier attempt has certainly given the value to the body.
+        """
+        forms = list(self._find(source))
+        # The original data of an argument or signal is no valid form if its validators have changed it.
+        if source.kind == "result" or not forms:
+            forms.insert(0, source)
+        *earlier, latest = forms
 
         def restore(observed: Observed) -> tuple[Any, bool]:
             data = load() if observed.value is None else self._store.load(observed.value, parse)
@@ -226,7 +247,7 @@ class RecordedValues:
             for observed in reversed(earlier):
                 with contextlib.suppress(DivergenceError):
                     value, has_new_fields = restore(observed)
-                    if not has_new_fields:
+                    if not has_new_fields:  # A renamed field would otherwise get its default, and lose its value.
                         return value
             raise
         if has_new_fields and latest.is_verifiable:
@@ -236,6 +257,7 @@ class RecordedValues:
         return value
 
     def _record_types(self, source: Observed, value: Any) -> None:
+        """Record the types in a value once, unless it is plain JSON. JSON does not say whether "1.50" is a string."""
         record = _identify_types(source)
         if type(value) in SCALARS or self._find(record):
             return
@@ -252,6 +274,7 @@ class RecordedValues:
             raise DivergenceError(f"the code can no longer convert {subject}: {problem}")
 
     def _check_types(self, source: Observed, value: Any, subject: str, *, is_annotated: bool) -> None:
+        """Raise `DivergenceError` if a restored value has other types than those that were recorded for it."""
         for observed in self._find(_identify_types(source)):
             try:
                 ValueTypes(value).check(msgspec.json.decode(observed.value or b"{}"), is_annotated=is_annotated)
@@ -260,6 +283,7 @@ class RecordedValues:
                 raise DivergenceError(f"the code can no longer convert {subject}: {problem}") from None
 
     def _record_new_fields(self, source: Observed, codec: Codec, value: Any, subject: str) -> None:
+        """Record a value with the defaults of its new fields, so that a generated default stays the same."""
         try:
             with restoring():
                 form = convert_named("", codec.encode, value, True)
@@ -270,6 +294,7 @@ class RecordedValues:
         self._observations.record(self._attach(source, form))
 
     def _attach(self, source: Observed, form: Any) -> Observed:
+        """Return a record with JSON data as its value. Large data goes into blobs."""
         stored, _ = self._dump(form, sys.maxsize)
         return replace(source, value=stored)
 
@@ -301,7 +326,8 @@ class RandomStream:
         if mark == self._mark:
             return
         self._mark = mark
-        observed = Observed(self._kind, ".".join(map(str, self._replay.moment)), mark)
+        cursor, events = self._replay.moment
+        observed = Observed(self._kind, f"{cursor}.{events}", mark)
         recorded = self._replay.observations.find(observed.kind, observed.name)
         if not recorded:
             self._replay.observations.record(observed)
@@ -314,4 +340,5 @@ class RandomStream:
 
 
 def _identify_types(source: Observed) -> Observed:
+    """Return the empty record that has the types of a value."""
     return Observed("types", f"{source.kind} {source.name}"[:TEXT_MAX], namespace=source.namespace)

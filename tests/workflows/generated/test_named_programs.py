@@ -119,7 +119,7 @@ def publish_after_the_last_reply(monkeypatch: pytest.MonkeyPatch) -> None:
 
     def report_late(journal: JournalClient, written: int = 0) -> Any:
         status = report(journal, written)
-        return status if journal.fits_outbox else msgspec.structs.replace(status, published={})
+        return status if journal.can_write_all else msgspec.structs.replace(status, published={})
 
     monkeypatch.setattr(JournalClient, "report", report_late)
 
