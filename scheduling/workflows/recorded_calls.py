@@ -61,7 +61,7 @@ class RecordedCalls:
             self._partly_completed.add(outcome.call)
         if outcome.rejection:
             self._rejections[outcome.call] = outcome
-        elif self._rejections:
+        else:
             self._rejections.pop(outcome.call, None)
 
     def load_cancellation(self, call: TaskId) -> None:

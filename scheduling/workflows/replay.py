@@ -215,12 +215,13 @@ class Replay:
         return True
 
     def _deliver(self, position: int) -> None:
+        """Let the code see one entry. The kinds that are missing here have had their whole effect when loaded."""
         entry = self.entries[position]
         match event := entry.event:
             case Ended() if (call := self.calls.by_id.get(event.call)) is not None:
                 if not call.has_fired:
                     self.calls.end(call, event, self.cursor)
-            case Ended(retry_ms=None):
+            case Ended(retry_ms=None):  # The code has not requested this call yet.
                 self.calls.keep_early_outcome(event.call, position)
             case Signalled() if not event.backlog_number:
                 self.messages.deliver(event.name, position, self.cursor)

@@ -109,6 +109,7 @@ class RequestedCalls:
             self._occurrences[sequence] += 1
 
     def _add(self, call: Call) -> Call:
+        """Number a call and begin to wait for its end. Unless the journal has it, also queue it for a write."""
         record = call.record
         call.number = self.count_request()
         self.last_requested = record

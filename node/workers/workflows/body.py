@@ -154,6 +154,7 @@ class ChildHandle(_HandleInBody):
         return not self._call.has_fired or self.cancelled()
 
     def exception(self, timeout: Duration | None = None) -> QuorateError | None:
+        """Wait for the call, and return its error. An outcome with neither result nor error is a cancellation."""
         if not self.done():
             self._workflow.require_sync("`handle.result()`", "`await handle`")
             with self._workflow.timeout(timeout, f"task {self.id} did not finish") as wait:
@@ -169,7 +170,7 @@ class ChildHandle(_HandleInBody):
     def result(self, timeout: Duration | None = None) -> Any:
         if (error := self.exception(timeout)) is not None:
             raise error
-        is_replaying = self._workflow.is_replaying
+        is_replaying = self._workflow.is_replaying  # It is always false outside the body.
         with self._workflow.outside_body():
             return self._workflow.values.read_result(self._call, self._converter, is_replaying=is_replaying)
 
@@ -526,6 +527,7 @@ class Body:
                 self.replay.calls.cancel(timer)
 
     def _start_timer(self, due_ms: int) -> Call:
+        """Request a timer. It belongs to the open sagas, so a retry that runs one of them again discards it."""
         self.check_active()
         self.check_awaited()
         self._note_handled_error()
@@ -664,6 +666,7 @@ class Body:
         return coroutine
 
     def _start_and_block(self, start: Callable[[], ChildHandle]) -> Any:
+        """Request a call and return its result. If the workflow is cancelled meanwhile, cancel the call too."""
         handle = start()
         try:
             self.block(handle._call)

@@ -105,6 +105,7 @@ class _DryBody(Body):
         """The function can never read the result of a handle that it has dropped."""
 
     def prepare(self, *args: Any, **kwargs: Any) -> Callable[[], Any]:
+        """Prepare a call as usual, and keep its handle for `read_ahead`."""
         start = super().prepare(*args, **kwargs)
 
         def start_and_note() -> Any:

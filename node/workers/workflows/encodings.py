@@ -100,6 +100,7 @@ class RecordedEncodings:
         return argument.value
 
     def _load(self, parameter: str) -> _Records:
+        """Read the records of a parameter, which are numbered from 0 without gaps."""
         records = _Records()
         while found := self._observations.find("encoding", _identify(parameter, records.count).name):
             records.unclaimed[records.count] = _Encoding(self._store.load(found[0].value or b"null", decode_exact))

@@ -77,6 +77,7 @@ class ExternalCaller:
         return any(child.record.kind == "detached" and child.number < call.number for child in queued)
 
     def on_staged(self, staged: ExternalStaged) -> None:
+        """Write the oldest call together with its outcome and its signal, unless it has to wait."""
         if isinstance(staged.outcome, Refused):
             self._delay(staged.outcome.detail)
             return

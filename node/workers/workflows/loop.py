@@ -173,6 +173,7 @@ class _Loop:
         return self.waits.describe_idle(self.branches.unfinished)
 
     def create_task(self, coro: Any, *, name: str | None = None, context: Any = None, **_: Any) -> Branch:
+        """Start a branch. Its creator keeps track of it, because it may be part of the creator's cleanup."""
         creator = self.branches.observe()
         branch = self._start_branch(coro, name, context)
         if creator is not None:

@@ -232,6 +232,7 @@ class RecordedValues:
         *earlier, latest = forms
 
         def restore(observed: Observed) -> tuple[Any, bool]:
+            """Convert and check one form. Return the value, and whether it has gained new fields."""
             data = load() if observed.value is None else self._store.load(observed.value, parse)
             value, has_new_fields = restore_value(
                 codec, data, subject, is_exact=observed.is_verifiable, validated=self.validated
